@@ -43,7 +43,7 @@ class AgentCollector(Collector):
             statistics = self._agent.statistics()
         except trio.RunFinishedError:  # an error would hide the registry's other metrics, too
             return
-        yield from _of_agent(self._agent.name, statistics)
+        yield from _agent_metrics(self._agent.name, statistics)
         yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
         if statistics.gossip_wan is not None:
             yield from families(self._agent.name, statistics.gossip_wan, prefix="catalog_wan_")
@@ -65,7 +65,7 @@ def exposition(agent: Monitored) -> str:
         return generate_latest(registry).decode()
 
 
-def _of_agent(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
+def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
     gauges = [
         *statistics.gauges,
         Gauge(

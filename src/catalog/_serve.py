@@ -51,7 +51,7 @@ from catalog.errors import CatalogError, ConfigError
 from quorum.program import add_application, load_object, run_program
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
 from quorumkit._collector import short_collections
-from quorumkit._durable_files import fixed_path
+from quorumkit._durable_files import absolute_path
 from quorumkit._net.addresses import WILDCARDS, format_address, parse_address
 from quorumkit._settings import from_table
 from quorumkit._system import switch_threads_often
@@ -92,7 +92,7 @@ async def _open_server(
     ):
         switch_threads_often()
         tasks.start_soon(_stop_after_leaving, agent)
-        _tell_application(agent, config)
+        _export_environment(agent, config)
         yield (await agent.node.wait_server()).raft
 
 
@@ -102,7 +102,7 @@ async def _stop_after_leaving(agent: Agent) -> None:
     signal.raise_signal(signal.SIGTERM)
 
 
-def _tell_application(agent: Agent, config: AgentConfig) -> None:
+def _export_environment(agent: Agent, config: AgentConfig) -> None:
     """Set the variables with which `connect` reaches this agent."""
     host, port = parse_address(config.bind)
     address = format_address(("127.0.0.1" if host in WILDCARDS else host, port))
@@ -111,7 +111,7 @@ def _tell_application(agent: Agent, config: AgentConfig) -> None:
         os.environ[VARIABLE] = config.secret
         os.environ.pop(FILE_VARIABLE, None)
     elif file := config.secret_file or os.environ.get(FILE_VARIABLE):
-        os.environ[FILE_VARIABLE] = str(fixed_path(file))  # the application may change directory
+        os.environ[FILE_VARIABLE] = str(absolute_path(file))  # the application may change directory
         os.environ.pop(VARIABLE, None)
 
 

@@ -69,7 +69,7 @@ async def open_catalog(
     )
     registry = Registry() if registry is None else registry
     async with AsyncExitStack() as stack:
-        home = await stack.enter_async_context(open_data_directory(config))
+        data_dir = await stack.enter_async_context(open_data_directory(config))
         network = await stack.enter_async_context(open_network(config, trust))
         wan = None
         if config.bind_wan is not None:
@@ -77,7 +77,14 @@ async def open_catalog(
             config = evolve(config, advertise_wan=format_address(wan.address))
         node = await stack.enter_async_context(
             compose(
-                config, registry, network, home, options, wan=wan, discover=discover, reload=reload
+                config,
+                registry,
+                network,
+                data_dir,
+                options,
+                wan=wan,
+                discover=discover,
+                reload=reload,
             )
         )
         yield Agent(node)

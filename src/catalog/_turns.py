@@ -19,30 +19,30 @@ class Turns:
     """The turns of one event loop, given in the order of arrival."""
 
     def __init__(self) -> None:
-        self._left = TURNS_PER_ROUND
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._remaining = TURNS_PER_ROUND
+        self._waiters = trio.lowlevel.ParkingLot()
 
     async def take(self) -> None:
         """See `take_turn`."""
-        if self._left:
-            self._use(1)
+        if self._remaining:
+            self._consume(1)
         else:
-            await self._waiting.park()
+            await self._waiters.park()
 
-    def let_in(self, tasks: trio.lowlevel.ParkingLot) -> None:
+    def wake_in_batches(self, tasks: trio.lowlevel.ParkingLot) -> None:
         """Put waiting tasks at the end of the line, and give out the turns that are left."""
-        tasks.repark_all(self._waiting)
-        self._use(len(self._waiting.unpark(count=self._left)))
+        tasks.repark_all(self._waiters)
+        self._consume(len(self._waiters.unpark(count=self._remaining)))
 
-    def _use(self, count: int) -> None:
+    def _consume(self, count: int) -> None:
         """Count turns. The next round is ordered early, so that a steady load rarely waits."""
-        before, self._left = self._left, self._left - count
-        if self._left <= TURNS_PER_ROUND // 2 < before:
+        before, self._remaining = self._remaining, self._remaining - count
+        if self._remaining <= TURNS_PER_ROUND // 2 < before:
             trio.lowlevel.current_trio_token().run_sync_soon(self._next_round)
 
     def _next_round(self) -> None:
-        self._left = TURNS_PER_ROUND
-        self._use(len(self._waiting.unpark(count=TURNS_PER_ROUND)))
+        self._remaining = TURNS_PER_ROUND
+        self._consume(len(self._waiters.unpark(count=TURNS_PER_ROUND)))
 
 
 _TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")

@@ -42,6 +42,7 @@ from quorumkit._bridge.from_asyncio import (
     opener_with_functions,
 )
 from quorumkit._bridge.portal import Portal
+from quorumkit._renamed import renamed_attributes
 
 __all__ = [
     "Agent",
@@ -119,6 +120,7 @@ class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generi
         return await self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
+@renamed_attributes(look="read_stale")
 class Catalog(Facade[AsyncioCallers, R_co]):
     """A connection with the methods of `catalog.Catalog`, created by `connect`.
 
@@ -158,11 +160,13 @@ class Catalog(Facade[AsyncioCallers, R_co]):
         """Run a query and return its result. The read is linearizable."""
         return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
 
-    async def look(
+    async def read_stale(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a query as a stale read: any server answers immediately, even without a leader."""
-        return await self.callers.run(lambda: self.inner.look(query, *args, **kwargs), writes=False)
+        return await self.callers.run(
+            lambda: self.inner.read_stale(query, *args, **kwargs), writes=False
+        )
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs

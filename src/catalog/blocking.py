@@ -49,6 +49,7 @@ from quorumkit._bridge.from_threads import (
     within,
 )
 from quorumkit._bridge.portal import Portal
+from quorumkit._renamed import renamed_attributes
 
 __all__ = [
     "Agent",
@@ -128,6 +129,7 @@ class Subscription(ThreadWatch[V | C], facades.SubscriptionFacade[V, C], Generic
         return self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
 
 
+@renamed_attributes(look="read_stale")
 class Catalog(Facade[ThreadCallers, R_co]):
     """A connection with the methods of `catalog.Catalog`, created by `connect`.
 
@@ -167,11 +169,11 @@ class Catalog(Facade[ThreadCallers, R_co]):
         """Run a query and return its result. The read is linearizable."""
         return self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
 
-    def look(
+    def read_stale(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a query as a stale read: any server answers immediately, even without a leader."""
-        return self.callers.run(lambda: self.inner.look(query, *args, **kwargs), writes=False)
+        return self.callers.run(lambda: self.inner.read_stale(query, *args, **kwargs), writes=False)
 
     def watch(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs

@@ -25,16 +25,16 @@ CONFIRM_SECONDS: Final = 1.0
 """The time that a server gets to prove that a majority follows it."""
 CATCH_UP_SECONDS_MAX: Final = 3.0
 """The time that servers get to catch up after a test, which may have left them no majority."""
-LOOK_SECONDS: Final = 0.02
+POLL_SECONDS: Final = 0.02
 
 
 @frozen(kw_only=True)
-class _Package:
+class _ClusterAdapter:
     """The operations on a cluster of one package."""
 
     running: Mapping[str, Any]
     """The replicas or agents, by name."""
-    rafts: Callable[[], Iterable[quorum.Server]]
+    raft_servers: Callable[[], Iterable[quorum.Server]]
     start: Callable[[str], Awaitable[object]]
     crash: Callable[[str], Awaitable[object]]
     partition: Callable[..., None]
@@ -46,19 +46,19 @@ class _Package:
 class Servers:
     """Servers that can be killed, restarted and partitioned."""
 
-    def __init__(self, package: _Package, nursery: trio.Nursery) -> None:
-        self.names = tuple(sorted(package.running))
-        self._package, self._nursery = package, nursery
+    def __init__(self, adapter: _ClusterAdapter, nursery: trio.Nursery) -> None:
+        self.names = tuple(sorted(adapter.running))
+        self._adapter, self._nursery = adapter, nursery
         self._running: dict[str, tuple[Portal, object]] = {}
         """Each server has a portal of its own, so that the calls to it end when it is killed."""
 
     def facade(self, name: str, callers: type[Callers[Any]]) -> object:
         """Return a running server's replica or agent, for this kind of caller."""
-        self._check(name)
+        self._check_names(name)
         if name not in self._running:
             raise LookupError(f"{name} is killed: restart it, or ask another server")
         portal, inner = self._running[name]
-        return self._package.facades[callers](callers(portal, self._package.make_error), inner)
+        return self._adapter.facades[callers](callers(portal, self._adapter.make_error), inner)
 
     async def leader(self) -> str:
         """Wait for a leader that a majority follows, and return its name.
@@ -67,46 +67,46 @@ class Servers:
         """
         with trio.move_on_after(LEADER_SECONDS_MAX):
             while True:
-                for server in list(self._package.rafts()):
-                    if await _leads(server):
+                for server in list(self._adapter.raft_servers()):
+                    if await _is_confirmed_leader(server):
                         return server.id
-                await trio.sleep(LOOK_SECONDS)
+                await trio.sleep(POLL_SECONDS)
         raise TimeoutError(f"there is no leader after {LEADER_SECONDS_MAX:g} s: restart, or heal")
 
     async def kill(self, name: str) -> None:
         """Stop a server without notifying its peers. Its disk is kept, and calls to it fail."""
-        self._check(name)
+        self._check_names(name)
         if name in self._running:
-            await self._package.crash(name)
+            await self._adapter.crash(name)
             portal, _ = self._running.pop(name)
             portal.end()
 
     async def restart(self, name: str) -> None:
         """Restart a server from its disk, killing it first if it is still running."""
         await self.kill(name)
-        await self._package.start(name)
+        await self._adapter.start(name)
         await self.attach(name)
 
     def partition(self, *names: str) -> None:
         """Partition these servers from all others, in both directions, until `heal`."""
-        self._check(*names)
-        self._package.partition(*names)
+        self._check_names(*names)
+        self._adapter.partition(*names)
 
     def heal(self) -> None:
         """Remove all partitions."""
-        self._package.heal()
+        self._adapter.heal()
 
     async def attach(self, name: str) -> None:
         """Let other threads call a server that has started."""
-        self._running[name] = await self._nursery.start(_run_portal), self._package.running[name]
+        self._running[name] = await self._nursery.start(_run_portal), self._adapter.running[name]
 
-    def _check(self, *names: str) -> None:
+    def _check_names(self, *names: str) -> None:
         for name in names:
             if name not in self.names:
                 raise LookupError(f"there is no server {name!r}, only {', '.join(self.names)}")
 
 
-async def _leads(server: quorum.Server) -> bool:
+async def _is_confirmed_leader(server: quorum.Server) -> bool:
     with trio.move_on_after(CONFIRM_SECONDS), suppress(quorum.QuorumError):
         if server.is_leader:
             await server.read_barrier()
@@ -129,15 +129,15 @@ async def open_servers(
         raise TypeError("give `quorum_cluster` one class, and not an object of it")
     if count < 1:
         raise ValueError(f"servers is {count}, must be at least 1")
-    open_package = _open_agents if _makes_registry(make) else _open_replicas
-    async with open_package(make, count, options) as package, background_tasks() as nursery:
-        servers = Servers(package, nursery)
+    open_adapter = _open_agents if _makes_registry(make) else _open_replicas
+    async with open_adapter(make, count, options) as adapter, background_tasks() as nursery:
+        servers = Servers(adapter, nursery)
         for name in servers.names:
             await servers.attach(name)
         await servers.leader()
         yield servers
-        package.heal()
-        await _catch_up(list(package.rafts()))
+        adapter.heal()
+        await _catch_up(list(adapter.raft_servers()))
 
 
 def _makes_registry(make: Callable[[], Any]) -> bool:
@@ -160,14 +160,14 @@ async def _catch_up(servers: Sequence[quorum.Server]) -> None:
 @asynccontextmanager
 async def _open_replicas(
     make: Callable[[], Any], count: int, options: dict[str, Any]
-) -> AsyncIterator[_Package]:
+) -> AsyncIterator[_ClusterAdapter]:
     options = {"names": [f"s{number + 1}" for number in range(count)], **options}
     async with quorum.testing.open_cluster(make, **options) as cluster:
         if not cluster.replicas:
             raise TypeError("this is a `StateMachine`: use `quorum.testing.open_cluster` for it")
-        yield _Package(
+        yield _ClusterAdapter(
             running=cluster.replicas,
-            rafts=cluster.servers.values,
+            raft_servers=cluster.servers.values,
             start=cluster.start,
             crash=cluster.stop,
             partition=cluster.network.isolate,
@@ -180,15 +180,15 @@ async def _open_replicas(
 @asynccontextmanager
 async def _open_agents(
     make: Callable[[], Any], count: int, options: dict[str, Any]
-) -> AsyncIterator[_Package]:
+) -> AsyncIterator[_ClusterAdapter]:
     from catalog import aio, blocking, testing  # noqa: PLC0415 - other classes need none of it
     from catalog._facades import ended  # noqa: PLC0415 - as above
 
     options = {"clients": 0, **options}
     async with testing.open_cluster(make, servers=count, **options) as cluster:
-        yield _Package(
+        yield _ClusterAdapter(
             running=cluster.nodes,
-            rafts=lambda: [server.raft for server in cluster.servers],
+            raft_servers=lambda: [server.raft for server in cluster.servers],
             start=cluster.start,
             crash=cluster.crash,
             partition=cluster.partition,

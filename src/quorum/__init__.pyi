@@ -35,4 +35,4 @@ from quorum.errors import QuorumError as QuorumError
 from quorum.errors import Stopped as Stopped
 from quorum.errors import Unavailable as Unavailable
 from quorum.net._tls import Tls as Tls
-from quorum.storage._founding import init as init
+from quorum.storage._bootstrap import init as init

@@ -33,10 +33,10 @@ PID_VARIABLES: Final = ("LISTEN_PID", "WATCHDOG_PID")
 BROADCAST_SECONDS: Final = 0.05
 """How long a signal is held back, because some managers signal the processes one by one."""
 
-WITNESS_SECONDS_MAX: Final = 2.0
-"""How long the witness remembers a signal, and how long we wait for its answer."""
+DETECTOR_SECONDS_MAX: Final = 2.0
+"""How long the detector remembers a signal, and how long we wait for its answer."""
 
-_WITNESS: Final = f"""# the signal witness of a server
+_DETECTOR_SCRIPT: Final = f"""# the signal witness of a server
 import os, signal, sys, time
 numbers, received = [int(word) for word in sys.argv[1:]], dict()
 for number in numbers:
@@ -44,7 +44,7 @@ for number in numbers:
 signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
 while question := os.read(0, 1):
     age = time.monotonic() - received.pop(question[0], float("-inf"))
-    os.write(1, bytes([age < {WITNESS_SECONDS_MAX}]))
+    os.write(1, bytes([age < {DETECTOR_SECONDS_MAX}]))
 """
 
 
@@ -111,8 +111,8 @@ class Application:
                 os.waitpid(ended.si_pid, 0)
 
 
-class Witness:
-    """Tells a signal for this process alone from a broadcast, which the application has too.
+class BroadcastDetector:
+    """Detects whether a signal was broadcast, in which case the application received it too.
 
     A process cannot see that difference. So a tiny second child waits alongside the application. No
     one has a reason to signal it, except by Ctrl-C, `killpg`, or a walk over all our processes.
@@ -125,7 +125,14 @@ class Witness:
         """Start watching for these signals. The child exits by itself if this process is killed."""
         if IS_WINDOWS or not is_plain_python():
             return
-        line = [sys.executable, "-I", "-S", "-c", _WITNESS, *(str(int(each)) for each in numbers)]
+        line = [
+            sys.executable,
+            "-I",
+            "-S",
+            "-c",
+            _DETECTOR_SCRIPT,
+            *(str(int(each)) for each in numbers),
+        ]
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)  # until the child has its handlers
         try:
             self._process = Popen(line, bufsize=0, stdin=PIPE, stdout=PIPE, stderr=DEVNULL)  # noqa: S603 - our own program
@@ -136,12 +143,12 @@ class Witness:
         """Return whether the signal that has just arrived was a broadcast. In doubt it was not."""
         if self._process is None:
             return IS_WINDOWS  # there, each signal comes from the console
-        questions, answers = self._process.stdin, self._process.stdout
-        assert questions is not None
+        requests, answers = self._process.stdin, self._process.stdout
+        assert requests is not None
         assert answers is not None
         await trio.sleep(BROADCAST_SECONDS)
-        with suppress(BrokenPipeError), trio.move_on_after(WITNESS_SECONDS_MAX):
-            questions.write(bytes([number]))
+        with suppress(BrokenPipeError), trio.move_on_after(DETECTOR_SECONDS_MAX):
+            requests.write(bytes([number]))
             await trio.lowlevel.wait_readable(answers)
             return answers.read(1) == b"\1"
         self.close()  # a late answer would be mistaken for the next one

@@ -156,8 +156,8 @@ class Config:
             raise ConfigError("campaign_at_start needs pre_vote")
         if self.commit_delay < 0:
             raise ConfigError(f"commit_delay is {self.commit_delay} s, must not be negative")
-        if self.disk_grace < (least := min(self.election_timeout, DISK_GRACE)):
-            raise ConfigError(f"disk_grace is {self.disk_grace} s, must be at least {least} s")
+        if self.disk_grace < (minimum := min(self.election_timeout, DISK_GRACE)):
+            raise ConfigError(f"disk_grace is {self.disk_grace} s, must be at least {minimum} s")
         # A computed default would not do, because `evolve` passes the old value explicitly.
         object.__setattr__(self, "disk_grace", max(self.disk_grace, float(self.election_timeout)))
         if self.command_bytes_max > self.tuning.uncommitted_bytes_max:
@@ -204,9 +204,9 @@ def _check_types_and_counts(settings: Config | Tuning) -> None:
     for attribute in fields(type(settings)):
         name, value = attribute.name, getattr(settings, attribute.name)
         _check_type(name, value, attribute.default)
-        least = 0 if name == "tail_entries" else 1
-        if type(attribute.default) is int and value < least:
-            raise ConfigError(f"{name} is {value}, must be at least {least}")
+        minimum = 0 if name == "tail_entries" else 1
+        if type(attribute.default) is int and value < minimum:
+            raise ConfigError(f"{name} is {value}, must be at least {minimum}")
 
 
 def _check_type(name: str, value: object, default: object) -> None:

@@ -25,21 +25,21 @@ def load_object(target: str) -> object:
             f"module's directory"
         ) from error
     except Exception as error:
-        raise ConfigError(f"{target} cannot be loaded, {_located(error)}") from error
+        raise ConfigError(f"{target} cannot be loaded, {_describe_with_location(error)}") from error
     if not callable(make):
         raise ConfigError(f"{target} must be a class, or a function that returns a new object")
     try:
         return make()
     except Exception as error:
         raise ConfigError(
-            f"{target}() failed, {_located(error)}: name a class that needs no arguments, or a "
-            f"function that returns a new object"
+            f"{target}() failed, {_describe_with_location(error)}: name a class that needs no "
+            f"arguments, or a function that returns a new object"
         ) from error
 
 
-def _located(error: Exception) -> str:
+def _describe_with_location(error: Exception) -> str:
     """Describe an error with the line of the application that has raised it, if there is one."""
     last = traceback.extract_tb(error.__traceback__)[-1]
     is_ours = last.filename == __file__ or last.filename.startswith("<")
-    place = "" if is_ours else f" ({last.filename}, line {last.lineno})"
-    return f"{type(error).__name__}: {error}{place}"
+    location = "" if is_ours else f" ({last.filename}, line {last.lineno})"
+    return f"{type(error).__name__}: {error}{location}"

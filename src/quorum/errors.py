@@ -9,7 +9,7 @@ The most common ones are also exported from `quorum`. The full hierarchy is::
  │   │   │   └── DiskStalled  this server's disk has stalled; try another server
  │   │   ├── Overloaded       back off, then retry
  │   │   ├── Superseded       appended, then replaced by another leader's entry
- │   │   └── StateDiffers     this server's state has diverged; try another server
+ │   │   └── StateDiverged    this server's state has diverged; try another server
  │   ├── Indeterminate        may have happened, may still happen
  │   └── ChangeRefused        the configuration or leadership was not changed; see `reason`
  ├── Denied                   a `Guarded` class denied access to the caller's token
@@ -38,9 +38,10 @@ The classes append a sentence to the message stating the request's outcome.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumkit._errors import IN_DOUBT, NOT_WRITTEN, ErrorWithOutcome, InterruptedRequest
+from quorumkit._renamed import renamed_globals
 
 __all__ = [
     "AlreadyFounded",
@@ -65,7 +66,7 @@ __all__ = [
     "ServerRemoved",
     "SessionExpired",
     "SnapshotFailed",
-    "StateDiffers",
+    "StateDiverged",
     "Stopped",
     "StorageError",
     "Superseded",
@@ -179,11 +180,11 @@ END_A_TIE = (
 )
 
 
-class StateDiffers(Unavailable):
+class StateDiverged(Unavailable):
     """This server's state has diverged, so it serves no requests until it is repaired.
 
     In a tie, where no state has a majority, each server raises this for linearizable reads. Try
-    another server, and see "Replicas differ" in `docs/raft/operations.md`.
+    another server, and see "Replicas diverge" in `docs/raft/operations.md`.
     """
 
 
@@ -368,3 +369,7 @@ def how_to_rejoin(directory: object) -> str:
         f"start this server again: it gets the data from them. Otherwise use `quorum recover` on "
         f"an intact server, or `quorum backup restore`. Do not put older copies of the files back"
     )
+
+
+if not TYPE_CHECKING:  # type checkers would accept any name
+    __getattr__ = renamed_globals(__name__, StateDiffers="StateDiverged")

@@ -53,41 +53,46 @@ class Readiness:
     behind: int
     """The number of committed entries not yet applied to the local state machine."""
     difference: str = ""
-    """How the state has diverged from other servers; empty if no divergence is known."""
+    """The same as `divergence`. The field has this name because it is a key of the JSON body."""
+
+    @property
+    def divergence(self) -> str:
+        """How the state has diverged from other servers; empty if no divergence is known."""
+        return self.difference
 
 
 def check(statistics: Statistics) -> Readiness:
     """Check that a server has a leader, a vote and a working disk, and is nearly caught up."""
     behind = statistics.cluster_commit - statistics.applied
     return Readiness(
-        ready=not (why := _problem(statistics, behind)),
-        why=why,
+        ready=not (reason := _not_ready_reason(statistics, behind)),
+        why=reason,
         server=statistics.id,
         role=statistics.role.value,
         leader=statistics.leader,
         term=statistics.term,
         applied=statistics.applied,
         behind=behind,
-        difference=str(statistics.difference or ""),
+        difference=str(statistics.divergence or ""),
     )
 
 
-def _problem(statistics: Statistics, behind: int) -> str:
+def _not_ready_reason(statistics: Statistics, behind: int) -> str:
     if statistics.removed:
         return "this server was removed from the cluster"
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
-    if statistics.difference is not None and not statistics.difference.outvoted:
-        return f"{statistics.difference}. {END_A_TIE}"
-    if statistics.difference is not None:
+    if statistics.divergence is not None and not statistics.divergence.is_decided:
+        return f"{statistics.divergence}. {END_A_TIE}"
+    if statistics.divergence is not None:
         return (
-            f"{statistics.difference}. It repairs itself once it runs the leader's code, so undo "
+            f"{statistics.divergence}. It repairs itself once it runs the leader's code, so undo "
             f"or complete a rollout. {CHOOSE_A_STATE}"
         )
     if statistics.needs_state:
         return "this code cannot compute the state from the log, so it waits for the leader's state"
     if statistics.leader is None:
-        return _why_no_leader(statistics)
+        return _no_leader_reason(statistics)
     if not statistics.caught_up:
         return f"receiving the state: {behind} entries behind"
     if behind > BEHIND_MAX and not statistics.keeps_up:
@@ -100,7 +105,7 @@ def _problem(statistics: Statistics, behind: int) -> str:
     return NOT_COMPARED if statistics.awaits_agreement else ""
 
 
-def _why_no_leader(statistics: Statistics) -> str:
+def _no_leader_reason(statistics: Statistics) -> str:
     if statistics.stopped:
         return "this server has stopped"
     if statistics.lost:

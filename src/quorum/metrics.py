@@ -103,13 +103,13 @@ class ServerCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """See `prometheus_client.registry.Collector.collect`."""
-        yield from _of_statistics(self._server.statistics())
+        yield from _statistics_metrics(self._server.statistics())
         text = "Version of quorumkit's own replicated code in use; 0 for a low-level state machine."
         yield _gauge("library_version", text, self._server.id, self._server.library_version)
-        yield from _of_counters(self._server.id, self._server.counters())
-        yield from _of_calls(self._server.id, call_meters(self._server))
+        yield from _counter_metrics(self._server.id, self._server.counters())
+        yield from _call_metrics(self._server.id, call_meters(self._server))
         if expiry := certificate_expiry(self._server):
-            yield _of_certificates(self._server.id, expiry)
+            yield _certificate_metrics(self._server.id, expiry)
 
 
 @contextmanager
@@ -119,7 +119,7 @@ def exported(server: Server | ServerFacade[Any], registry: CollectorRegistry) ->
         yield
 
 
-def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
+def _statistics_metrics(statistics: Statistics) -> Iterator[Metric]:
     server = statistics.id
     for name, text in GAUGES.items():
         yield _gauge(name, text, server, getattr(statistics, name))
@@ -131,12 +131,12 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     )
     text = "Voters that do not answer this server; 0 for a follower with a leader."
     yield _gauge("silent_voters", text, server, len(statistics.silent))
-    text = "0 normally; 1 in a tie; 2 while this server is outvoted."
-    difference = statistics.difference
-    yield _gauge("state_differs", text, server, 1 + difference.outvoted if difference else 0)
+    text = "0 normally; 1 in a tie; 2 while this server has diverged."
+    divergence = statistics.divergence
+    yield _gauge("state_differs", text, server, 1 + divergence.is_decided if divergence else 0)
     text = "1 while the state cannot be saved, so that backups fail and the log grows; else 0."
     yield _gauge("state_not_saved", text, server, bool(statistics.why_not_saved))
-    found = statistics.last_difference
+    found = statistics.last_divergence
     text = "entry whose answers here may have been wrong; 0 if none. It stays after a repair."
     yield _gauge("difference_first_index", f"The first {text}", server, found.first if found else 0)
     yield _gauge("difference_last_index", f"The last {text}", server, found.last if found else 0)
@@ -154,7 +154,7 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     yield match
 
 
-def _of_counters(server: str, counters: Counters) -> Iterator[Metric]:
+def _counter_metrics(server: str, counters: Counters) -> Iterator[Metric]:
     for field in attrs.fields(Counters):
         name = field.name
         metric = CounterMetricFamily(f"quorum_{name}", COUNTERS[name], labels=("server",))
@@ -162,7 +162,7 @@ def _of_counters(server: str, counters: Counters) -> Iterator[Metric]:
         yield metric
 
 
-def _of_calls(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
+def _call_metrics(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
     text = "The time that calls of `do` and `read` have taken, including failed ones."
     latency = HistogramMetricFamily("quorum_call_seconds", text, labels=("server", "call"))
     text = "Calls of `do` and `read` that have failed, or were cancelled."
@@ -177,7 +177,7 @@ def _of_calls(server: str, meters: Mapping[str, CallMeter]) -> Iterator[Metric]:
     yield errors
 
 
-def _of_certificates(server: str, expiry: CertificateExpiry) -> Metric:
+def _certificate_metrics(server: str, expiry: CertificateExpiry) -> Metric:
     metric = GaugeMetricFamily(f"quorum_{EXPIRY_METRIC}", EXPIRY_HELP)
     for seconds, labels in expiry.samples():
         metric.add_sample(metric.name, {"server": server} | labels, seconds)

@@ -22,7 +22,7 @@ from typing import Final, cast
 import trio
 
 from quorum import health
-from quorum._application import SIGNAL_STATUS, Application, Witness
+from quorum._application import SIGNAL_STATUS, Application, BroadcastDetector
 from quorum._loading import load_object
 from quorum._log import log_event
 from quorum._remote.client import SERVERS_VARIABLE, TLS_VARIABLES
@@ -31,7 +31,7 @@ from quorum.errors import ConfigError, QuorumError
 from quorum.monitoring import serve_monitoring
 from quorum.net._tcp import TcpLinks
 from quorum.settings import Settings
-from quorumkit._durable_files import fixed_path
+from quorumkit._durable_files import absolute_path
 from quorumkit._net.addresses import WILDCARDS, Address, format_address, parse_address
 from quorumkit._system import (
     RELOAD_SIGNALS,
@@ -87,9 +87,9 @@ async def run_program(
     """
     if command and not shutil.which(command[0]):
         raise ConfigError(f"{command[0]} is not a program: install it, or give its full path")
-    witness = Witness()
-    program = _Program(command or (), witness)
-    with trio.open_signal_receiver(*program.caught) as signals, closing(witness):
+    broadcast_detector = BroadcastDetector()
+    program = _Program(command or (), broadcast_detector)
+    with trio.open_signal_receiver(*program.caught) as signals, closing(broadcast_detector):
         async with background_tasks() as outer_tasks, AsyncExitStack() as after_server:
             outer_tasks.start_soon(program.handle, signals)
             with program.starting:
@@ -108,8 +108,8 @@ async def run_program(
 class _Program:
     """Decides what each signal means before, during and after the run of the application."""
 
-    def __init__(self, command: Sequence[str], witness: Witness) -> None:
-        self._command, self._witness = command, witness
+    def __init__(self, command: Sequence[str], broadcast_detector: BroadcastDetector) -> None:
+        self._command, self._broadcast_detector = command, broadcast_detector
         wanted = forwardable_signals() if command else (*ENDING_SIGNALS, *signals_named("SIGUSR1"))
         self._ignored = {each for each in wanted if signal.getsignal(each) == signal.SIG_IGN}
         self.caught = set(wanted) - self._ignored.intersection(RELOAD_SIGNALS)  # as under `nohup`
@@ -135,7 +135,9 @@ class _Program:
             self.stopping.set()
         if number in RELOAD_SIGNALS:  # a reload would leave the server with the old release
             application.send(signal.SIGTERM)
-        elif not (await self._witness.has_received(number) and application.is_in_our_group()):
+        elif not (
+            await self._broadcast_detector.has_received(number) and application.is_in_our_group()
+        ):
             application.send(number)
         elif number in SUSPEND_SIGNALS:  # Ctrl-Z: the shell waits for us, not for the application
             suspend(number)
@@ -144,14 +146,16 @@ class _Program:
         """Wait for the server, however long it takes. Return False if a signal stops it first."""
         reported = ""
         for polls in count(1):
-            if self.stopping.is_set() or not (why := health.check(server.statistics()).why):
+            if self.stopping.is_set() or not (reason := health.check(server.statistics()).why):
                 break
-            if polls % POLLS_PER_REPORT == 0 and why != reported:
+            if polls % POLLS_PER_REPORT == 0 and reason != reported:
                 text = (
                     "%(program)s starts when its server is ready, which it is not yet: %(reason)s"
                 )
-                log_event(WARNING, "application_waits", text, program=self._command[0], reason=why)
-                reported = why
+                log_event(
+                    WARNING, "application_waits", text, program=self._command[0], reason=reason
+                )
+                reported = reason
             await trio.sleep(READY_POLL_SECONDS)
         return not self.stopping.is_set()
 
@@ -161,7 +165,7 @@ class _Program:
         """Start the application, wait for its exit, and set `status`."""
         application = self._application = Application(self._command, variables, self._ignored)
         after_server.push_async_callback(application.stop)  # in case the server fails
-        self._witness.start(self.caught)
+        self._broadcast_detector.start(self.caught)
         async with background_tasks() as tasks:
             tasks.start_soon(self._save_while_stopping, server)
             if os.getpid() == 1:
@@ -183,11 +187,13 @@ class _Program:
         pause = SAVE_PAUSE_SECONDS_MIN
         while True:
             await trio.sleep(pause)
-            began, statistics = trio.current_time(), server.statistics()
-            if statistics.applied > statistics.snapshot_index and not statistics.difference:
+            started_at, statistics = trio.current_time(), server.statistics()
+            if statistics.applied > statistics.snapshot_index and not statistics.divergence:
                 with suppress(QuorumError):  # the server logs why it cannot save
                     await server.take_snapshot()
-            pause = max(SAVE_PAUSE_SECONDS_MIN, SAVE_PAUSE_FACTOR * (trio.current_time() - began))
+            pause = max(
+                SAVE_PAUSE_SECONDS_MIN, SAVE_PAUSE_FACTOR * (trio.current_time() - started_at)
+            )
 
 
 def _variables(server: Server, settings: Settings) -> dict[str, str]:
@@ -200,8 +206,8 @@ def _variables(server: Server, settings: Settings) -> dict[str, str]:
     if settings.secret is not None:
         variables[VARIABLE] = settings.secret
     elif settings.secret_file is not None:
-        variables[FILE_VARIABLE] = str(fixed_path(settings.secret_file))
+        variables[FILE_VARIABLE] = str(absolute_path(settings.secret_file))
     elif (tls := settings.tls) is not None:
-        files = (str(fixed_path(file)) for file in (tls.certificate, tls.key, tls.authority))
+        files = (str(absolute_path(file)) for file in (tls.certificate, tls.key, tls.authority))
         variables.update(zip(TLS_VARIABLES, files, strict=True))
     return variables

@@ -43,9 +43,9 @@ from quorum.errors import ConfigError
 from quorum.net._addresses import is_local
 from quorum.net._tcp import TcpLinks
 from quorum.net._tls import Tls, choose_tls
+from quorum.storage._bootstrap import is_bootstrap_requested, is_new, remove_init_file
 from quorum.storage._disk import RealDisk
-from quorum.storage._founding import forget_init, is_new, wants_to_found
-from quorum.storage._journal_files import first_opening
+from quorum.storage._journal_files import first_segment_header
 from quorum.storage._journal_storage import JournalStorage
 from quorumkit._net.addresses import (
     WILDCARDS,
@@ -158,7 +158,7 @@ class Settings:
     """Addresses (`host:port`) of servers in the cluster to join; may include this server."""
 
     @listen.default
-    def _usual_listen(self) -> str:
+    def _default_listen(self) -> str:
         own = self.members.get(self.name, "")
         try:
             host, port = parse_address(str(own))
@@ -184,7 +184,7 @@ class Settings:
 
     def parts(self, *, await_founders: bool = False) -> Parts:
         """Return new arguments for `open_server`; see `TcpLinks`. No file is opened yet."""
-        storage = _CheckedJournal(self, self._founders())
+        storage = _CheckedJournal(self, self._initial_members())
         links = TcpLinks(
             self.name,
             self.cluster,
@@ -198,11 +198,11 @@ class Settings:
         )
         return Parts(storage=storage, links=links, config=self.raft)
 
-    def _founders(self) -> Members | None:
-        """Return the members with which this server founds a cluster; None if it founds none."""
+    def _initial_members(self) -> Members | None:
+        """Return the members with which this server bootstraps a cluster, if it does."""
         if self.name in self.members and not self.join:
             return Members(voters=tuple(self.members), addresses=tuple(self.members.items()))
-        if wants_to_found(self.directory):
+        if is_bootstrap_requested(self.directory):
             address = self.members.get(self.name, self.listen)
             return Members(voters=(self.name,), addresses=((self.name, address),))
         return None
@@ -210,10 +210,12 @@ class Settings:
     async def check_cluster(self) -> None:
         """Raise `ConfigError` if the server would have no cluster. Call this before `parts`."""
         if self.join:
-            if wants_to_found(self.directory) and await _check_seeds(self, Members()):
-                forget_init(self.directory)  # a cluster exists already
+            if is_bootstrap_requested(self.directory) and await _check_seeds(self, Members()):
+                remove_init_file(self.directory)  # a cluster exists already
         # A server that was given a name may wait to be added.
-        elif self.name == self.listen and is_new(self.directory) and self._founders() is None:
+        elif (
+            self.name == self.listen and is_new(self.directory) and self._initial_members() is None
+        ):
             raise ConfigError(
                 f"this server has not started, because {self.directory} has no data, and no "
                 f"cluster is given. To add it to a cluster, give it `join`. To found a new "
@@ -222,7 +224,7 @@ class Settings:
 
     async def join_cluster(self, server: Server, links: TcpLinks) -> None:
         """Join the cluster if `join` is set. Run as a background task while the server runs."""
-        forget_init(self.directory)  # the journal has the founder now
+        remove_init_file(self.directory)  # the journal has the initial voter now
         await Joiner(server, links, self.join).run()
 
     def check_protection(self) -> None:
@@ -243,20 +245,23 @@ class Settings:
 class _CheckedJournal(JournalStorage):
     """Refuses to load for another cluster than that of `join`, so its server answers nothing."""
 
-    def __init__(self, settings: Settings, founders: Members | None) -> None:
+    def __init__(self, settings: Settings, initial_members: Members | None) -> None:
         super().__init__(
-            settings.directory, node=settings.name, cluster=settings.cluster, members=founders
+            settings.directory,
+            node=settings.name,
+            cluster=settings.cluster,
+            members=initial_members,
         )
         self._settings = settings
 
     async def load(self) -> Recovered:
         """See `JournalStorage.load`. Also raises `ConfigError`."""
-        found = await super().load()
+        loaded = await super().load()
         if self._settings.join:
-            ours = Log(found.mark, found.entries, found.base_term).members
+            ours = Log(loaded.mark, loaded.entries, loaded.base_term).members
             if ours.cluster_id:
                 await _check_seeds(self._settings, ours)
-        return found
+        return loaded
 
 
 async def _check_seeds(settings: Settings, ours: Members) -> bool:
@@ -278,29 +283,29 @@ def load_settings(
             setting and its valid values.
 
     """
-    found, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
-    found.pop("servers", None)  # that variable is for clients
+    loaded, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
+    loaded.pop("servers", None)  # that variable is for clients
     if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
-        from_table(Config, found.get("raft", {}), f"{source}: raft", error=ConfigError)
-    found |= _secret_settings(given)
+        from_table(Config, loaded.get("raft", {}), f"{source}: raft", error=ConfigError)
+    loaded |= _secret_settings(given)
     for name, value in given.items():
         if isinstance(value, dict) and name in TABLES:
-            found[name] = found.get(name, {}) | value
+            loaded[name] = loaded.get(name, {}) | value
         elif value is not None:
-            found[name] = value
+            loaded[name] = value
     for name, kind in TABLES.items():
-        if name in found and not isinstance(found[name], kind):
-            found[name] = from_table(kind, found[name], f"{source}: {name}", error=ConfigError)
-    found.setdefault("cluster", default_cluster)
-    if "name" not in found and "directory" in found:
-        found = _defaults_without_name(found) | found
-    needs_no_members = "listen" in found or "join" in found
+        if name in loaded and not isinstance(loaded[name], kind):
+            loaded[name] = from_table(kind, loaded[name], f"{source}: {name}", error=ConfigError)
+    loaded.setdefault("cluster", default_cluster)
+    if "name" not in loaded and "directory" in loaded:
+        loaded = _defaults_without_name(loaded) | loaded
+    needs_no_members = "listen" in loaded or "join" in loaded
     for name in ("directory", "name") if needs_no_members else ("directory", "members", "name"):
-        if name not in found:
+        if name not in loaded:
             raise ConfigError(
                 f"{name} is missing: give it as an argument, or set {PREFIX}{name.upper()}"
             )
-    settings: Settings = from_table(Settings, found, f"the arguments, {source}", error=ConfigError)
+    settings: Settings = from_table(Settings, loaded, f"the arguments, {source}", error=ConfigError)
     return settings
 
 
@@ -314,30 +319,30 @@ def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _defaults_without_name(found: Mapping[str, Any]) -> dict[str, Any]:
+def _defaults_without_name(loaded: Mapping[str, Any]) -> dict[str, Any]:
     """Return the name of a server that was given none, and the defaults that go with it."""
-    directory, listen = _directory(found["directory"]), found.get("listen", ONLY_ADDRESS)
-    opening = first_opening(RealDisk(), directory)
-    members = parse_members(found.get("members", {}))
-    listed = next((name for name, at in members.items() if at == found.get("listen")), None)
-    if listed and (opening is None or opening.node in members):
+    directory, listen = _directory(loaded["directory"]), loaded.get("listen", ONLY_ADDRESS)
+    header = first_segment_header(RealDisk(), directory)
+    members = parse_members(loaded.get("members", {}))
+    listed = next((name for name, at in members.items() if at == loaded.get("listen")), None)
+    if listed and (header is None or header.node in members):
         return {"name": listed}  # so the storage refuses a copy of another member's directory
-    if "members" in found and "join" not in found:
-        return {"name": opening.node} if opening else {}
-    if "join" in found and "listen" not in found:
+    if "members" in loaded and "join" not in loaded:
+        return {"name": header.node} if header else {}
+    if "join" in loaded and "listen" not in loaded:
         raise ConfigError("listen is missing: give a server with `join` its own host:port")
-    if opening is not None:
-        return {"name": opening.node, "listen": listen}
+    if header is not None:
+        return {"name": header.node, "listen": listen}
     host, port = _parse_address(listen, "listen")
     is_unique = host not in WILDCARDS and port != 0
-    if "join" not in found and is_local((host, port)):
+    if "join" not in loaded and is_local((host, port)):
         return {"name": ONLY_NAME, "members": {ONLY_NAME: listen}}
-    if not is_unique and "join" in found:
+    if not is_unique and "join" in loaded:
         raise ConfigError(
             f"name is missing, and {listen} does not tell this server from others: give it a name, "
             f"or listen on the address at which the others reach it"
         )
-    if not is_unique and wants_to_found(directory):
+    if not is_unique and is_bootstrap_requested(directory):
         return {"name": ONLY_NAME}
     return {"name": listen}  # so it is the same member with an empty disk
 

@@ -7,7 +7,7 @@ from typing import Never
 ROUNDING = 1e-6
 """A time that is at most this many seconds before the last one counts as equal to it."""
 
-HALF_DONE = "The step is only partly done: discard this core, and correct its driver"
+DISCARD_HINT = "The step is only partly done: discard this core, and correct its driver"
 """The end of each error that a core raises in the middle of a step."""
 
 
@@ -22,9 +22,9 @@ def invalid_time(now: float, last: float) -> ValueError:
 def foreign(value: object, expected: str) -> TypeError:
     """Return the error for an object that the core does not know."""
     kind = type(value)
-    return TypeError(f"a {kind.__module__}.{kind.__qualname__} is not {expected}. {HALF_DONE}")
+    return TypeError(f"a {kind.__module__}.{kind.__qualname__} is not {expected}. {DISCARD_HINT}")
 
 
-def refuse_foreign(value: Never, expected: str) -> Never:
+def raise_unknown_type(value: Never, expected: str) -> Never:
     """Raise `foreign`. As with `assert_never`, the type checker proves that no case is missing."""
     raise foreign(value, expected)

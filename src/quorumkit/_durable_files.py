@@ -17,7 +17,7 @@ def check_replaceable(path: Path) -> None:
         )
 
 
-def unfinished_path(path: Path) -> Path:
+def temporary_path(path: Path) -> Path:
     """Return a random sibling path that collides with no user file or other writer."""
     return path.with_name(f"{path.name}.{os.urandom(6).hex()}.new")
 
@@ -33,21 +33,21 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644, shared: bool = 
         OSError: the file still has its old contents.
 
     """
-    unfinished = unfinished_path(path) if shared else path.with_name(f"{path.name}.tmp")
+    temporary = temporary_path(path) if shared else path.with_name(f"{path.name}.tmp")
     try:
-        descriptor = open_file(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+        descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             file.flush()
             sync_file(file.fileno())
-        unfinished.replace(path)
+        temporary.replace(path)
     except BaseException:
         with suppress(OSError):
-            unfinished.unlink()
+            temporary.unlink()
         raise
     sync_directory(path.parent)
 
 
-def fixed_path(path: str | os.PathLike[str]) -> Path:
+def absolute_path(path: str | os.PathLike[str]) -> Path:
     """Return a path that outlasts a change of the working directory, with `~` expanded."""
     return Path(path).expanduser().absolute()

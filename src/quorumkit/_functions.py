@@ -27,12 +27,12 @@ class Binder:
     """Names the arguments of calls, several times faster than `inspect.Signature.bind`."""
 
     def __init__(self, signature: inspect.Signature) -> None:
-        self._signature, every = signature, signature.parameters.values()
-        self._positional = [one.name for one in every if one.kind is one.POSITIONAL_OR_KEYWORD]
-        self._defaults = {one.name: one.default for one in every}
-        self._required = {one.name for one in every if one.default is one.empty}
+        self._signature, parameters = signature, signature.parameters.values()
+        self._positional = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
+        self._defaults = {one.name: one.default for one in parameters}
+        self._required = {one.name for one in parameters if one.default is one.empty}
         self._has_only_names = all(
-            one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in every
+            one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in parameters
         )
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -44,6 +44,6 @@ class Binder:
         has_no_others = len(given) == len(args) + len(kwargs) and len(bound) == len(self._defaults)
         if self._has_only_names and has_no_others and given.keys() >= self._required:
             return bound
-        unusual = self._signature.bind(*args, **kwargs)
-        unusual.apply_defaults()
-        return unusual.arguments
+        fallback = self._signature.bind(*args, **kwargs)
+        fallback.apply_defaults()
+        return fallback.arguments

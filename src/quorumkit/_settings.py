@@ -67,13 +67,13 @@ def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
         name = variable.removeprefix(prefix).lower()
         table, _, rest = name.partition("_")
         if table in tables:
-            found.setdefault(table, {})[rest] = _value(text)
+            found.setdefault(table, {})[rest] = _parse_value(text)
         else:
             found[name] = text
     return found
 
 
-def _value(text: str) -> Any:
+def _parse_value(text: str) -> Any:
     """Parse a string as a number or a boolean if possible; otherwise return it unchanged."""
     try:
         return tomllib.loads(f"value = {text}")["value"]

@@ -62,13 +62,13 @@ NEW_PROCESS_GROUP: Final = 0x200 if IS_WINDOWS else 0
 _INTERRUPT_SECONDS: Final = 0.1
 """The longest time for which a waiting thread overlooks Ctrl-C on Windows."""
 _WINSOCK_ERRORS: Final = range(10_000, 12_000)
-_SEEKING: Final = Lock()
+_SEEK_LOCK: Final = Lock()
 """Makes a seek and the following read or write one step, on a system without `pread`."""
 
 DEFAULT_SWITCH_SECONDS: Final = 0.005
 SWITCH_SECONDS: Final = 0.0002
 
-_SWITCHING: Final[list[None]] = []
+_SHORT_INTERVAL_USERS: Final[list[None]] = []
 """One item for each server that uses the shortened interval. Any thread may change a list."""
 
 
@@ -83,20 +83,20 @@ def switch_threads_often() -> None:
 
 
 @contextmanager
-def switching_often_in_thread() -> Iterator[None]:
+def short_switch_interval() -> Iterator[None]:
     """Shorten the interval for a server outside the main thread, unless the application set one."""
     is_default = isclose(sys.getswitchinterval(), DEFAULT_SWITCH_SECONDS)
-    if current_thread() is main_thread() or not (is_default or _SWITCHING):
+    if current_thread() is main_thread() or not (is_default or _SHORT_INTERVAL_USERS):
         yield
         return
-    _SWITCHING.append(None)
+    _SHORT_INTERVAL_USERS.append(None)
     if is_default:
         switch_threads_often()
     try:
         yield
     finally:
-        _SWITCHING.pop()
-        if not _SWITCHING and isclose(sys.getswitchinterval(), SWITCH_SECONDS):
+        _SHORT_INTERVAL_USERS.pop()
+        if not _SHORT_INTERVAL_USERS and isclose(sys.getswitchinterval(), SWITCH_SECONDS):
             sys.setswitchinterval(DEFAULT_SWITCH_SECONDS)
 
 
@@ -147,7 +147,7 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
     """Write at an offset; return how many bytes the system has taken."""
     if hasattr(os, "pwrite"):
         return os.pwrite(descriptor, data, offset)
-    with _SEEKING:
+    with _SEEK_LOCK:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, data)
 
@@ -156,7 +156,7 @@ def read_at(descriptor: int, size: int, offset: int) -> bytes:
     """Read at most `size` bytes at an offset. Several threads may read one file."""
     if hasattr(os, "pread"):
         return os.pread(descriptor, size, offset)
-    with _SEEKING:
+    with _SEEK_LOCK:
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.read(descriptor, size)
 
@@ -269,7 +269,7 @@ def keep_alive(stream: trio.SocketStream) -> None:
                 stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
-_not_for_children: WeakSet[socket.socket | trio.socket.SocketType | FileIO] = WeakSet()
+_close_after_fork: WeakSet[socket.socket | trio.socket.SocketType | FileIO] = WeakSet()
 
 
 def close_in_children(held: object) -> None:
@@ -278,13 +278,13 @@ def close_in_children(held: object) -> None:
     So a connection, a port or a lock is released when this process dies, even if a child lives on.
     """
     if isinstance(held, trio.SocketStream | trio.SocketListener):
-        _not_for_children.add(held.socket)
+        _close_after_fork.add(held.socket)
     elif isinstance(held, socket.socket | FileIO):
-        _not_for_children.add(held)
+        _close_after_fork.add(held)
 
 
 def _close_inherited() -> None:
-    for one in _not_for_children:
+    for one in _close_after_fork:
         with suppress(OSError):  # it is closed already
             if isinstance(one, FileIO):
                 one.close()

@@ -19,8 +19,8 @@ from zlib import crc32
 
 import trio
 
-from quorumkit._dialler.on_trio import look_up
-from quorumkit._dialler.policy import LOOKUP_SECONDS_MAX
+from quorumkit._dialer.on_trio import look_up
+from quorumkit._dialer.policy import LOOKUP_SECONDS_MAX
 from quorumkit._net.addresses import check_address, format_address, is_srv_name, parse_address
 from quorumkit._net.listeners import plain_host
 from rumor._core.messages import Address
@@ -97,29 +97,29 @@ async def _resolve(seed: Seed) -> list[Address]:
     if callable(seed):
         return await _resolve_any(await _discover(seed))
     if isinstance(seed, str) and is_srv_name(seed):
-        return await _resolve_any(await _look_up_service(seed))
+        return await _resolve_any(await _look_up_srv(seed))
     return await _look_up_host(parse_address(seed) if isinstance(seed, str) else seed)
 
 
 async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
     """Resolve several seeds in parallel; fail only if none has an address."""
     found: list[Address] = []
-    problems: list[str] = []
+    errors: list[str] = []
 
-    async def one(seed: Seed) -> None:
+    async def resolve_one(seed: Seed) -> None:
         try:
             found.extend(await _resolve(seed))
         except ResolveError as error:
-            problems.append(f"{seed_text(seed)}: {error}")
+            errors.append(f"{seed_text(seed)}: {error}")
         else:
             scope = nursery.cancel_scope
             scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_SECONDS)
 
     async with trio.open_nursery() as nursery:
         for seed in seeds:
-            nursery.start_soon(one, seed)
+            nursery.start_soon(resolve_one, seed)
     if not found:
-        raise ResolveError("; ".join(problems) or "it has no members now")
+        raise ResolveError("; ".join(errors) or "it has no members now")
     return found
 
 
@@ -138,7 +138,7 @@ async def _look_up_host(address: Address) -> list[Address]:
     return [(plain_host(host), address[1]) for host in hosts]
 
 
-async def _look_up_service(name: str) -> list[Seed]:
+async def _look_up_srv(name: str) -> list[Seed]:
     """Return host and port of each SRV record, those with the best priority first."""
     try:
         import dns.asyncresolver  # noqa: PLC0415  # an optional dependency

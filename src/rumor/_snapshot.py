@@ -122,27 +122,27 @@ def read(data: bytes) -> Snapshot:
     snapshot = Snapshot()
     if not data.startswith(MAGIC):
         raise ProtocolError("not a member snapshot: it begins with other bytes")
-    at = len(MAGIC)
-    while at < len(data):
+    offset = len(MAGIC)
+    while offset < len(data):
         try:
-            record, end = _record_at(data, at)
+            record, end = _record_at(data, offset)
             snapshot.apply(record)
         except ProtocolError:  # usually a write that was interrupted
             break
-        at = end
+        offset = end
     return snapshot
 
 
-def _record_at(data: bytes, at: int) -> tuple[Record, int]:
+def _record_at(data: bytes, offset: int) -> tuple[Record, int]:
     """Return the record that begins at this position, and the position after it."""
-    length = int.from_bytes(data[at : at + 4], "big")
-    end = at + HEAD_BYTES + length
-    body = data[at + HEAD_BYTES : end]
+    length = int.from_bytes(data[offset : offset + 4], "big")
+    end = offset + HEAD_BYTES + length
+    body = data[offset + HEAD_BYTES : end]
     if length > RECORD_BYTES_MAX:
         raise ProtocolError(f"a record of {length} bytes, the limit is {RECORD_BYTES_MAX}")
     if end > len(data):
         raise ProtocolError("an incomplete record")
-    if crc32(body) != int.from_bytes(data[at + 4 : at + HEAD_BYTES], "big"):
+    if crc32(body) != int.from_bytes(data[offset + 4 : offset + HEAD_BYTES], "big"):
         raise ProtocolError("a record with a wrong checksum")
     item = loads(body)
     return tuple(item) if type(item) is list else (), end
@@ -158,7 +158,7 @@ class SnapshotFile:
     def __init__(self, path: Path, *, cluster: str, name: Name) -> None:
         self.path = path
         self._size = self._compact_size = 0
-        self._is_broken = False
+        self._needs_rewrite = False
         try:
             data = path.read_bytes()
         except FileNotFoundError:
@@ -185,29 +185,29 @@ class SnapshotFile:
         for record in records:
             self.state.apply(record)
         data = pack(records)
-        is_long = self._size + len(data) > max(COMPACT_BYTES_MIN, 2 * self._compact_size)
-        if self._is_broken or self._size == 0 or is_long:
+        needs_compaction = self._size + len(data) > max(COMPACT_BYTES_MIN, 2 * self._compact_size)
+        if self._needs_rewrite or self._size == 0 or needs_compaction:
             self.rewrite()
             return
-        self._is_broken = True  # in case the write fails: the last record may be incomplete
+        self._needs_rewrite = True  # in case the write fails: the last record may be incomplete
         with self.path.open("ab", buffering=0) as file:
             _write_all(file.fileno(), data)
-        self._is_broken = False
+        self._needs_rewrite = False
         self._size += len(data)
 
     def rewrite(self) -> None:
         """Write the shortest list of records to another file, which replaces this one."""
-        self._is_broken = True
+        self._needs_rewrite = True
         data = MAGIC + pack(self.state.compact())
-        beside = self.path.with_name(self.path.name + ".new")
-        with beside.open("wb", buffering=0) as file:
+        temporary = self.path.with_name(self.path.name + ".new")
+        with temporary.open("wb", buffering=0) as file:
             _write_all(file.fileno(), data)
             sync_file(file.fileno())
-        beside.replace(self.path)
+        temporary.replace(self.path)
         with suppress(OSError):  # some file systems cannot; a crash may bring back the old file
             sync_directory(self.path.parent)
         self._size = self._compact_size = len(data)
-        self._is_broken = False
+        self._needs_rewrite = False
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

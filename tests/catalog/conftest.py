@@ -22,7 +22,7 @@ from tests.catalog.stores import Store
 if TYPE_CHECKING:
     from catalog import Agent
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 """A generous timeout in seconds, for busy machines."""
 
 
@@ -61,7 +61,7 @@ class Agents:
         for name in ("s1", "s2", "s3"):
             join = [servers["s1"].address] if servers else []
             servers[name] = await self.start_server(name, bootstrap_expect=3, join=join, **settings)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             for server in servers.values():
                 await server.wait_leader()
         return servers
@@ -102,7 +102,7 @@ def eventually() -> Callable[[Callable[[], Awaitable[bool]]], Awaitable[None]]:
     """Wait until something holds."""
 
     async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             while not await holds():  # noqa: ASYNC110 - conditions have no event
                 await trio.sleep(0.02)
 

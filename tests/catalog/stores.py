@@ -12,7 +12,7 @@ import attrs
 import quorum
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
-from quorum._machine.running import Running, context_of
+from quorum._machine.running import RunningCommand, context_of
 from quorum._objects.guarded import check_call, run_as
 from quorum._objects.topics import Topic, noting_reads
 
@@ -50,7 +50,7 @@ class Store:
         call, part = self._checked(command, args, kwargs, is_command=True)
         self.index, self.changed = self.index + 1, set()
         call = attrs.evolve(call, at=quorum.Moment(self.index, self.time), term=self.term)
-        context = context_of(Running(call.at, changed=self.changed))
+        context = context_of(RunningCommand(call.at, changed=self.changed))
         return context.run(run_as, call, command, part, *args, **kwargs)
 
     def read(
@@ -70,7 +70,7 @@ class Store:
                 at = quorum.Moment(self.index, self.time)
                 call = quorum.Call("", path, type(part).tick, {}, self.state, True, at)
                 call = attrs.evolve(call, term=self.term)
-                context_of(Running(at, changed=self.changed)).run(run_as, call, part.tick)
+                context_of(RunningCommand(at, changed=self.changed)).run(run_as, call, part.tick)
 
     def copy(self) -> Store:
         """Return another replica, which is restored from a snapshot of this one."""

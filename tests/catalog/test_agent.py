@@ -37,7 +37,7 @@ def contents(directory: Path) -> list[tuple[Path, bytes]]:
     return sorted((path, path.read_bytes()) for path in directory.rglob("*") if path.is_file())
 
 
-async def test_a_service_is_found_once_it_reports_and_not_when_it_falls_silent(eventually):
+async def test_a_ttl_service_is_healthy_after_a_heartbeat_and_not_after_its_ttl(eventually):
     """A TTL check passes with the heartbeat, and turns critical by itself."""
     async with open_catalog(DEV) as agent:
         await agent.register(Service("web", port=80, checks=[TtlCheck(0.5)]))
@@ -75,7 +75,7 @@ async def test_a_service_that_stays_critical_is_removed():
         assert web.view.instances == ()
 
 
-async def test_a_block_registers_for_as_long_as_it_lasts():
+async def test_a_service_is_registered_for_the_duration_of_the_with_block():
     """`registered` removes the service at its end."""
     async with open_catalog(DEV) as agent:
         async with agent.registered(Service("web")) as index:
@@ -168,7 +168,7 @@ async def test_a_check_id_belongs_to_one_service():
         assert {"a"} == set(await client.services()) - {SERVERS}
 
 
-async def test_errors_in_the_block_come_out_as_they_are():
+async def test_errors_in_the_with_block_propagate_unwrapped():
     """No exception group is made of them."""
     with pytest.raises(KeyError, match="mine"):
         async with (
@@ -213,7 +213,7 @@ async def test_data_survives_a_restart(tmp_path: Path):
         assert first["epoch"] == second["epoch"]
 
 
-async def test_a_taken_port_is_named(tmp_path: Path):
+async def test_a_port_in_use_is_named_in_the_error(tmp_path: Path):
     """This holds for TCP and for UDP."""
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
         with socket.socket(socket.AF_INET, kind) as taken:

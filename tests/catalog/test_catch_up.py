@@ -26,7 +26,7 @@ async def test_an_unsupported_field_is_refused_before_the_bootstrap(agents):
 
 
 @pytest.mark.parametrize(("entry_seconds", "snapshots"), [(0.0, 0), (0.1, 1)])
-async def test_a_server_gets_whichever_is_cheaper(
+async def test_catch_up_uses_the_cheaper_of_log_and_snapshot(
     autojump_clock, monkeypatch, entry_seconds, snapshots
 ):
     """Its campaign at the start does not disturb the leader."""
@@ -49,7 +49,7 @@ async def test_a_server_gets_whichever_is_cheaper(
         assert term == leader.raft.statistics().term
 
 
-async def test_a_shared_pause_changes_nothing(autojump_clock):
+async def test_a_pause_of_all_servers_changes_nothing(autojump_clock):
     """Neither Raft, gossip nor the autopilot takes it for a failure."""
     async with open_cluster(clients=0) as cluster:
         leader = await cluster.leader()

@@ -35,7 +35,7 @@ def test_the_expiry_is_read_in_both_encodings(tmp_path, year):
     assert x509.load_pem_x509_certificate(authority.cert_pem.bytes()).not_valid_after_utc == ca.time
 
 
-def test_the_authority_is_watched_too(tmp_path):
+def test_the_expiry_of_the_ca_certificate_is_monitored_too(tmp_path):
     """The certificate that has expired comes first."""
     certificates = issue(tmp_path, trustme.CA(), datetime(2030, 1, 1, tzinfo=UTC))
     expiry = CertificateExpiry("s1", lambda: certificates.expiries()[1].time.timestamp() - 60)

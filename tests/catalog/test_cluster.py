@@ -1,4 +1,4 @@
-"""Three servers and their clients: founding, forwarding, losing a leader, leaving."""
+"""Three servers and their clients: bootstrap, forwarding, losing a leader, leaving."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from catalog import (
 from catalog._node.lookups import Lookups
 from catalog._servers.options import ReadOptions
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 
 
 async def leader_of(servers):
     """Return the name of the leader."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         return await next(iter(servers.values())).wait_leader()
 
 
@@ -72,7 +72,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
         first = await anext(web)
         await agents.crash(lost)
         survivors = {name: server for name, server in servers.items() if name != lost}
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             index = await client.put("key", b"after the crash")
             assert lost != await leader_of(survivors)
             for number in range(3):
@@ -92,7 +92,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
 
         address = await client.info()
         servers[lost] = await agents.start_server(lost, join=[address["address"]])
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             await servers[lost].wait_leader()
         found = await servers[lost].get("key")
         assert found is not None
@@ -106,7 +106,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
 
 
 @pytest.mark.long
-async def test_the_services_of_a_dead_client_leave_the_healthy_ones(agents, eventually):
+async def test_the_services_of_a_dead_client_become_unhealthy(agents, eventually):
     """Gossip detects the failure, the leader records it, and subscribers see it."""
     servers = await agents.start_three()
     client = await agents.start("c1", join=[servers["s1"].address])
@@ -130,7 +130,7 @@ async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
     leaver = await leader_of(servers)
     others = [server for name, server in servers.items() if name != leaver]
     await servers[leaver].register(Service("web"))
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await servers[leaver].leave()
     await agents.crash(leaver)
 
@@ -209,7 +209,7 @@ async def test_other_clusters_are_refused(agents):
 
 
 @pytest.mark.long
-async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually):
+async def test_a_client_fails_over_when_its_agent_dies(agents, eventually):
     """Requests and subscriptions move to another agent; agent-local requests fail."""
     servers = await agents.start_three()
     lost = next(name for name in servers if name != "s1")
@@ -217,12 +217,12 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
         await anext(web)
 
         async def has_learned() -> bool:
-            return len(client._access._learned) == 3  # type: ignore[attr-defined]
+            return len(client._access._discovered_servers) == 3  # type: ignore[attr-defined]
 
         await eventually(has_learned)
         await agents.crash(lost)
         await servers["s1"].register(Service("web"))
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             change = await anext(web)
             found = await client.lookup("web")
 
@@ -249,7 +249,7 @@ async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, are_eq
         )
         found.append([one.service.port for one in reply.value.instances])
 
-    with trio.fail_after(3 * PATIENCE):  # each token needs a watch of its own
+    with trio.fail_after(3 * TEST_TIMEOUT):  # each token needs a watch of its own
         async with trio.open_nursery() as nursery:
             for number in range(count):
                 nursery.start_soon(wait, "" if are_equal else str(number))

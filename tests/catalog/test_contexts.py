@@ -101,7 +101,7 @@ async def test_a_refused_registration_deregisters_nothing(agent, autojump_clock)
     assert BOTH[:1] == agent.asked
 
 
-async def test_leaving_is_bounded(agent, autojump_clock):
+async def test_deregistration_on_exit_has_a_timeout(agent, autojump_clock):
     """Leaving has a timeout, and the agent completes the write later."""
     agent.slow.add(Deregister)
     begun = trio.current_time()
@@ -133,7 +133,7 @@ async def test_a_registration_is_repeated_after_a_restart_of_the_agent(agent, au
     assert 1 == len(set(agent.owners))
 
 
-async def test_later_blocks_have_later_owners(agent, autojump_clock):
+async def test_owner_ids_increase_with_each_registration(agent, autojump_clock):
     """This tells an agent which of two processes registered a service last."""
     async with agent.registered(WEB), agent.registered(WEB):
         pass

@@ -37,7 +37,7 @@ def release(letters):
 
 async def names_at(agent):
     """Return the rows of an agent's own replica."""
-    return await agent.node.server.replica.look(lambda it: it.names())
+    return await agent.node.server.replica.read_stale(lambda it: it.names())
 
 
 OLD, HARMLESS, CHECKED = release(0), release(1), release(3)
@@ -106,7 +106,7 @@ async def test_a_rollout_with_crashes_takes_the_state_from_the_leader(autojump_c
 async def test_the_last_server_with_the_right_state_completes_a_rollout(
     autojump_clock, monkeypatch
 ):
-    """It hands over to no outvoted server, and stops with a commit that it has not applied."""
+    """It hands over to no diverged server, and stops with a commit that it has not applied."""
     monkeypatch.setattr(Cluster, "compare", lambda _: None)  # the states differ on purpose
     async with open_cluster(OLD, clients=0) as cluster:
         await cluster.settle()
@@ -119,7 +119,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
             await last.do(add, name)
             await cluster.start(name, CHECKED)
             await trio.sleep(10)
-            assert name in raft.statistics().outvoted
+            assert name in raft.statistics().diverged
         async with loop_of(raft).applier.paused():
             with trio.move_on_after(0.1):
                 await last.do(add, "unanswered")

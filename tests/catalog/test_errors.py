@@ -5,7 +5,7 @@ from __future__ import annotations
 from catalog.errors import CallRefused, CatalogError, NotRegistered, ProtocolError, Refusal, Refused
 
 
-def test_one_root_catches_all() -> None:
+def test_all_errors_share_one_base_class() -> None:
     """Whatever a call raises on purpose is a CatalogError."""
     for error in (NotRegistered, ProtocolError, CallRefused):
         assert issubclass(error, CatalogError)

@@ -80,7 +80,7 @@ def test_a_wrong_type_has_a_descriptive_error(make: Callable[[], Any], words: st
         make()
 
 
-def test_limits_themselves_are_allowed() -> None:
+def test_values_at_the_limits_are_allowed() -> None:
     """The bounds are inclusive."""
     Service("x" * 1024, "x" * 960, port=65535, tags=["t"] * 1024, meta={"k" * 128: "v" * 512})
     PutKey("k" * 1024, bytes(VALUE_BYTES_MAX), flags=2**64 - 1)
@@ -95,12 +95,12 @@ def test_names_and_tags_may_hold_any_text() -> None:
     assert tags == Service("my service", "caf\u00e9\u3000\U0001f600", tags=tags).tags
 
 
-def test_output_is_cut() -> None:
+def test_output_is_truncated() -> None:
     """A check's output longer than the limit is cut, not refused: the result still counts."""
     assert len(clip("x" * 5000)) == 4096
 
 
-def test_metadata_is_copied_sorted_and_sealed() -> None:
+def test_metadata_is_copied_sorted_and_frozen() -> None:
     """Metadata neither follows the caller's dict nor can be edited, and is in one order."""
     theirs = {"b": "2", "a": "1"}
     meta = Service("web", meta=theirs).meta

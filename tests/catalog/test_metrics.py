@@ -88,7 +88,7 @@ async def test_servers_of_one_process_share_their_help_lines(agents):
     assert 2 == text.count("quorum_has_leader{")
 
 
-def test_a_node_of_threads_is_scraped_outside_trio(quorum_cluster):
+def test_a_blocking_agent_is_scraped_outside_trio(quorum_cluster):
     """`start_http_server` has threads of its own."""
     registry = CollectorRegistry()
     with exported(quorum_cluster(Registry, servers=1)["s1"], registry):

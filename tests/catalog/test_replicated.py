@@ -92,8 +92,8 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert "running" == (await operator.info())["state"]
 
 
-async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventually):
-    """They do not take part in Raft yet, so its search for a living cluster must not ask them."""
+async def test_a_single_server_bootstraps_while_others_wait_to_join(nursery, eventually):
+    """They do not take part in Raft yet, so its search for a live cluster must not ask them."""
     servers = Servers(nursery)
     servers.start("b")
 
@@ -111,7 +111,7 @@ async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventu
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_removed", [False, True])
-async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tmp_path, is_removed):
+async def test_a_wiped_server_in_bootstrap_mode_rejoins(nursery, eventually, tmp_path, is_removed):
     """It knows no other address. Its cluster calls it, also after it has been removed."""
     servers = Servers(nursery)
     gossip = evolve(FAST["gossip"], reconnect_interval=600.0)
@@ -153,7 +153,7 @@ async def test_a_learner_of_the_autopilot_is_not_ready(nursery, eventually):
     assert "its vote does not count yet" == why
 
 
-async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, caplog):
+async def test_the_surviving_server_reports_quorum_loss(nursery, eventually, caplog):
     """So does its health. The log names the command for the recovery. No second cluster starts."""
     servers = Servers(nursery)
     for name in "abc":
@@ -221,13 +221,13 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
         own = issue(name, "server.dc1.catalog")
         servers.start(name, bootstrap_expect=2, tls_ca=ca, tls_cert=own, tls_key=own, encrypt=key)
     seeds = [f"server.dc1.catalog={servers.addresses['a']}"]
-    user, stranger = issue("user.dc1.catalog"), issue("b", "server.dc2.catalog")
+    user, unauthorized = issue("user.dc1.catalog"), issue("b", "server.dc2.catalog")
 
     async with quorum.connect(seeds, tls=quorum.Tls(user, user, ca), timeout=40) as client:
         assert 1 == await client.do(Counter.add, 1)
     async with catalog.connect(servers.addresses["a"], trust=Trust(ca, user, user)) as operator:
         assert 2 == (await operator.call(Membership.change_keys)).members
-    for tls in (quorum.Tls(stranger, stranger, ca), None):
+    for tls in (quorum.Tls(unauthorized, unauthorized, ca), None):
         async with quorum.connect(seeds, tls=tls, timeout=0.5) as client:
             with pytest.raises(quorum.Unavailable):
                 await client.read(Counter.get)
@@ -331,7 +331,7 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
 
 
 @pytest.mark.long
-async def test_an_old_server_ends_when_it_hears_of_a_recovery(tmp_path):
+async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path):
     """Its program and its clients would go on writing to the former cluster.
 
     But once it has a leader, it takes a cluster without any of its members for a restored copy.

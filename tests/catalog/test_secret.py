@@ -44,7 +44,7 @@ async def test_servers_and_clients_work_together_while_the_secret_is_replaced(ad
 
 
 @pytest.mark.parametrize("theirs", [OLD, None, f"{OLD}\n{NEW}"], ids=["wrong", "none", "retired"])
-async def test_a_stranger_is_refused_and_both_ends_say_why(address, caplog, theirs):
+async def test_a_peer_without_the_secret_is_refused_and_both_ends_say_why(address, caplog, theirs):
     """It comes as a client, and as a server that wants to join."""
     async with server("ann", bind=address, bootstrap_expect=1, secret=NEW) as ann:
         with pytest.raises(catalog.NoServers, match="secret"):
@@ -67,7 +67,7 @@ async def test_a_start_outside_loopback_needs_a_secret_or_tls_or_insecure(tmp_pa
     assert [] == [*tmp_path.iterdir()]
 
 
-def test_each_protection_or_the_waiver_allows_a_start_outside_loopback(monkeypatch, issue):
+def test_a_secret_or_tls_or_insecure_allows_a_start_outside_loopback(monkeypatch, issue):
     """The variable is that of `quorum`."""
     for settings in ({"secret": NEW}, {"insecure": True}, issue("ann")):
         check_protection(catalog.AgentConfig("ann", bind="192.0.2.1:8300", **settings))

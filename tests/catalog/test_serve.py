@@ -48,9 +48,9 @@ from fleet import Fleet
 os.chdir("/")
 with catalog.blocking.connect(registry_type=Fleet, token="boss", hold=60) as fleet:
     print(next(names for names in fleet.watch(Fleet.names) if len(names) == 2))
-with catalog.blocking.connect(registry_type=Fleet, hold=60) as stranger:
+with catalog.blocking.connect(registry_type=Fleet, hold=60) as unauthorized:
     try:
-        stranger.read(Fleet.names)
+        unauthorized.read(Fleet.names)
     except catalog.PermissionDenied:
         print("denied")
 """

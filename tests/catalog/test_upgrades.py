@@ -116,7 +116,7 @@ async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_l
 
 
 @pytest.mark.long
-async def test_the_last_old_server_does_not_take_an_election_for_its_exclusion(
+async def test_the_last_old_server_does_not_mistake_an_election_for_its_removal(
     autojump_clock, caplog
 ):
     """All others have a newer release, and it has no leader, but only for a moment."""
@@ -131,7 +131,7 @@ async def test_the_last_old_server_does_not_take_an_election_for_its_exclusion(
 
 
 @pytest.mark.long
-async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
+async def test_a_diverged_server_is_unhealthy_and_forwards_its_requests(
     autojump_clock, monkeypatch, caplog
 ):
     """Not even a stale read or a watch gets its state. The rest of the rollout repairs it."""
@@ -149,17 +149,17 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
         ]
         assert 2 == await odd.do(First.add, 1)
         await trio.sleep(1)
-        assert 2 == await odd.read(First.value) == await odd.look(First.value)
+        assert 2 == await odd.read(First.value) == await odd.read_stale(First.value)
         assert 2 == await anext(odd.watch(First.value))
 
         for name in ("s2", "s3"):
             await restart(cluster, name, Doubling)
             await trio.sleep(5)
         assert await odd.is_ready()
-        assert 2 == await odd.look(First.value)
+        assert 2 == await odd.read_stale(First.value)
 
 
-async def test_the_work_on_the_leader_runs_when_its_release_comes_into_force(autojump_clock):
+async def test_a_leader_task_runs_once_its_version_is_active(autojump_clock):
     """It needs a command of that release, and no election follows."""
     is_new = False
 
@@ -205,7 +205,7 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
 
         async def counts() -> list[int | None]:
             return [
-                await one.replica.look(lambda it: it.mirror.rows.get("c"))
+                await one.replica.read_stale(lambda it: it.mirror.rows.get("c"))
                 for one in cluster.servers
             ]
 

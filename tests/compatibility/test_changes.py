@@ -211,8 +211,10 @@ def names_of(rows: list[Any]) -> list[str]:
 @both
 @pytest.mark.long
 @pytest.mark.parametrize("change", ALLOWED.values(), ids=ALLOWED)
-async def test_an_addition_works_once_all_servers_have_it(autojump_clock, caplog, package, change):
-    """It needs no mark and no version, stops no old server, and ends no old client."""
+async def test_an_added_field_or_command_works_once_all_servers_have_it(
+    autojump_clock, caplog, package, change
+):
+    """It needs no decorator or version, and breaks no old server or client."""
     old, new, uses = change
     kept, added = new(name="b"), new(name="c", **uses)
     async with package.open(old) as servers:

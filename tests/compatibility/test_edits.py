@@ -21,7 +21,7 @@ import trio
 
 from quorum import ConfigError, command, former_fields
 from quorum._objects.commands import command_of
-from quorum.errors import MachineTooOld, StateDiffers
+from quorum.errors import MachineTooOld, StateDiverged
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated
 from tests.compatibility.edited_servers import InClass, InRegistry, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row
@@ -183,7 +183,9 @@ async def restart_with_edit(servers: Servers, edit: Edit, end: Any, expected: An
 
 @both_registry_long
 @edits
-async def test_after_a_clean_stop(nursery, autojump_clock, kind, edit):
+async def test_a_class_edit_after_a_clean_stop_has_the_expected_outcome(
+    nursery, autojump_clock, kind, edit
+):
     """The new release reads the snapshot of the old one."""
     servers = Servers(nursery, kind, "a")
     await restart_with_edit(servers, edit, servers.stop, edit.then)
@@ -195,7 +197,9 @@ DROPPED_FIELDS = ["drop a used field", "drop a required field"]
 
 @both_registry_long
 @pytest.mark.parametrize("name", EDITS)
-async def test_after_a_kill(nursery, autojump_clock, kind, name):
+async def test_a_class_edit_after_a_kill_has_the_expected_outcome(
+    nursery, autojump_clock, kind, name
+):
     """The new release reads the log of the old one."""
     servers, edit = Servers(nursery, kind, "a"), EDITS[name]
     refusal = "old code must run once" if name in DROPPED_FIELDS else edit.from_log
@@ -207,7 +211,9 @@ async def test_after_a_kill(nursery, autojump_clock, kind, name):
 @both
 @edits
 @pytest.mark.long
-async def test_in_a_rollout_under_writes(nursery, autojump_clock, caplog, kind, edit):
+async def test_a_class_edit_in_a_rollout_under_writes_has_the_expected_outcome(
+    nursery, autojump_clock, caplog, kind, edit
+):
     """While a server is down the others write, and then it writes itself."""
     servers, names = Servers(nursery, kind, "abc"), []
     await servers.start(edit.old, "abc")
@@ -237,7 +243,9 @@ async def test_in_a_rollout_under_writes(nursery, autojump_clock, caplog, kind, 
 
 @both_registry_long
 @pytest.mark.parametrize("name", [name for name, it in EDITS.items() if isinstance(it.then, dict)])
-async def test_rolled_back(nursery, autojump_clock, kind, name):
+async def test_rolling_back_a_class_edit_has_the_expected_outcome(
+    nursery, autojump_clock, kind, name
+):
     """The new release was active, and has written a row. The refused edits went back above."""
     servers, edit = Servers(nursery, kind, "a"), EDITS[name]
     await restart_with_edit(servers, edit, servers.stop, edit.then)
@@ -317,8 +325,8 @@ async def test_an_edited_command_is_refused_after_a_kill(nursery, autojump_clock
 @both
 @edited_commands
 @pytest.mark.long
-async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, prepare):
-    """The first new server differs. The others keep the row, and repair it after its rollback."""
+async def test_an_edited_command_halts_a_rollout(nursery, autojump_clock, kind, prepare):
+    """The first upgraded server diverges. The others keep the row, and repair it on rollback."""
     servers = Servers(nursery, kind, "abc")
     await servers.start(BASE, "abc")
     await servers.stop("a")
@@ -326,7 +334,7 @@ async def test_an_edited_command_ends_a_rollout(nursery, autojump_clock, kind, p
     await write(servers, "b", BASE, "a", P)
     await servers.start(BASE._replace(prepare=prepare), "a")
     await trio.sleep(10)
-    with pytest.raises(StateDiffers):
+    with pytest.raises(StateDiverged):
         await servers.running["a"].rows()
     await servers.stop("a")
     await servers.start(BASE, "a")
@@ -364,7 +372,7 @@ async def test_a_rollback_names_what_needs_the_new_release(
 @both
 @pytest.mark.parametrize("name", ["rename a field", "drop a used field", "remove an unused field"])
 @pytest.mark.parametrize("backwards", [False, True], ids=["upgrade", "rollback"])
-async def test_a_call_may_cross_the_activation(autojump_clock, kind, name, backwards):
+async def test_a_call_may_span_the_activation_of_a_release(autojump_clock, kind, name, backwards):
     """It is encoded while the other release is active, and is applied when its own release is."""
     old, new, stored, then, back, _ = EDITS[name]
     before, after, fields = (new, old, back or stored) if backwards else (old, new, then)
@@ -388,7 +396,7 @@ def counter(**fields: int) -> Any:
     return attrs.make_class("Counter", made, class_body=body)
 
 
-def test_a_changed_default_does_not_change_how_the_log_begins():
+def test_a_changed_default_does_not_change_the_initial_state():
     """A server that joins, or that has no snapshot yet, starts from the object of its own code."""
     old, new = Replicated(counter(total=10)()), Replicated(counter(total=20)())
     new.apply(log(old.encode_call((), command_of(type(old.state).add), [1], {})))
@@ -424,7 +432,7 @@ def test_a_renamed_argument_in_the_log_needs_the_former_release():
 
 
 def test_a_declaration_that_names_no_field_is_refused():
-    """A misspelt name is found at the start, also before any value is stored."""
+    """A misspelt name is found at the start, even before any value is stored."""
     with pytest.raises(ConfigError, match=r"former_fields\(sum='totl'\)"):
         Replicated(former_fields(sum="totl")(counter(total=0))())
 
@@ -439,7 +447,7 @@ NewMode = Flag("NewMode", "READ WRITE")
 @pytest.mark.parametrize(
     ("old_type", "newer"), [(TWO.row, THREE.row("a", Three.sctp)), (OldMode, NewMode(3))]
 )
-def test_a_client_can_write_back_a_member_that_it_does_not_know(old_type, newer):
+def test_a_client_can_write_back_an_unknown_enum_member(old_type, newer):
     """It has read the value from a newer release."""
 
     def keep(kind: Any) -> Any:

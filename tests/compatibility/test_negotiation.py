@@ -1,4 +1,4 @@
-"""Each protocol with a later release, which offers newer versions and has a longer greeting."""
+"""Each protocol with a later release, which offers newer versions and has a longer handshake."""
 
 from __future__ import annotations
 
@@ -74,8 +74,8 @@ async def test_a_raft_server_of_the_next_release_follows_and_leads(nursery, monk
             assert [total] * 3 == [await one.read(App.get) for one in servers.replicas.values()]
 
 
-def test_a_raft_server_of_a_distant_release_is_refused():
-    """The error names both ranges."""
+def test_a_raft_server_of_an_incompatible_release_is_refused():
+    """The error names both version ranges."""
     hello = later_hello(wire.Hello("test", "c"), distant_release(wire.VERSION))
     with pytest.raises(quorum.errors.WrongCluster, match=refusal(wire.VERSION)):
         wire.decode_hello(hello, ours=wire.Hello("test", "a"))
@@ -117,7 +117,7 @@ async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, u
 
 
 @pytest.mark.long
-async def test_a_client_refuses_a_server_whose_greeting_is_incomplete(nursery, monkeypatch):
+async def test_a_client_refuses_a_server_whose_handshake_is_incomplete(nursery, monkeypatch):
     """Such a server offers our version of the protocol, but names only the members."""
     perform = service.Service._perform
 
@@ -217,8 +217,10 @@ async def test_a_member_of_the_next_release_joins_and_is_a_seed(
 
 
 @pytest.mark.parametrize("keyring", [None, rumor.Keyring(b"k" * 32)], ids=["plain", "sealed"])
-async def test_a_seed_of_a_distant_release_is_refused(autojump_clock, monkeypatch, caplog, keyring):
-    """The error and one warning name both ranges."""
+async def test_a_seed_of_an_incompatible_release_is_refused(
+    autojump_clock, monkeypatch, caplog, keyring
+):
+    """The error and one warning name both version ranges."""
     upgrade_member(monkeypatch, "a", distant_release(codec.VERSION))
     port = MemoryNetwork().open_port
     async with (
@@ -230,7 +232,7 @@ async def test_a_seed_of_a_distant_release_is_refused(autojump_clock, monkeypatc
     assert 1 == caplog.text.count("refused; upgrade")
 
 
-async def test_a_member_answers_a_distant_release_with_its_offer(autojump_clock):
+async def test_a_member_answers_an_incompatible_release_with_its_version_range(autojump_clock):
     """That is all that the caller needs for its error, whatever followed its own offer."""
     network = MemoryNetwork()
     request = bytes((0, *distant_release(codec.VERSION), 0)) + b"another format"

@@ -42,7 +42,7 @@ def test_both_releases_get_the_same_results_and_states(first_difference, kind):
     assert first_difference(kind) is None
 
 
-def test_a_changed_battery_is_detected(first_difference, monkeypatch):
+def test_a_behaviour_change_in_a_built_in_type_is_detected(first_difference, monkeypatch):
     """A lock is never granted."""
     monkeypatch.setattr(Lock, "_acquire", lambda *_: (0, 0.0))
     assert first_difference("batteries") is not None

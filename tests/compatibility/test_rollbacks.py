@@ -25,7 +25,7 @@ async def restart(servers, release, name):
 
 @pytest.mark.long
 async def test_a_call_that_a_member_lacks_is_refused(autojump_clock, servers):
-    """That holds at each server, also while the member is down, and ends with the rollback."""
+    """That holds at each server, even while the member is down, and ends with the rollback."""
     await servers.start(NEW, "abc")
     await write(servers, "a", NEW, "first", {})
     await trio.sleep(1)
@@ -50,7 +50,7 @@ async def test_a_call_that_a_member_lacks_is_refused(autojump_clock, servers):
 async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
     autojump_clock, servers
 ):
-    """Calls that leave the new field at its default go on."""
+    """Calls that leave the new field at its default continue."""
     new = row(port=PORT, gpu=(str, ""))
     await servers.start(new, "abc")
     await restart(servers, OLD, "a")
@@ -65,10 +65,10 @@ async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "kill"])
-async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(
+async def test_a_server_that_cannot_apply_its_log_installs_the_leaders_state(
     autojump_clock, servers, end
 ):
-    """The calls are from before its end, and from the time in which it was down."""
+    """The unknown calls were made before it stopped and while it was down."""
     await servers.start(NEW, "abc")
     await write(servers, "b", NEW, "first", {})
     await trio.sleep(1)
@@ -83,7 +83,7 @@ async def test_a_server_that_cannot_apply_its_log_takes_the_leaders_state(
     await check(servers, "a", ["first", "second"], {})
 
 
-async def test_a_leader_that_meets_such_a_call_steps_down(autojump_clock, servers):
+async def test_a_leader_that_encounters_an_unknown_command_steps_down(autojump_clock, servers):
     """The call was encoded before the rollback, so it was not refused."""
     await servers.start(NEW, "abc")
     late = servers.running["b"].encode(NEW.row(name="late"))
@@ -98,8 +98,10 @@ async def test_a_leader_that_meets_such_a_call_steps_down(autojump_clock, server
 
 
 @pytest.mark.long
-async def test_without_a_server_that_has_the_call_all_stop_with_their_data(autojump_clock, servers):
-    """They were killed, and went back together."""
+async def test_if_no_server_knows_a_logged_command_all_stop_and_keep_their_data(
+    autojump_clock, servers
+):
+    """They were killed, and were rolled back together."""
     await servers.start(NEW, "abc")
     await write(servers, "b", NEW, "first", {})
     await trio.sleep(1)
@@ -115,7 +117,7 @@ async def test_without_a_server_that_has_the_call_all_stop_with_their_data(autoj
 
 
 @pytest.mark.long
-async def test_a_state_that_it_would_lose_stops_the_server(autojump_clock, servers):
+async def test_a_rolled_back_server_stops_instead_of_dropping_state(autojump_clock, servers):
     """The newer release starts again."""
     new = row(port=PORT, gpu=(str, ""))
     await servers.start(new, "abc")

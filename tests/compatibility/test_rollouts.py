@@ -58,7 +58,7 @@ def is_ready(servers: Servers, name: str) -> bool:
 @both
 @pytest.mark.long
 @pytest.mark.parametrize("rollout", ROLLOUTS.values(), ids=ROLLOUTS)
-async def test_a_rollout_under_writes(nursery, autojump_clock, kind, rollout):
+async def test_a_rollout_under_writes_keeps_replicas_equal(nursery, autojump_clock, kind, rollout):
     """No old server stops, and all servers have the same rows in the end."""
     servers, (old, new, completes) = Servers(nursery, kind, "abc"), rollout
     await servers.start(old, "abc")
@@ -114,7 +114,7 @@ class Checked:
 
 
 @pytest.mark.parametrize("kind", [Fields, Checked, BASE.row])
-def test_any_record_reads_what_a_model_has_written(kind):
+def test_any_record_class_decodes_what_a_pydantic_model_has_encoded(kind):
     """A model also stores which of its optional fields were set."""
     plain = quorum.Form(MODEL.row).plain(MODEL.row(name="a", port=1))
 
@@ -246,7 +246,7 @@ class NextProducts(Products):
 
 
 @pytest.mark.parametrize(("old", "new"), [(Menu, NextMenu), (Products, NextProducts)])
-async def test_a_rehearsal_shares_nothing_with_the_state(nursery, autojump_clock, old, new):
+async def test_a_dry_run_shares_nothing_with_the_state(nursery, autojump_clock, old, new):
     """The migration edits a value that a copy may share. It runs once, or is refused."""
     cluster = Cluster(nursery)
     await (await cluster.start(old, *NAMES)).do(old.set, Prices({"tea": {"amount": 5}}))
@@ -256,4 +256,4 @@ async def test_a_rehearsal_shares_nothing_with_the_state(nursery, autojump_clock
     for replica in cluster.replicas.values():
         amount = await replica.read(lambda it: it.prices.cents["tea"]["amount"])
         assert {1: 5, 2: 500}[replica.server.statistics().version] == amount
-        assert replica.server.statistics().last_difference is None, "it needed a repair"
+        assert replica.server.statistics().last_divergence is None, "it needed a repair"

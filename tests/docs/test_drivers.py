@@ -134,8 +134,8 @@ def test_raft_refuses_progress_that_the_machine_cannot_have_made(event):
 @pytest.mark.parametrize(
     "end", [gossip.RequestFailed, lambda ticket: gossip.ReplyReceived(ticket, gossip.Same())]
 )
-def test_gossip_accepts_one_end_of_each_request(end):
-    """An unknown ticket is refused, and so is a second end."""
+def test_gossip_accepts_one_completion_per_request(end):
+    """An unknown ticket is refused, and so is a second completion."""
     core = new_swim()
     join = [gossip.JoinRequested(1, (0,)), gossip.SeedResolved(1, 0, ((THERE, None),))]
     (ticket,) = [e.ticket for e in core.step(join, now=0.0) if isinstance(e, gossip.SendRequest)]
@@ -146,7 +146,7 @@ def test_gossip_accepts_one_end_of_each_request(end):
             other.step([end(ticket)], now=0.0)
 
 
-def test_pending_refuses_missing_results_and_gaps():
+def test_the_pending_request_tracker_refuses_missing_results_and_gaps():
     """No caller gets the result of another entry."""
     pending, outcomes = admitted()
 

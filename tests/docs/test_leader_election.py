@@ -34,14 +34,14 @@ def senders(home):
     return []
 
 
-def test_the_services_are_short():
+def test_the_example_services_are_short():
     """The empty lines of the longer one are not counted."""
     assert len(FILES["nightly.py"].splitlines()) <= 20
     assert len(list(filter(None, FILES["service.py"].splitlines()))) <= 30
 
 
-def test_a_stale_token_writes_nothing(home, monkeypatch):
-    """A copy that was paused cannot write after its successor."""
+def test_a_stale_fencing_token_writes_nothing(home, monkeypatch):
+    """An instance that was paused cannot write after its successor."""
     monkeypatch.chdir(home)
     monkeypatch.setenv("QUORUM_NAME", "ann")
     send_invoices = runpy.run_path("invoices.py")["send_invoices"]
@@ -52,8 +52,8 @@ def test_a_stale_token_writes_nothing(home, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_job_moves_on_after_a_signal_and_after_a_kill(home, start, capfd):  # noqa: F811
-    """Before that, a copy that is alone answers HTTP, and ends at SIGTERM."""
+def test_the_job_fails_over_after_a_signal_and_after_a_kill(home, start, capfd):  # noqa: F811
+    """Before that, a lone instance answers HTTP, and exits on SIGTERM."""
     ports = free_ports(6)
     http = dict(zip(NAMES, ports[3:], strict=True))
     members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, ports, strict=False))

@@ -34,7 +34,7 @@ STORIES = {
         "Remove a server",
         "Permanent quorum loss",
     ),
-    "a bad disk": ("A disk is lost or damaged", "Replicas differ"),
+    "a bad disk": ("A disk is lost or damaged", "Replicas diverge"),
     "wrong data": ("Back up", "Restore a backup", "Rebuild the cluster"),
 }
 """Runbooks that are followed one after the other, by three servers that are healthy at the
@@ -149,7 +149,7 @@ def cause_incident(deployment: Deployment, title: str) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
 @pytest.mark.parametrize("story", STORIES)
-def test_a_runbook_leads_where_it_says(deployment, story):
+def test_a_runbook_works_as_documented(deployment, story):
     """Every command succeeds, and what was written before is there at every server after it."""
     settings = (ROOT / "deploy" / "kv.toml").read_text()
     (deployment.home / "etc" / "kv.toml").write_text(deployment.place(settings))
@@ -167,7 +167,7 @@ def test_a_runbook_leads_where_it_says(deployment, story):
     assert ["green"] * len(hosts) == [deployment.ask(host) for host in hosts]
 
 
-def test_every_runbook_is_followed():
-    """No command in the page is out of the tests' sight."""
+def test_every_runbook_is_tested():
+    """Every command on the page is run by a test."""
     followed = {title for story in STORIES.values() for title in story}
     assert {"Runbooks", *followed} == {*commands()}

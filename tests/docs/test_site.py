@@ -41,7 +41,7 @@ PAGES = [
 ]
 
 
-def test_every_page_has_a_place_in_the_site():
+def test_every_page_is_in_the_table_of_contents():
     """Each is in one table of contents, and nothing else is."""
     index = (DOCS / "index.md").read_text()
     tables = re.findall(r"^```\{toctree\}\n(.*?)^```", index, re.MULTILINE | re.DOTALL)

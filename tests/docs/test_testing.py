@@ -47,14 +47,14 @@ def output(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("fate", "name", "code"), re.findall(BLOCK, TEXT, re.DOTALL))
-def test_each_file_does_what_the_page_says(fate, name, code, output):
+def test_each_example_test_file_behaves_as_documented(fate, name, code, output):
     """It passes, or it fails, in all its tests."""
     fates = {line.split(" ")[0] for line in output.splitlines() if re.match(rf"\w+ {name}", line)}
 
     assert {"FAILED" if fate == "fails" else "PASSED"} == fates, output
 
 
-def test_what_failures_say_is_as_printed(output):
+def test_failure_output_matches_the_documentation(output):
     """The comparison ignores elisions (`...`) and line breaks."""
     said = " ".join(line.removeprefix("E ") for line in output.splitlines())
     quoted = re.findall(r"```text\n(.*?)```", TEXT, re.DOTALL)

@@ -29,8 +29,8 @@ def owners(directory, export, lines):
 
 
 @pytest.mark.long
-def test_a_seat_has_one_owner_also_after_a_kill(tmp_path):
-    """Two servers are enough once the cluster has been founded."""
+def test_a_seat_has_one_owner_even_after_a_kill(tmp_path):
+    """Two servers are enough once the cluster has been bootstrapped."""
     for name in ("hall.py", "office.py"):
         (tmp_path / name).write_text(blocks(PAGE, "file")[name])
     export, *lines = blocks(PAGE, "commands")["offices"].splitlines()

@@ -125,7 +125,7 @@ async def test_the_link_works_on_mosquitto(check, mqtt_link):
 
 
 @pytest.mark.long
-async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
+async def test_a_cluster_survives_a_broker_restart(broker, mqtt_link, nursery):
     """The servers connect and subscribe again by themselves."""
     cluster = LinkCluster(mqtt_link, Config(), nursery)
     await cluster.start()
@@ -139,7 +139,7 @@ async def test_a_cluster_outlives_its_broker(broker, mqtt_link, nursery):
 
 
 @pytest.mark.long
-async def test_the_carrier_sends_small_frames_at_once(broker, monkeypatch):
+async def test_the_mqtt_transport_sends_small_frames_at_once(broker, monkeypatch):
     """Nagle's algorithm made a write four to six times as slow."""
     monkeypatch.syspath_prepend(EXAMPLES)
     mqtt = runpy.run_path(str(EXAMPLES / "mqtt_link.py"))["mqtt"]
@@ -156,14 +156,14 @@ async def test_the_carrier_sends_small_frames_at_once(broker, monkeypatch):
 
 
 @pytest.mark.long
-def test_the_program_counts_through_mosquitto(broker):
+def test_the_counter_example_runs_over_mosquitto(broker):
     """This is the command in the guide."""
     command = [sys.executable, str(EXAMPLES / "mqtt_link.py"), "127.0.0.1", str(broker.port)]
 
     assert "the counter is 3\n" == subprocess.check_output(command, text=True, timeout=60)
 
 
-def test_the_guide_shows_the_carrier_that_is_tested():
+def test_the_guide_shows_the_mqtt_transport_that_is_tested():
     """It is the first block of the page."""
     guide = (EXAMPLES.parent / "docs" / "reference" / "drivers.md").read_text()
     block = guide.split("```")[1].removeprefix("python")

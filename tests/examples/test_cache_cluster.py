@@ -32,7 +32,7 @@ async def follow(cache: Cache, agent: Agent) -> None:
 
 
 @pytest.mark.parametrize(("newcomer", "kept"), [(1, False), (3, True)], ids=["writer", "stranger"])
-async def test_a_writer_that_returns_empties_the_cache_and_a_new_member_does_not(
+async def test_a_rejoining_writer_invalidates_the_cache_and_a_new_member_does_not(
     autojump_clock, newcomer, kept
 ):
     """The writer counts as failed when it writes and crashes, so `Joined` is the only sign."""

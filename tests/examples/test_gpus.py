@@ -49,7 +49,7 @@ with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), Gpus()) as server:
 """
 
 
-def test_it_is_short_and_uses_only_public_names():
+def test_the_example_is_short_and_uses_only_public_names():
     """It has at most 100 lines, and imports only from the top of `catalog`."""
     text = EXAMPLE.read_text()
     imports = [one for one in ast.walk(ast.parse(text)) if isinstance(one, ast.ImportFrom)]
@@ -63,7 +63,7 @@ def test_it_is_short_and_uses_only_public_names():
 
 @pytest.mark.long
 @pytest.mark.parametrize("program", [RUN_A_WORKER, RUN_IN_A_THREAD], ids=["asyncio", "threads"])
-def test_it_runs_under_asyncio_and_in_threads(program):
+def test_the_example_runs_under_asyncio_and_in_threads(program):
     """A server, a worker and a client run on sockets, without the standard parts."""
     line = [sys.executable, "-c", program]
     done = subprocess.run(

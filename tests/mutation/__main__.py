@@ -8,12 +8,12 @@ import logging
 import sys
 from typing import Any
 
-from tests.mutation.rows import Row, run_within
-from tests.mutation.table import ROWS, all_rows
+from tests.mutation.framework import Mutation, run_within
+from tests.mutation.table import MUTATIONS, all_mutations
 
 
-def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> int:
-    """Run the rows asked for; return 1 if one was not caught."""
+def main(arguments: list[str] | None = None, *, mutations: dict[str, Mutation] = MUTATIONS) -> int:
+    """Run the mutations asked for; return 1 if one was not caught."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.mutation",
         description="Break one rule at a time, in memory only, and show what detects it. A "
@@ -26,18 +26,18 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
         "--within", metavar="TEST", help="run this pytest item with the mutation applied"
     )
     options = parser.parse_args(arguments)
-    unknown = [name for name in options.name if name != "all" and name not in rows]
+    unknown = [name for name in options.name if name != "all" and name not in mutations]
     if unknown:
-        parser.error(f"no such row: {', '.join(unknown)}; --list prints all")
-    names = list(rows) if "all" in options.name else options.name
+        parser.error(f"no such mutation: {', '.join(unknown)}; --list prints all")
+    names = list(mutations) if "all" in options.name else options.name
     if options.list:
-        _write("\n".join(f"{name:<38} {rows[name].pitfall}" for name in names))
+        _write("\n".join(f"{name:<38} {mutations[name].description}" for name in names))
         return 0
     if options.within:
-        return run_within(rows[names[0]], options.within)
+        return run_within(mutations[names[0]], options.within)
     results = []
     for name in names:
-        results.append(examined(rows[name]))
+        results.append(run_mutation(mutations[name]))
         if not options.json:
             _write(_line(results[-1]))
     if options.json:
@@ -48,12 +48,12 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
     return 0 if all(result["caught"] for result in results) else 1
 
 
-def examined(row: Row) -> dict[str, Any]:
-    """Run one row. It counts as caught if all its watchers detect it."""
-    verdicts = row.verdicts()
+def run_mutation(mutation: Mutation) -> dict[str, Any]:
+    """Run one mutation. It counts as caught if all its detectors detect it."""
+    verdicts = mutation.verdicts()
     return {
-        "name": row.name,
-        "pitfall": row.pitfall,
+        "name": mutation.name,
+        "pitfall": mutation.description,
         "caught_by": "; ".join(verdict.by for verdict in verdicts),
         "seeds": max(verdict.seeds for verdict in verdicts),
         "caught": all(verdict.caught for verdict in verdicts),
@@ -73,4 +73,4 @@ def _write(text: str) -> None:
 
 if __name__ == "__main__":
     logging.getLogger().addHandler(logging.NullHandler())  # the simulated servers warn a lot
-    sys.exit(main(rows=all_rows()))
+    sys.exit(main(mutations=all_mutations()))

@@ -1,4 +1,4 @@
-"""Broken rules of the registry's access control and certificate roles."""
+"""Mutations of the registry's access control and certificate roles."""
 
 from __future__ import annotations
 
@@ -17,25 +17,27 @@ from catalog._registry.access.values import Enforcement
 from catalog._registry.keys.values import KeyValue
 from catalog._rpc import handshake
 from quorum._objects.replicated_object import Replicated
-from quorum._remote.gate import Gate
-from tests.mutation.rows import Named, broken
+from quorum._remote.gate import Authorizer
+from tests.mutation.framework import NamedTest, caught_by
 
 ACCESS = "tests/catalog/node/access/"
 AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
 CUSTOM = f"{ACCESS}test_custom_features.py::test_"
 LASTING = f"{ACCESS}test_lasting_requests.py::test_"
 MODE = f"{ACCESS}test_mode.py::test_"
-UNDECLARED = Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]")
+UNDECLARED = NamedTest(
+    f"{CUSTOM}a_method_without_declared_permissions_needs_its_feature_permission[c1]"
+)
 
 
-@broken(Named(f"{AUTHORIZER}lists_are_filtered_and_report_it"))
+@caught_by(NamedTest(f"{AUTHORIZER}lists_are_filtered_and_report_it"))
 def keys_not_filtered(patch):
     """A list contains keys that the token may not read."""
     patch.delattr(KeyValue, "visible_to")
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/catalog/registry/access/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
     )
 )
@@ -44,7 +46,9 @@ def prefix_decided_like_a_name(patch):
     patch.setattr(Permissions, "decide_below", Permissions.decide)
 
 
-@broken(Named(f"{ACCESS}test_operations.py::test_a_subscription_gets_nothing_after_a_revocation"))
+@caught_by(
+    NamedTest(f"{ACCESS}test_operations.py::test_a_subscription_gets_nothing_after_a_revocation")
+)
 def subscription_not_checked(patch):
     """A token that has once been valid is not looked up again, so its subscriptions go on."""
     find, known = Tokens._valid_bearer, {}
@@ -55,30 +59,34 @@ def subscription_not_checked(patch):
 
     patch.setattr(Tokens, "_valid_bearer", mutated)
     patch.setattr(Tokens, "_permissions_of", lambda *_: UNRESTRICTED)
-    patch.setattr(KnownTokens, "_note", lambda *_: None)
+    patch.setattr(KnownTokens, "_save_and_notify", lambda *_: None)
 
 
-@broken(
-    Named(f"{ACCESS}test_operations.py::test_a_server_denies_the_first_request_after_a_revocation")
+@caught_by(
+    NamedTest(
+        f"{ACCESS}test_operations.py::test_a_server_denies_the_first_request_after_a_revocation"
+    )
 )
 def resolved_token_outlives_an_entry(patch):
     """A server keeps a resolved token although its replica has changed."""
     patch.setattr(KnownTokens, "_local_version", lambda _: "always the same")
 
 
-@broken(Named(f"{ACCESS}test_repeated_lookups.py::test_the_token_expires_without_an_entry"))
+@caught_by(NamedTest(f"{ACCESS}test_repeated_lookups.py::test_the_token_expires_without_an_entry"))
 def reused_lookup_outlives_its_token(patch):
     """A server reuses the reply to a lookup after its token has expired."""
     patch.setattr(KnownTokens, "is_valid_at", lambda *_: True)
 
 
-@broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
+@caught_by(
+    NamedTest("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre")
+)
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""
     patch.setattr(handshake, "check_role", lambda *_: None)
 
 
-@broken(UNDECLARED)
+@caught_by(UNDECLARED)
 def commands_open_by_default(patch):
     """A method that declares no permission needs none."""
     patch.setattr(
@@ -87,37 +95,37 @@ def commands_open_by_default(patch):
     )
 
 
-@broken(UNDECLARED)
+@caught_by(UNDECLARED)
 def needs_not_checked_before_the_log(patch):
     """A server logs the commands of its clients without asking the class."""
 
     async def mutated(_gate, writes):
         return writes
 
-    patch.setattr(Gate, "screen", mutated)
+    patch.setattr(Authorizer, "authorize_writes", mutated)
     patch.setattr(Replicated, "check_write", lambda *_: None)
 
 
-@broken(Named(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
+@caught_by(NamedTest(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
 def transaction_judged_by_its_first_step(patch):
     """Access control decides about only one step of a transaction."""
     each = transactions._needs_of_each
     patch.setattr(transactions, "_needs_of_each", lambda steps: each(steps[:1]))
 
 
-@broken(Named(f"{CUSTOM}a_query_sees_only_visible_rows"))
+@caught_by(NamedTest(f"{CUSTOM}a_query_sees_only_visible_rows"))
 def rows_not_hidden(patch):
     """A query returns the rows that its sender may not see."""
     patch.setattr(CheckedCaller, "visible", lambda _caller, value: value)
 
 
-@broken(Named(f"{CUSTOM}a_waiting_query_is_filtered_by_the_later_permissions"))
+@caught_by(NamedTest(f"{CUSTOM}a_waiting_query_is_filtered_by_the_later_permissions"))
 def filtered_by_earlier_permissions(patch):
     """A query that has waited returns what its sender could read before the wait."""
     _keep_first_permissions(patch)
 
 
-@broken(Named(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions"))
+@caught_by(NamedTest(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions"))
 def copy_outlives_its_permissions(patch):
     """A subscriber keeps the rows that its token may no longer read."""
     _keep_first_permissions(patch)
@@ -132,8 +140,8 @@ def _keep_first_permissions(patch):
     )
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/catalog/node/test_running.py::test_the_first_call_waits_until_access_control_is_in_force"
     )
 )
@@ -144,7 +152,7 @@ def started_without_a_guard(patch):
     )
 
 
-@broken(Named(f"{CUSTOM}a_new_leader_decides_by_the_whole_log"))
+@caught_by(NamedTest(f"{CUSTOM}a_new_leader_decides_by_the_whole_log"))
 def decided_before_the_log_is_applied(patch):
     """A new leader finds the permissions for a command in a state that is behind its log."""
 
@@ -152,11 +160,11 @@ def decided_before_the_log_is_applied(patch):
         pass
 
     patch.setattr("quorum._replica.replica.LocalClient.read_barrier", nothing)
-    patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
+    patch.setattr(Authorizer, "_read", lambda gate, function: gate._server.read_stale(function))
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/catalog/node/access/test_outages.py"
         "::test_a_deleted_token_registers_nothing_after_a_failed_write"
     )
@@ -166,14 +174,14 @@ def agent_lends_its_token(patch):
     patch.setattr(Registration, "accepted", property(lambda _: True, lambda *_: None))
 
 
-@broken(Named(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
+@caught_by(NamedTest(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
 def renewal_needs_nothing(patch):
     """A worker without any policy keeps its exclusive row."""
     patch.setattr("catalog._registry.kept._needs_to_keep", lambda _holder: ())
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         f"{ACCESS}test_callers_without_rights.py"
         "::test_commands_that_change_nothing_are_answered_without_an_entry[c1]"
     )
@@ -184,14 +192,14 @@ def anybody_may_log_a_no_op(patch):
     patch.setattr(Permissions, "allows", lambda it, *need: need[0] == "*" or allows(it, *need))
 
 
-@broken(Named(f"{CUSTOM}report_only_mode_protects_tables_and_built_in_methods"))
+@caught_by(NamedTest(f"{CUSTOM}report_only_mode_protects_tables_and_built_in_methods"))
 def report_only_opens_built_in_methods(patch):
     """Report-only mode takes a built-in method for one of the application's."""
     patch.setattr("catalog._callers._is_built_in", lambda *_: False)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/catalog/test_replicated.py::test_only_operators_of_a_guarded_class_manage_its_servers"
     )
 )
@@ -200,20 +208,22 @@ def everybody_operates_a_self_forming_cluster(patch):
     patch.setattr("catalog._cluster.open_replica._allows_operator", lambda *_: True)
 
 
-@broken(Named(f"{MODE}the_first_table_turns_it_on_and_no_restart_turns_it_off"))
+@caught_by(NamedTest(f"{MODE}the_first_acl_config_enables_acls_and_no_restart_disables_them"))
 def settings_overwrite_the_mode(patch):
     """Each server that starts takes its cluster for one that has never had access control."""
     patch.setattr(server, "_mode_and_origin", lambda _: (None, Enforcement(), ""))
 
 
-@broken(Named(f"{MODE}an_agent_that_cannot_ask_the_servers_serves_nobody"))
+@caught_by(NamedTest(f"{MODE}an_agent_that_cannot_ask_the_servers_serves_nobody"))
 def agent_trusts_its_settings(patch):
     """An agent without a table answers everybody until a server tells it otherwise."""
     patch.setattr(EnforcementFollower, "is_in_doubt", False)
 
 
-@broken(
-    Named("tests/simulation/test_catalog_protection.py::test_tokens_are_enforced_after_every_step")
+@caught_by(
+    NamedTest(
+        "tests/simulation/test_catalog_protection.py::test_tokens_are_enforced_after_every_step"
+    )
 )
 def empty_primary_is_copied(patch):
     """A secondary data centre copies the empty tables of a rebuilt primary."""

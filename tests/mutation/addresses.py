@@ -1,28 +1,32 @@
-"""Broken rules of addresses: who owns one, and what it means if one is not known."""
+"""Mutations of addresses: who owns one, and what it means if one is not known."""
 
 from __future__ import annotations
 
 from quorum.net._peer import Peer
 from quorum.net._tcp import TcpLinks
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 TESTS = "tests/quorum/net/test_own_address.py::"
 MOVES = "tests/quorum/trio/test_addresses.py::"
 
 
-@broken(Named(TESTS + "test_a_founder_whose_address_is_not_known_has_not_answered"))
-def unknown_founder_not_awaited(patch):
-    """A founder without an address counts as having answered."""
+@caught_by(
+    NamedTest(TESTS + "test_cluster_discovery_waits_for_an_initial_voter_with_an_unknown_address")
+)
+def unknown_initial_voter_not_awaited(patch):
+    """An initial voter without an address counts as having answered."""
     find_cluster = TcpLinks.find_cluster
 
-    async def mutated(links, founders):
+    async def mutated(links, initial_voters):
         known = {links.id, *links.peer_addresses}
-        return await find_cluster(links, [name for name in founders if name in known])
+        return await find_cluster(links, [name for name in initial_voters if name in known])
 
     patch.setattr(TcpLinks, "find_cluster", mutated)
 
 
-@broken(Named(MOVES + "test_a_replaced_server_that_runs_again_takes_nothing_back"))
+@caught_by(
+    NamedTest(MOVES + "test_a_replaced_server_that_runs_again_does_not_displace_its_successor")
+)
 def replaced_server_takes_over(patch):
     """The newest connection is used, whichever data directory is at its other end."""
 

@@ -7,7 +7,7 @@ import re
 import pytest
 from attrs import frozen
 
-from quorum._calls.undo import Claim
+from quorum._calls.undo import UndoableCall
 from quorum._core.extensions import clock, readiness
 from quorum._machine import local_errors
 from quorum._machine.sessions import Sessions
@@ -17,11 +17,11 @@ from quorum.batteries import Leases
 from quorum.batteries import _leases as leases
 from quorum.batteries import _lock as lock
 from quorum.net._tcp import TcpLinks
-from tests.mutation.rows import Named, Row, Verdict, broken
+from tests.mutation.framework import Mutation, NamedTest, Verdict, caught_by
 from tests.simulation.api.run import SCENARIOS, run
 
 RUNS_MAX = 200
-"""The limit on runs per row. Rows need far fewer, but draws change with the simulation."""
+"""The limit on runs per mutation. Most need far fewer, but draws change with the simulation."""
 
 
 @frozen
@@ -32,11 +32,11 @@ class Procedure:
     promises: str
     """A regular expression for the names of the guarantees that depend on the rule."""
 
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
+    def detect(self, mutation: Mutation) -> Verdict:
+        """See `Detector.detect`."""
         first = [each.procedure.__name__ for each in SCENARIOS].index(self.name)
         with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
+            mutation.apply(patch)
             for count in range(RUNS_MAX):
                 if violation := run(first + count * len(SCENARIOS)).violation:
                     caught = re.search(self.promises, violation.promise) is not None
@@ -44,83 +44,85 @@ class Procedure:
         return Verdict(f"API simulation: {self.promises}", caught=False, seeds=RUNS_MAX)
 
 
-@broken(Procedure("do_nothing", "Linearizability|Equal replicas|No unexpected error"))
+@caught_by(Procedure("do_nothing", "Linearizability|Equal replicas|No unexpected error"))
 def api_local_error_is_a_result(patch):
     """A server that runs out of memory skips the command."""
     patch.setattr(local_errors, "is_local", lambda _error: False)
 
 
-@broken(
+@caught_by(
     Procedure("do_nothing", "Exactly once"),
-    Named(
-        "tests/quorum/machine/test_sessions.py::test_a_repetition_gets_the_result_and_changes_nothing"
+    NamedTest(
+        "tests/quorum/machine/test_sessions.py::test_a_duplicate_gets_the_cached_result_and_changes_nothing"
     ),
 )
 def api_repetition_applied(patch):
     """A command that is sent again is applied again."""
-    decide = Sessions._command
+    decide = Sessions._deduplicate
 
     def mutated(sessions, session, sequence):
         session.results.pop(sequence, None)
         return decide(sessions, session, sequence)
 
-    patch.setattr(Sessions, "_command", mutated)
+    patch.setattr(Sessions, "_deduplicate", mutated)
 
 
-@broken(
+@caught_by(
     Procedure("do_nothing", "Mutual exclusion"),
-    Named("tests/quorum/batteries/test_batteries_driver.py::test_a_lock_lets_one_in_at_a_time"),
+    NamedTest(
+        "tests/quorum/batteries/test_batteries_driver.py::test_a_lock_provides_mutual_exclusion"
+    ),
 )
 def api_block_outlives_its_lease(patch):
     """A holder goes on after its lease has ended."""
-    patch.setattr(lock, "TRUSTED", 5.0)
+    patch.setattr(lock, "TRUSTED_FRACTION", 5.0)
 
 
-@broken(Procedure("do_nothing", "A cancelled wait takes nothing"))
+@caught_by(Procedure("do_nothing", "A cancelled wait takes nothing"))
 def api_cancelled_wait_keeps_its_item(patch):
     """An item that was taken for a cancelled caller is dropped."""
-    patch.setattr(Claim, "abandon", lambda _claim: None)
+    patch.setattr(UndoableCall, "abandon", lambda _claim: None)
 
 
-@broken(Procedure("do_nothing", "No lease ends early"))
+@caught_by(Procedure("do_nothing", "No lease ends early"))
 def api_key_expires_early(patch):
     """A key expires after half of its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 2)
 
 
-@broken(Procedure("do_nothing", "No key outlives its process"))
+@caught_by(Procedure("do_nothing", "No key outlives its process"))
 def api_key_expires_late(patch):
     """A key lasts for twice its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + 2 * ttl)
 
 
-@broken(Procedure("roll_back", "No server stops|Nothing new before|Releases work together"))
+@caught_by(Procedure("roll_back", "No server stops|Nothing new before|Releases work together"))
 def api_new_fields_written(patch):
     """The new release writes its new fields before the upgrade."""
     patch.setattr(ActiveSchema, "write", lambda _schema, _key, plain: plain)
 
 
-@broken(Procedure("upgrade", "A migration runs once"))
+@caught_by(Procedure("upgrade", "A migration runs once"))
 def api_migration_skipped(patch):
     """The upgrade runs no migration."""
     patch.setattr(Replicated, "migrate", lambda _machine, _version: None)
 
 
-@broken(Procedure("restore_backup", "Fencing tokens|Watchers miss nothing"))
+@caught_by(Procedure("restore_backup", "Fencing tokens|Watchers miss nothing"))
 def api_versions_used_twice(patch):
     """A restored cluster continues with the revision of its backup."""
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(
-    Procedure("wipe_founder", "One cluster"),
-    Named(
+@caught_by(
+    Procedure("wipe_initial_voter", "One cluster"),
+    NamedTest(
         "tests/quorum/trio/test_lost_disks.py::"
-        "test_the_first_server_asks_the_addresses_that_it_knows"
+        "test_the_first_server_probes_known_addresses_before_bootstrapping"
     ),
 )
 def api_bootstrap_without_a_search(patch):
-    """A founder with an empty disk does not look for its cluster."""
+    """An initial voter with an empty disk does not look for its cluster."""
 
     async def mutated(_links, _founders):
         return None
@@ -128,8 +130,8 @@ def api_bootstrap_without_a_search(patch):
     patch.setattr(TcpLinks, "find_cluster", mutated)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/trio/test_replaced_servers.py::"
         "test_a_new_disk_is_ready_only_when_another_server_may_stop"
     )
@@ -139,8 +141,8 @@ def api_ready_before_its_vote_counts(patch):
     patch.setattr(readiness, "vote_counts", lambda _state: True)
 
 
-@broken(Procedure("change_leader_when_idle", "Idle time counts"))
+@caught_by(Procedure("change_leader_when_idle", "Idle time counts"))
 def api_idle_time_lost(patch):
     """Cluster time continues from the last entry, and an idle leader writes none."""
-    patch.setattr(clock, "learn", lambda *_: None)
+    patch.setattr(clock, "observe", lambda *_: None)
     patch.setattr(clock, "stamp_if_idle", lambda _state: None)

@@ -1,4 +1,4 @@
-"""Broken rules of batches."""
+"""Mutations of batches."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from quorum._objects.object_snapshot import Header
 from quorum._remote.answers import Answers
 from quorum.lowlevel import Replicated
 from tests.mutation.api import Procedure
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 MOMENTS = "tests/quorum/replica/test_moments.py::test_"
 TESTS = "tests/quorum/calls/test_batches.py::test_"
 
 
-@broken(Named(TESTS + "a_cancelled_call_is_not_repeated_with_its_batch"))
+@caught_by(NamedTest(TESTS + "a_cancelled_call_is_not_retried_with_its_batch"))
 def cancelled_call_repeated(patch):
     """Each attempt of a batch has all its calls."""
     patch.setattr(CallBatch, "requests", lambda batch: [call.request for call in batch.calls])
 
 
-@broken(Procedure("do_nothing", "Nothing was written"))
+@caught_by(Procedure("do_nothing", "Nothing was written"))
 def api_cancelled_call_sent(patch):
     """A call stays in its batch although its caller was cancelled before the batch was sent."""
 
@@ -31,7 +31,7 @@ def api_cancelled_call_sent(patch):
     patch.setattr(QueuedCall, "cancel", mutated)
 
 
-@broken(Procedure("do_nothing", "Exactly once"))
+@caught_by(Procedure("do_nothing", "Exactly once"))
 def api_results_mixed_up(patch):
     """The callers of a batch get the results in another order."""
     settle = CallBatch.settle
@@ -42,44 +42,46 @@ def api_results_mixed_up(patch):
     patch.setattr(CallBatch, "settle", mutated)
 
 
-@broken(Named(TESTS + "each_moment_is_unique[replica]"))
+@caught_by(NamedTest(TESTS + "each_batched_command_gets_a_unique_moment[replica]"))
 def moment_shared(patch):
     """The calls of an entry all get its log index."""
     patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))
 
 
-@broken(Named(MOMENTS + "numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery"))
+@caught_by(
+    NamedTest(MOMENTS + "moment_numbers_increase_through_the_upgrade_a_snapshot_and_a_recovery")
+)
 def number_not_in_snapshots(patch):
     """A restarted server gives out numbers again."""
     patch.setattr("quorum._objects.replicated_object.Header", lambda version, _: Header(version, 0))
 
 
-@broken(Named(TESTS + "a_read_does_not_join_a_barrier_that_is_under_way"))
+@caught_by(NamedTest(TESTS + "a_read_does_not_join_a_barrier_that_is_in_progress"))
 def read_joins_late(patch):
     """A batch takes calls until it ends."""
     perform = Batches.perform
 
     async def mutated(batches, batch):
-        batches._open = batch
+        batches._open_batch = batch
         await perform(batches, batch)
-        batches._open = None
+        batches._open_batch = None
 
     patch.setattr(Batches, "perform", mutated)
 
 
-@broken(Named(TESTS + "requests_are_limited_in_bytes[replica]"))
+@caught_by(NamedTest(TESTS + "requests_are_limited_in_bytes[replica]"))
 def batch_of_any_size(patch):
     """The size of a call does not count."""
     patch.setattr("quorum._calls.batches.CALL_OVERHEAD_BYTES", -4000)
 
 
-@broken(Named(TESTS + "results_have_their_own_limits[replica]"))
+@caught_by(NamedTest(TESTS + "results_have_their_own_limits[replica]"))
 def results_share_a_limit(patch):
     """The results of a batch count as one."""
     patch.setattr(Sessions, "_encode_each", Sessions._encode)
 
 
-@broken(Named(TESTS + "results_have_their_own_limits[client]"))
+@caught_by(NamedTest(TESTS + "results_have_their_own_limits[client]"))
 def reply_of_any_size(patch):
     """All answers to a batch are sent in one message."""
 

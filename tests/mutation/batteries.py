@@ -1,10 +1,10 @@
-"""Broken rules of batteries."""
+"""Mutations of batteries."""
 
 from __future__ import annotations
 
 import trio
 
-from quorum._calls.undo import Claim
+from quorum._calls.undo import UndoableCall
 from quorum._objects.batch_format import join_calls
 from quorum._remote.service import Service
 from quorum.batteries import _keep_alive as keep_alive
@@ -15,13 +15,17 @@ from quorum.batteries._scheduling import records as job_records
 from quorum.batteries._scheduling import scheduler as job_scheduler
 from quorum.batteries._scheduling import worker as job_worker
 from quorumkit._tasks.leased import Leased
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 
-@broken(Named("tests/quorum/batteries/test_batteries_driver.py::test_a_lock_lets_one_in_at_a_time"))
+@caught_by(
+    NamedTest(
+        "tests/quorum/batteries/test_batteries_driver.py::test_a_lock_provides_mutual_exclusion"
+    )
+)
 def lease_trusted_for_too_long(patch):
     """A lock holder continues its block after its lease may have expired."""
-    patch.setattr(lock, "TRUSTED", 2.5)
+    patch.setattr(lock, "TRUSTED_FRACTION", 2.5)
 
 
 ELECTION = "tests/quorum/batteries/test_election.py::"
@@ -29,13 +33,13 @@ LEASES = "tests/quorum/batteries/test_leases.py::"
 CLIENT = "tests/quorum/remote/test_client.py::"
 
 
-@broken(Named(LEASES + "test_no_key_is_taken_over_before_its_ttl_has_passed"))
+@caught_by(NamedTest(LEASES + "test_no_key_is_taken_over_before_its_ttl_has_passed"))
 def key_expires_early(patch):
     """Expires a key while its owner still relies on it."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 3)
 
 
-@broken(Named(CLIENT + "test_mistakes_of_a_client_stop_no_server"))
+@caught_by(NamedTest(CLIENT + "test_mistakes_of_a_client_stop_no_server"))
 def client_command_unchecked(patch):
     """Appends a client's command without checking that the servers can apply it."""
 
@@ -48,13 +52,13 @@ def client_command_unchecked(patch):
 WAITING = "tests/quorum/batteries/test_waiting.py::"
 
 
-@broken(Named(WAITING + "test_a_wait_for_an_item_can_be_cancelled_at_any_moment"))
+@caught_by(NamedTest(WAITING + "test_a_wait_for_an_item_can_be_cancelled_at_any_moment"))
 def cancelled_wait_keeps_its_item(patch):
     """Drops an item that was taken for a caller that is gone."""
-    patch.setattr(Claim, "abandon", lambda _claim: None)
+    patch.setattr(UndoableCall, "abandon", lambda _claim: None)
 
 
-@broken(Named(ELECTION + "test_a_cancelled_job_keeps_the_lock_until_it_has_ended"))
+@caught_by(NamedTest(ELECTION + "test_a_cancelled_job_keeps_the_lock_until_it_has_ended"))
 def lease_ends_with_the_cancellation(patch):
     """A lease is not renewed while its cancelled block is still running."""
     keep = lock.keep_renewing
@@ -65,22 +69,22 @@ def lease_ends_with_the_cancellation(patch):
     patch.setattr(lock, "keep_renewing", unshielded)
 
 
-@broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))
+@caught_by(NamedTest(WAITING + "test_a_thread_notices_a_lost_lock_while_the_trio_thread_is_busy"))
 def lease_without_a_clock(patch):
     """A token is valid until the trio thread says otherwise."""
-    patch.setattr(Leased, "seconds_left", lambda lease: 0.0 if lease._is_over else 1.0)
+    patch.setattr(Leased, "seconds_left", lambda lease: 0.0 if lease._has_expired else 1.0)
 
 
 FAIRNESS = "tests/quorum/batteries/test_fair_locks.py::"
 
 
-@broken(Named(FAIRNESS + "test_copies_that_work_in_a_loop_take_turns"))
+@caught_by(NamedTest(FAIRNESS + "test_contenders_that_lock_in_a_loop_take_turns"))
 def lock_ignores_its_queue(patch):
     """Grants a free lock to the first caller that asks, although others have waited longer."""
     patch.setattr(lock, "takewhile", lambda _is_ahead, _waiters: ())
 
 
-@broken(Named(FAIRNESS + "test_a_waiter_that_gives_up_delays_nobody"))
+@caught_by(NamedTest(FAIRNESS + "test_a_waiter_that_gives_up_delays_nobody"))
 def cancelled_waiter_keeps_its_place(patch):
     """Leaves a cancelled waiter in the queue."""
 
@@ -94,13 +98,13 @@ TRY_LOCK = "tests/quorum/batteries/test_try_lock.py::"
 KEEP_ALIVE = "tests/quorum/batteries/test_keep_alive.py::"
 
 
-@broken(Named(TRY_LOCK + "test_an_attempt_respects_holders_that_a_recovery_has_forgotten"))
+@caught_by(NamedTest(TRY_LOCK + "test_try_lock_respects_holders_lost_in_a_recovery"))
 def tried_lock_ignores_a_recovery(patch):
     """Starts a block while a holder from before the recovery may still run."""
     patch.setattr(lock, "_recovery_wait", lambda _recovered_at, _at: 0.0)
 
 
-@broken(Named(KEEP_ALIVE + "test_a_block_leaves_the_key_of_its_successor_alone"))
+@caught_by(NamedTest(KEEP_ALIVE + "test_keep_alive_leaves_the_key_of_its_successor_alone"))
 def kept_key_deleted_by_its_former_owner(patch):
     """Deletes a key on exit, whatever its version."""
 
@@ -111,31 +115,31 @@ def kept_key_deleted_by_its_former_owner(patch):
 
 
 JOBS = "tests/quorum/batteries/scheduling/test_jobs.py::"
-MONTH = Named(
+MONTH = NamedTest(
     "tests/simulation/test_quorum_jobs.py::"
-    "test_each_due_time_of_a_month_is_run_to_its_end_once[spring]"
+    "test_each_scheduled_run_of_a_month_completes_once[spring]"
 )
 
 
-@broken(MONTH)
+@caught_by(MONTH)
 def job_trusts_its_own_clock(patch):
     """Runs a job by the clock of its copy, whatever the other clocks say."""
     patch.setattr(clock_vote.ClockVote, "time_for", lambda _vote, _copy, clock, _time: clock)
 
 
-@broken(Named(JOBS + "test_a_run_that_is_interrupted_is_repeated_and_can_tell"))
+@caught_by(NamedTest(JOBS + "test_an_interrupted_run_is_retried_with_a_higher_attempt_number"))
 def interrupted_run_is_forgotten(patch):
     """Takes each run for ended, so that a successor does not repeat it."""
     patch.setattr(job_records.JobRecord, "unfinished_run", None)
 
 
-@broken(Named(JOBS + "test_the_times_that_an_outage_has_missed_lead_to_one_run"))
+@caught_by(NamedTest(JOBS + "test_runs_missed_during_an_outage_are_coalesced_into_one"))
 def missed_times_cause_a_storm(patch):
     """Runs a job for each due time that an outage has missed."""
     patch.setattr(job_scheduler, "CATCH_UP_SECONDS", float("inf"))
 
 
-@broken(Named(JOBS + "test_a_restart_skips_and_repeats_nothing"))
+@caught_by(NamedTest(JOBS + "test_a_restart_neither_skips_nor_repeats_a_job_run"))
 def stop_interrupts_a_short_run(patch):
     """Cancels a run at once when its copy stops, so that each rollout repeats runs."""
 
@@ -145,40 +149,40 @@ def stop_interrupts_a_short_run(patch):
     patch.setattr(job_scheduler.Scheduler, "stop", mutated)
 
 
-CLAIMS = Named(JOBS + "test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once")
+CLAIMS = NamedTest(JOBS + "test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once")
 
 
-@broken(CLAIMS)
+@caught_by(CLAIMS)
 def claim_ignores_the_lease(patch):
     """Lets a worker begin a run although another worker has the job's lock."""
     patch.setattr(lock.Lock, "_has_expired", lambda _lock, _at: True)
 
 
-@broken(CLAIMS)
+@caught_by(CLAIMS)
 def due_time_is_claimed_twice(patch):
     """Forgets which due times have been run."""
     patch.setattr(job_records.JobRecord, "is_settled", lambda _record, _due: False)
 
 
-@broken(Named(JOBS + "test_a_job_leaves_broken_machines"))
+@caught_by(NamedTest(JOBS + "test_a_job_moves_away_from_machines_on_which_it_fails"))
 def job_returns_to_a_broken_machine(patch):
     """Treats all workers alike, whatever has become of their runs."""
     patch.setattr(job_records.JobRecord, "rank", lambda _record, _worker: 0)
 
 
-@broken(Named(JOBS + "test_clocks_in_1970_have_no_vote"))
+@caught_by(NamedTest(JOBS + "test_clocks_in_1970_have_no_vote"))
 def clock_in_1970_votes(patch):
     """Believes a clock that was never set."""
     patch.setattr(job_worker, "EARLIEST", timetable.EPOCH)
 
 
-@broken(Named(LEASES + "test_a_revision_that_a_lagging_server_lacks_is_not_refused"))
+@caught_by(NamedTest(LEASES + "test_a_revision_that_a_lagging_server_lacks_is_not_refused"))
 def revision_checked_by_stale_read(patch):
     """A lagging server makes a valid revision look like one from another cluster."""
     verify = leases.Changes._verify
 
     def mutated(changes, revision):
-        changes._seems_ahead = True
+        changes._may_be_future_revision = True
         verify(changes, revision)
 
     patch.setattr(leases.Changes, "_verify", mutated)

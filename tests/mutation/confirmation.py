@@ -1,4 +1,4 @@
-"""Broken rules of the rounds that only confirm leadership."""
+"""Mutations of the rounds that only confirm leadership."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from quorum._core.effects import Send
 from quorum._core.extensions import confirmation, thrift
 from quorum._core.messages import ConfirmLeader, ConfirmReply
 from quorum._core.raft import Raft
+from tests.mutation.framework import ExhaustiveSearch, Scenario, Seeds, caught_by
 from tests.mutation.mixes import PAUSES
-from tests.mutation.rows import Orders, Scenario, Seeds, broken
 
 STALE = "Read linearizability"
 WRONG_REPLIES = Scenario("confirmation", "only_a_reply_to_this_request_counts")
 
 
-@broken(
+@caught_by(
     Scenario("confirmation", "a_follower_in_a_newer_term_deposes_the_leader"),
     WRONG_REPLIES,
 )
@@ -24,27 +24,30 @@ def confirmation_of_an_older_term(patch):
     patch.setattr(confirmation, "is_current", lambda state, event: event.message.term <= state.term)
 
 
-@broken(Seeds(STALE, {"faults": PAUSES}), Orders(STALE, 2, 8, {"reads": 1, "instant_disks": True}))
+@caught_by(
+    Seeds(STALE, {"faults": PAUSES}),
+    ExhaustiveSearch(STALE, 2, 8, {"reads": 1, "instant_disks": True}),
+)
 def replaced_leader_confirmed(patch):
     """A follower confirms a leader although it is in a newer term."""
     reject = Raft._reject_stale
 
     def mutated(raft, sender, message):
         if isinstance(message, ConfirmLeader):
-            raft._state.out.append(Send(sender, ConfirmReply(message.term, message.round)))
+            raft._state.effects.append(Send(sender, ConfirmReply(message.term, message.round)))
         else:
             reject(raft, sender, message)
 
     patch.setattr(Raft, "_reject_stale", mutated)
 
 
-@broken(WRONG_REPLIES)
+@caught_by(WRONG_REPLIES)
 def confirmation_of_any_cluster(patch):
     """A short step does not compare cluster IDs."""
     patch.setattr(confirmation, "is_current", lambda state, event: event.message.term == state.term)
 
 
-@broken(WRONG_REPLIES)
+@caught_by(WRONG_REPLIES)
 def confirmation_of_any_disk(patch):
     """A server with a new disk confirms a leader, although it has forgotten its votes."""
     count = confirmation.on_confirm_reply
@@ -56,7 +59,7 @@ def confirmation_of_any_disk(patch):
     patch.setattr(confirmation, "on_confirm_reply", mutated)
 
 
-@broken(WRONG_REPLIES)
+@caught_by(WRONG_REPLIES)
 def confirmation_of_any_round(patch):
     """A delayed reply counts for the newest round."""
     count = confirmation.on_confirm_reply
@@ -67,7 +70,7 @@ def confirmation_of_any_round(patch):
     patch.setattr(confirmation, "on_confirm_reply", mutated)
 
 
-@broken(
+@caught_by(
     Scenario("confirmation", "a_reply_waits_until_its_term_is_durable"),
     Scenario("confirmation", "a_leader_confirms_no_other_leader"),
 )
@@ -75,12 +78,12 @@ def confirmation_without_conditions(patch):
     """A server replies before its term is durable, and even if it leads that term itself."""
 
     def mutated(state, sender, message):
-        state.out.append(Send(sender, ConfirmReply(message.term, message.round)))
+        state.effects.append(Send(sender, ConfirmReply(message.term, message.round)))
 
     patch.setattr(confirmation, "on_confirm_leader", mutated)
 
 
-@broken(Scenario("confirmation", "constant_reads_do_not_delay_heartbeats"))
+@caught_by(Scenario("confirmation", "constant_reads_do_not_delay_heartbeats"))
 def short_step_skips_timers(patch):
     """A step is short although a timer is due."""
     step = Raft.step
@@ -93,7 +96,7 @@ def short_step_skips_timers(patch):
     patch.setattr(Raft, "step", mutated)
 
 
-@broken(
+@caught_by(
     Scenario("thrift", "constant_reads_do_not_hold_back_a_write"),
     Scenario("thrift", "constant_reads_do_not_hide_a_failed_follower"),
     Scenario("thrift", "constant_reads_do_not_hide_a_slow_follower"),

@@ -1,4 +1,4 @@
-"""Broken rules of several data centres; a chapter of `tests.mutation.registry`."""
+"""Mutations of several data centres; part of `tests.mutation.registry`."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ from catalog._servers.servers import Servers
 from catalog._wan.pool import Pool
 from catalog.errors import NoServers
 from catalog.lowlevel import RunningNode
+from tests.mutation.framework import caught_by
 from tests.mutation.registry_runs import RegistryRuns, named
-from tests.mutation.rows import broken
 
 
 def across(promises: str) -> RegistryRuns:
-    """Return a watcher that simulates two data centres and expects one of these violations."""
+    """Return a detector that simulates two data centres and expects one of these violations."""
     return RegistryRuns(promises, datacenters=2)
 
 
 # --- isolation between data centres ---
 
 
-@broken(named("wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
+@caught_by(named("wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
 def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
     """Binds gossip to the cluster's name alone, so that one wrong address mixes the pools."""
     for name in ("pool", "pool_wan"):
         patch.setattr(AgentConfig, name, property(lambda config: config.cluster))
 
 
-@broken(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"))
+@caught_by(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"))
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
     """An agent answers a request for another data centre locally."""
-    patch.setattr(RunningNode, "_is_distant", lambda *_: False)
+    patch.setattr(RunningNode, "_is_remote_datacenter", lambda *_: False)
 
 
-@broken(across("Copy|Order|Convergence|Age|Index"))
+@caught_by(across("Copy|Order|Convergence|Age|Index"))
 def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     """A subscription to another data centre continues in the local one."""
     following = Servers.following
@@ -50,7 +50,7 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
 # --- writes ---
 
 
-@broken(named("test_promise.py::test_an_outage_says_truthfully_what_is_in_doubt"))
+@caught_by(named("test_guarantees.py::test_errors_in_an_outage_report_in_doubt_correctly"))
 def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
     """An agent says that nothing was written when it cannot know."""
     do = Servers.do
@@ -64,7 +64,7 @@ def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Servers, "do", mutated)
 
 
-@broken(named("wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
+@caught_by(named("wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
 def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
     """Each write depends on a primary data centre, as Consul's tokens do."""
     do = Servers.do
@@ -80,11 +80,11 @@ def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
 # --- the pool of all servers ------------------------------------------------------------------
 
 
-@broken(named("wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
+@caught_by(named("wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
 def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
     """Servers do not bring their local peers into the WAN pool."""
 
     async def mutated(*_: object) -> None:
         await trio.sleep_forever()
 
-    patch.setattr(Pool, "_bridge", mutated)
+    patch.setattr(Pool, "_flood_join", mutated)

@@ -8,7 +8,7 @@ from quorum._core import election
 from quorum._core.extensions import readiness
 from quorum._trio import clean_stop, replay_check, startup
 from tests.mutation.api import Procedure
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 EDITED = "tests/quorum/replica/test_edited_code.py::"
 REWRITTEN = "Linearizability|Equal replicas"
@@ -18,13 +18,13 @@ async def _nothing(*_):
     return b""
 
 
-@broken(Procedure("edit_commands", REWRITTEN))
+@caught_by(Procedure("edit_commands", REWRITTEN))
 def log_applied_again_without_a_check(patch):
     """A server neither saves its state when it stops, nor checks its replay."""
     patch.setattr(startup, "command_code_of", lambda _: None)
 
 
-@broken(Procedure("edit_commands", REWRITTEN))
+@caught_by(Procedure("edit_commands", REWRITTEN))
 def replay_not_checked(patch):
     """A server saves its state when it stops, but trusts its replay after a crash."""
 
@@ -34,45 +34,48 @@ def replay_not_checked(patch):
     patch.setattr(startup, "load_record", no_record)
 
 
-@broken(Named(EDITED + "test_after_a_clean_stop_an_edit_only_affects_new_calls"))
+@caught_by(NamedTest(EDITED + "test_after_a_clean_stop_an_edit_only_affects_new_calls"))
 def state_not_saved_at_a_stop(patch):
     """A clean stop is the same as a crash."""
     patch.setattr(startup, "save_state", _nothing)
 
 
-@broken(Named(EDITED + "test_a_server_that_joins_after_an_edit_runs_no_old_command"))
+@caught_by(NamedTest(EDITED + "test_a_server_that_joins_after_an_edit_runs_no_old_command"))
 def old_commands_sent_to_a_new_server(patch):
     """A restarted leader keeps the log before its snapshot."""
     patch.setattr(startup, "without_tail", lambda found, _record: found)
 
 
-@broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
+@caught_by(NamedTest(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
 def unapplied_commands_trusted(patch):
     """A follower runs a command with edited code, which the leader had acknowledged."""
-    patch.setattr(replay_check, "_has_unproven_commands", lambda *_: False)
+    patch.setattr(replay_check, "_has_unverified_commands", lambda *_: False)
 
 
-@broken(Named(EDITED + "test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_applied"))
+@caught_by(
+    NamedTest(EDITED + "test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_applied")
+)
 def unapplied_commits_trusted(patch):
     """A stopped leader assumes that no caller knows the results of what it has not applied."""
-    patch.setattr(clean_stop, "_answers_alone", lambda _: True)
+    patch.setattr(clean_stop, "_is_only_serving_member", lambda _: True)
 
 
-@broken(Named(EDITED + "test_a_changed_setting_is_noticed_after_all_servers_were_killed"))
+@caught_by(NamedTest(EDITED + "test_a_changed_setting_is_detected_after_all_servers_were_killed"))
 def digest_deferred_past_the_next_write(patch):
     """A leader takes no digest during a burst of writes."""
     patch.setattr(
-        "quorum._trio.applier.Applier._begin_change", lambda it: setattr(it, "is_settled", False)
+        "quorum._trio.applier.Applier._begin_state_change",
+        lambda it: setattr(it, "matches_index", False),
     )
 
 
-@broken(Named(EDITED + "test_a_change_outside_the_code_is_noticed"))
+@caught_by(NamedTest(EDITED + "test_a_change_outside_the_code_is_detected"))
 def only_the_code_compared(patch):
     """A server trusts its replay whenever the checksums of its commands are the same."""
-    patch.setattr(replay_check, "_differs", lambda *_: "")
+    patch.setattr(replay_check, "_describe_divergence", lambda *_: "")
 
 
-@broken(Named(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
+@caught_by(NamedTest(EDITED + "test_servers_that_were_all_killed_and_edited_stop"))
 def server_without_state_leads(patch):
     """A server that needs the leader's state campaigns."""
     timeout = election.election_timeout
@@ -85,13 +88,13 @@ def server_without_state_leads(patch):
     patch.setattr(election, "election_timeout", mutated)
 
 
-@broken(Named(EDITED + "test_a_rollout_stops_at_the_first_server_that_differs"))
+@caught_by(NamedTest(EDITED + "test_a_rollout_stops_at_the_first_server_that_diverges"))
 def ready_before_the_comparison(patch):
     """A restarted server is ready as soon as it has caught up."""
-    patch.setattr(readiness, "_may_differ", lambda _: False)
+    patch.setattr(readiness, "_may_have_diverged", lambda _: False)
 
 
-@broken(Named(EDITED + "test_a_restarted_server_shows_its_state_without_a_leader"))
+@caught_by(NamedTest(EDITED + "test_a_restarted_server_shows_its_state_without_a_leader"))
 def replay_waits_for_a_leader(patch):
     """A restarted server shows only its snapshot until a leader tells it what is committed."""
     load = vars(startup)["load_record"]
@@ -103,31 +106,31 @@ def replay_waits_for_a_leader(patch):
     patch.setattr(startup, "load_record", mutated)
 
 
-@broken(
-    Named("tests/compatibility/test_edits.py::test_a_stricter_class_leaves_stored_values_alone")
+@caught_by(
+    NamedTest("tests/compatibility/test_edits.py::test_a_stricter_class_leaves_stored_values_alone")
 )
 def constructor_changes_stored_values(patch):
     """What a new converter or `__post_init__` makes of a stored value replaces that value."""
     patch.setattr("quorum._values.stored_records._has_value", lambda *_: True)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/calls/test_releases.py::test_the_only_server_migrates_before_its_block_begins"
     )
 )
 def calls_before_the_migration(patch):
     """The only server answers from the unconverted state for half a second."""
-    patch.setattr("quorum._calls.releases._upgrades_alone", lambda *_: False)
+    patch.setattr("quorum._calls.releases._is_single_server_upgrade", lambda *_: False)
 
 
-@broken(Named(EDITED + "test_a_server_at_rest_starts_with_an_edit_after_a_power_cut"))
+@caught_by(NamedTest(EDITED + "test_an_idle_server_starts_with_an_edit_after_a_power_failure"))
 def record_never_synced(patch):
     """A power cut loses the digest of the last calls."""
     patch.setattr("quorum._trio.recorder.Recorder.keep_synced", _nothing)
 
 
-@broken(Named(EDITED + "test_a_busy_server_is_compared_right_after_its_start"))
+@caught_by(NamedTest(EDITED + "test_a_busy_server_is_compared_right_after_its_start"))
 def no_comparison_ordered(patch):
     """A restarted server waits for the next periodic comparison."""
-    patch.setattr("quorum._core.extensions.comparison._order_comparison", lambda *_: None)
+    patch.setattr("quorum._core.extensions.comparison._append_compare_entry", lambda *_: None)

@@ -1,4 +1,4 @@
-"""Broken rules of terms, votes and elections."""
+"""Mutations of terms, votes and elections."""
 
 from __future__ import annotations
 
@@ -11,16 +11,24 @@ from quorum._core.effects import Persist
 from quorum._core.messages import AppendEntries, Members
 from quorum._core.raft import Raft
 from quorum._core.state import State
+from tests.mutation.framework import (
+    CrashPoints,
+    ExhaustiveSearch,
+    NamedTest,
+    Scenario,
+    Seeds,
+    caught_by,
+)
 from tests.mutation.mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
-from tests.mutation.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_election.py::"
 PAPER = "tests/quorum/core/test_paper.py::"
 
 
-@broken(
-    Seeds("Vote durability|Election Safety", {"faults": CRASHES}), Orders("Vote durability", 3, 6)
+@caught_by(
+    Seeds("Vote durability|Election Safety", {"faults": CRASHES}),
+    ExhaustiveSearch("Vote durability", 3, 6),
 )
 def second_vote(patch):
     """A server grants a second vote in a term."""
@@ -34,7 +42,7 @@ def second_vote(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}))
+@caught_by(Seeds("Vote durability|Election Safety", {"faults": CRASHES}))
 def vote_cleared(patch):
     """A server forgets its vote when it hears the leader of the same term."""
     follow = roles.become_follower
@@ -46,9 +54,9 @@ def vote_cleared(patch):
     patch.setattr("quorum._core.replication.become_follower", mutated)
 
 
-@broken(
+@caught_by(
     Seeds("Vote durability|Election Safety", {"faults": CRASHES}),
-    Orders("Vote durability", 3, 7, {"crashes": 1}),
+    ExhaustiveSearch("Vote durability", 3, 7, {"crashes": 1}),
 )
 def vote_forgotten(patch):
     """A server restarts without its vote: the vote was never made durable."""
@@ -56,7 +64,7 @@ def vote_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None))
 
 
-@broken(Seeds("Term durability"))
+@caught_by(Seeds("Term durability"))
 def term_forgotten(patch):
     """A server restarts with the term of its last entry: the term itself was never made durable."""
     load = SimulatedDisk.load
@@ -69,14 +77,14 @@ def term_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", mutated)
 
 
-@broken(CrashPoints())
+@caught_by(CrashPoints())
 def hard_state_forgotten(patch):
     """A server restarts without term and vote."""
     load = SimulatedDisk.load
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
 
-@broken(
+@caught_by(
     Seeds("Vote durability"),
     Scenario("election", "a_vote_that_a_crash_has_lost_does_not_count_in_the_term_before"),
 )
@@ -95,10 +103,10 @@ def vote_and_term_in_two_writes(patch):
     patch.setattr(SimulatedDisk, "crash", mutated)
 
 
-@broken(Seeds("Term durability|Vote durability"))
+@caught_by(Seeds("Term durability|Vote durability"))
 def term_written_after_entries(patch):
     """Writes entries at once, and the term that they came with only with the next write."""
-    carry_out = SimulatedDisk._carry_out
+    carry_out = SimulatedDisk._execute
     behind = {}
 
     def mutated(disk, order):
@@ -108,24 +116,24 @@ def term_written_after_entries(patch):
             order = evolve(order, term=term, vote=vote)
         carry_out(disk, order)
 
-    patch.setattr(SimulatedDisk, "_carry_out", mutated)
+    patch.setattr(SimulatedDisk, "_execute", mutated)
 
 
-@broken(Seeds("durability|Acknowledgement"), Orders("Term durability", 2, 1))
-def said_too_early(patch):
+@caught_by(Seeds("durability|Acknowledgement"), ExhaustiveSearch("Term durability", 2, 1))
+def sent_before_persisted(patch):
     """The server sends messages before the state behind them is durable."""
 
     def mutated(raft):
         state = raft._state
-        state.out.extend(send for send, _ in state.mail)
-        state.mail.clear()
+        state.effects.extend(send for send, _ in state.outbox)
+        state.outbox.clear()
 
-    patch.setattr(Raft, "_post", mutated)
+    patch.setattr(Raft, "_flush_outbox", mutated)
 
 
-@broken(
+@caught_by(
     Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}),
-    Scenario("paper", "a_vote_counts_once_however_often_it_comes"),
+    Scenario("paper", "a_duplicate_vote_counts_once"),
 )
 def votes_counted_by_number(patch):
     """A server counts votes, not voters, so that a repeated answer counts twice."""
@@ -141,7 +149,7 @@ def votes_counted_by_number(patch):
     )
 
 
-@broken(Named("tests/quorum/core/test_paper.py::test_votes_of_another_term_do_not_count"))
+@caught_by(NamedTest("tests/quorum/core/test_paper.py::test_votes_of_another_term_do_not_count"))
 def stale_votes_counted(patch):
     """A server counts votes of an earlier term for its candidacy in this one."""
     handle = election.on_vote_reply
@@ -152,7 +160,7 @@ def stale_votes_counted(patch):
     patch.setattr(election, "on_vote_reply", mutated)
 
 
-@broken(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "config": PLAIN}))
+@caught_by(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "config": PLAIN}))
 def refused_vote_granted_later(patch):
     """Notes a candidate that it refused as the one it voted for, and says yes when asked again."""
     handle = election.on_request_vote
@@ -162,12 +170,12 @@ def refused_vote_granted_later(patch):
             request = evolve(request, last_term=10**9, last_index=10**9)
         handle(state, sender, request, server_id)
         if not request.pre_vote and request.term == state.term and state.vote is None:
-            state.vote, state.vote_server_id, state.hard_changed = sender, server_id, True
+            state.vote, state.vote_server_id, state.hard_state_changed = sender, server_id, True
 
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Seeds(ELECTED), Orders("Leader Completeness", 3, 8, INSTANT))
+@caught_by(Seeds(ELECTED), ExhaustiveSearch("Leader Completeness", 3, 8, INSTANT))
 def log_not_compared(patch):
     """A server votes for candidates whose log is behind its own."""
     handle = election.on_request_vote
@@ -178,9 +186,9 @@ def log_not_compared(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(
+@caught_by(
     Seeds(ELECTED, {"steps": 2000}),
-    Named(PAPER + "test_up_to_date_means_later_term_then_longer_log"),
+    NamedTest(PAPER + "test_up_to_date_means_later_term_then_longer_log"),
 )
 def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
@@ -192,7 +200,7 @@ def length_only(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Named(TESTS + "test_votes_go_to_logs_that_are_at_least_as_up_to_date"))
+@caught_by(NamedTest(TESTS + "test_votes_go_to_logs_that_are_at_least_as_up_to_date"))
 def both_must_be_newer(patch):
     """A server demands that a candidate's last term and its length are both at least its own."""
     handle = election.on_request_vote
@@ -204,7 +212,7 @@ def both_must_be_newer(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Seeds(ELECTED), Orders("Election Safety", 2, 4))
+@caught_by(Seeds(ELECTED), ExhaustiveSearch("Election Safety", 2, 4))
 def minority_elects(patch):
     """Half of the votes are enough."""
     patch.setattr(
@@ -212,7 +220,7 @@ def minority_elects(patch):
     )
 
 
-@broken(Seeds("Election|Configuration"), Scenario("membership", "learners_elect_no_leader"))
+@caught_by(Seeds("Election|Configuration"), Scenario("membership", "learners_elect_no_leader"))
 def learners_elect(patch):
     """A server asks learners for their votes, and counts them."""
     won = majority.won
@@ -227,7 +235,7 @@ def learners_elect(patch):
     )
 
 
-@broken(Seeds("Liveness", {"faults": CHANGES}))
+@caught_by(Seeds("Liveness", {"faults": CHANGES}))
 def newcomers_do_not_vote(patch):
     """A new voter refuses to vote until it learns of its promotion."""
     handle = election.on_request_vote
@@ -239,7 +247,7 @@ def newcomers_do_not_vote(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Seeds("Liveness"))
+@caught_by(Seeds("Liveness"))
 def campaigns_once(patch):
     """A server campaigns in one term only: safe, and stuck after a split vote."""
     expire = election.election_timeout
@@ -253,7 +261,9 @@ def campaigns_once(patch):
     patch.setattr(election, "election_timeout", mutated)
 
 
-@broken(Named("tests/quorum/core/test_replication.py::test_a_stale_leader_learns_the_newer_term"))
+@caught_by(
+    NamedTest("tests/quorum/core/test_replication.py::test_a_stale_leader_learns_the_newer_term")
+)
 def old_leader_not_corrected(patch):
     """Messages of older terms get no reply, so a server with a higher term never rejoins."""
     correct = Raft._reject_stale
@@ -265,39 +275,39 @@ def old_leader_not_corrected(patch):
     patch.setattr(Raft, "_reject_stale", mutated)
 
 
-@broken(Named(TESTS + "test_a_pre_vote_changes_nothing"))
-def question_puts_election_off(patch):
+@caught_by(NamedTest(TESTS + "test_a_pre_vote_changes_nothing"))
+def pre_vote_resets_election_timer(patch):
     """A yes to PreVote counts as hearing from a leader."""
     handle = election.on_request_vote
 
     def mutated(state, sender, request, server_id):
         handle(state, sender, request, server_id)
         if request.pre_vote:
-            state.heard = state.now
+            state.last_leader_contact = state.now
             state.restart_election_timer()
 
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@broken(Named(TESTS + "test_a_follower_with_a_leader_does_not_elect_another"))
-def living_leader_ignored(patch):
+@caught_by(NamedTest(TESTS + "test_a_follower_with_a_leader_does_not_elect_another"))
+def live_leader_ignored(patch):
     """Follows any candidate, though a leader is alive: removed servers disturb the others."""
     patch.setattr(election, "_has_leader", lambda _: False)
 
 
-@broken(Named(TESTS + "test_a_leader_without_contact_to_a_majority_steps_down"))
-def lonely_leader_stays(patch):
+@caught_by(NamedTest(TESTS + "test_a_leader_without_contact_to_a_majority_steps_down"))
+def isolated_leader_stays(patch):
     """A leader without a majority does not step down, which blocks the election of another."""
     patch.setattr(roles, "quorum_contact", lambda state: state.now)
 
 
-@broken(Named(TESTS + "test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign"))
+@caught_by(NamedTest(TESTS + "test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign"))
 def stalled_disk_leads(patch):
     """A leader with a stalled disk keeps sending heartbeats, and nothing is committed."""
     patch.setattr(State, "stalled", property(lambda _: False))
 
 
-@broken(Named(TESTS + "test_timeout_now_of_another_term_or_sender_is_ignored"))
+@caught_by(NamedTest(TESTS + "test_timeout_now_of_another_term_or_sender_is_ignored"))
 def stale_timeout_now_accepted(patch):
     """The server accepts TimeoutNow from a leader of an older term."""
     handle = election.on_timeout_now
@@ -308,8 +318,10 @@ def stale_timeout_now_accepted(patch):
     patch.setattr(election, "on_timeout_now", mutated)
 
 
-@broken(Named("tests/quorum/core/test_membership.py::test_leadership_moves_on_request"))
-def asks_before_a_transfer(patch):
+@caught_by(
+    NamedTest("tests/quorum/core/test_membership.py::test_leadership_is_transferred_on_request")
+)
+def pre_vote_before_a_transfer(patch):
     """The target of a transfer uses PreVote, which fails because the leader is alive."""
     campaign = election.campaign
 
@@ -319,11 +331,11 @@ def asks_before_a_transfer(patch):
     patch.setattr(election, "campaign", mutated)
 
 
-@broken(Seeds("Liveness", {"faults": PAUSES}))
+@caught_by(Seeds("Liveness", {"faults": PAUSES}))
 def transfer_never_over(patch):
     """A leadership transfer never times out, so the leader refuses proposals for ever."""
 
     def mutated(state, pending):
         pending.deadline = float("inf")
 
-    patch.setattr(transfer, "pursue", mutated)
+    patch.setattr(transfer, "advance", mutated)

@@ -12,13 +12,13 @@ from quorum._machine import sessions
 from quorum._objects import listeners, table
 from quorum._objects.commands import CommandMethod
 from quorum._objects.table_indexes import Indexes
-from quorum._remote.gate import Gate
+from quorum._remote.gate import Authorizer
 from quorum._remote.sent_rows import SentRows
 from quorum._remote.service import Service
 from quorum._trio.loop import Loop
 from quorum.batteries import _containers as containers
 from quorum.batteries import _sizes as sizes
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 TYPES = "tests/quorum/values/test_application_types.py::"
 SLOW = "tests/quorum/calls/test_slow_calls.py::"
@@ -32,99 +32,107 @@ GUARDED = "tests/quorum/remote/test_guarded.py::"
 SIZES = "tests/quorum/batteries/test_sizes.py::"
 
 
-@broken(Named(TYPES + "test_a_result_arrives_unchanged_if_its_annotation_names_another_type"))
+@caught_by(
+    NamedTest(TYPES + "test_a_result_arrives_unchanged_if_its_annotation_names_another_type")
+)
 def result_not_checked(patch):
     """A result is converted as its annotation says, whatever its value."""
     patch.setattr(CommandMethod, "encode_result", lambda it, result: dumps(it.plain_result(result)))
 
 
-@broken(Named(SIZES + "test_a_value_without_parts_counts_with_its_encoding"))
+@caught_by(NamedTest(SIZES + "test_an_opaque_value_counts_with_its_encoded_size"))
 def secret_has_no_size(patch):
     """A secret or a URL counts as a few bytes, however long it is."""
     patch.setattr(sizes, "_encoded_size", lambda _value: 0)
 
 
-@broken(Named(SIZES + "test_a_queue_counts_the_defaults_of_its_items"))
+@caught_by(NamedTest(SIZES + "test_a_queue_counts_the_defaults_of_its_items"))
 def default_has_no_size(patch):
     """A queue relies on the estimate, which leaves defaults out."""
     patch.setattr(containers, "size_in_result", sizes.size_of)
 
 
-@broken(Named(CLIENT + "test_a_client_without_the_type_arguments_gets_no_other_values"))
+@caught_by(NamedTest(CLIENT + "test_a_client_without_the_type_arguments_gets_no_mistyped_values"))
 def untyped_client_served(patch):
     """A client that does not know the class of the items gets their encodings."""
     patch.setattr(CommandMethod, "check_untyped_client", lambda _: None)
 
 
-@broken(Named(CLIENT + "test_a_client_of_another_release_gets_no_converted_results"))
+@caught_by(NamedTest(CLIENT + "test_a_client_of_another_release_gets_no_converted_results"))
 def client_converts_result(patch):
     """A client converts a result as its own annotation says."""
     patch.setattr(CommandMethod, "client_result", CommandMethod.decode_result)
 
 
-@broken(Named(SLOW + "test_a_query_that_blocks_its_server_runs_once"))
+@caught_by(NamedTest(SLOW + "test_a_query_that_blocks_its_server_runs_once"))
 def slow_answer_forgotten(patch):
     """A server runs a query again whose client has given up the connection."""
-    patch.setattr(Service, "_keep_answer", lambda *_: None)
+    patch.setattr(Service, "_cache_slow_answer", lambda *_: None)
 
 
-@broken(Named("tests/quorum/calls/test_fairness.py::test_first_callers_take_turns"))
+@caught_by(
+    NamedTest(
+        "tests/quorum/calls/test_fairness.py::test_concurrent_first_callers_are_served_fairly"
+    )
+)
 def waiting_caller_overtaken(patch):
     """A new caller takes the place in the window for which another one was woken."""
-    free = vars(Session)["_free"].fget
-    patch.setattr(Session, "_free", property(lambda session: free(session) + session._admitted))
+    free = vars(Session)["_free_slots"].fget
+    patch.setattr(
+        Session, "_free_slots", property(lambda session: free(session) + session._reserved_slots)
+    )
 
 
-@broken(Named(WATCHES + "test_a_watch_of_a_key_sees_a_change_in_place"))
+@caught_by(NamedTest(WATCHES + "test_a_watch_of_a_key_sees_a_change_in_place"))
 def watched_value_taken_for_immutable(patch):
     """A watch of a key sleeps through the commands of the application."""
     patch.setattr(listeners, "APPLICATION", "never announced")
 
 
-@broken(Named(QUERIES + "test_no_command_changes_a_result_while_a_thread_copies_it"))
+@caught_by(NamedTest(QUERIES + "test_no_command_changes_a_result_while_a_thread_copies_it"))
 def commands_applied_during_copy(patch):
     """Commands go on while a thread reads the object."""
     patch.setattr(Loop, "paused", lambda _loop: nullcontext())
 
 
-@broken(Named(TABLES + "test_an_inner_command_is_undone_alone_also_without_a_server"))
+@caught_by(NamedTest(TABLES + "test_a_nested_command_is_rolled_back_alone_even_without_a_server"))
 def table_not_undone(patch):
     """A command that raises keeps its writes to tables."""
     patch.setattr(table, "on_failure", lambda _undo: None)
 
 
-@broken(Named(TABLES + "test_a_write_waits_for_a_thread_that_builds_an_index"))
+@caught_by(NamedTest(TABLES + "test_a_write_waits_for_a_thread_that_builds_an_index"))
 def index_built_during_write(patch):
     """A thread builds an index while a command writes."""
     unlocked = property(lambda _: nullcontext(), lambda *_: None)
-    patch.setattr(Indexes, "building", unlocked, raising=False)
+    patch.setattr(Indexes, "build_lock", unlocked, raising=False)
 
 
-@broken(Named(TABLES + "test_a_copy_has_no_later_command_and_no_later_session"))
+@caught_by(NamedTest(TABLES + "test_a_state_copy_excludes_later_commands_and_sessions"))
 def copy_shares_sessions(patch):
     """A snapshot of a copy has the results of later commands."""
     patch.setattr(sessions._Session, "copy", lambda session: session)
 
 
-@broken(Named(GUARDED + "test_a_denied_write_costs_no_entry"))
+@caught_by(NamedTest(GUARDED + "test_a_denied_write_costs_no_entry"))
 def session_for_anybody(patch):
     """A client without any right gets a session."""
-    patch.setattr(Gate, "check_session", AsyncMock())
+    patch.setattr(Authorizer, "check_session", AsyncMock())
 
 
-@broken(Named(GUARDED + "test_a_server_that_lags_knows_that_a_right_was_taken"))
+@caught_by(NamedTest(GUARDED + "test_a_lagging_server_enforces_a_revocation"))
 def rights_read_without_barrier(patch):
     """A server checks a write by the rights that it happens to know."""
-    patch.setattr(Gate, "_read", lambda gate, function: gate._server.look(function))
+    patch.setattr(Authorizer, "_read", lambda gate, function: gate._server.read_stale(function))
 
 
-@broken(Named(GUARDED + "test_only_an_operator_gets_the_state_or_manages_servers"))
+@caught_by(NamedTest(GUARDED + "test_only_an_operator_gets_the_state_or_manages_servers"))
 def anybody_operates(patch):
     """Each client of a guarded class may take a backup."""
-    patch.setattr(Gate, "check_operator", AsyncMock())
+    patch.setattr(Authorizer, "check_operator", AsyncMock())
 
 
-@broken(Named(PATCHES + "test_a_patch_that_was_not_taken_is_no_base_for_the_next_one"))
+@caught_by(NamedTest(PATCHES + "test_an_undelivered_patch_is_not_the_base_of_the_next_one"))
 def patch_for_an_unconfirmed_base(patch):
     """A server assumes that each of its answers has reached the watch."""
     find = SentRows.find
@@ -135,25 +143,25 @@ def patch_for_an_unconfirmed_base(patch):
     patch.setattr(SentRows, "find", mutated)
 
 
-@broken(Named(RESULTS + "test_the_value_decides_whether_a_row_is_immutable[9-room]"))
+@caught_by(NamedTest(RESULTS + "test_the_value_decides_whether_a_row_is_immutable[9-room]"))
 def mutable_row_in_a_base(patch):
     """A server compares any row by identity."""
     patch.setattr("quorum._objects.rows.is_immutable", lambda _: True)
 
 
-@broken(Named(RESULTS + "test_a_result_belongs_to_its_caller[as_list]"))
+@caught_by(NamedTest(RESULTS + "test_a_caller_may_mutate_its_watch_result[as_list]"))
 def base_shared_with_the_caller(patch):
     """A client hands out the rows to which it applies the next patch."""
-    patch.setattr("quorum._objects.rows.all_unshared", lambda rows: rows)
+    patch.setattr("quorum._objects.rows.defensive_copies", lambda rows: rows)
 
 
-@broken(Named(RESULTS + "test_a_watch_depends_on_all_rows_in_its_result[nested]"))
+@caught_by(NamedTest(RESULTS + "test_a_watch_depends_on_all_rows_in_its_result[nested]"))
 def returned_table_not_noted(patch):
     """A watch depends only on what its query has read."""
     patch.setattr("quorum._calls.queries.note_tables", lambda _: None)
 
 
-@broken(Named(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))
+@caught_by(NamedTest(PATCHES + "test_tokens_share_equal_results_and_never_see_each_others_rows"))
 def answer_shared_without_comparison(patch):
     """A token gets the answer that was encoded for another one."""
     patch.setattr("quorum._values.immutable._is_same", lambda *_: True)

@@ -1,4 +1,4 @@
-"""Broken rules of self-forming clusters: one identity, one bootstrap, one readiness."""
+"""Mutations of self-forming clusters: one identity, one bootstrap, one readiness."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
 from catalog._rpc.identity import ClusterIdentity
 from rumor.wire._codec import Wire
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 IDENTITY = "tests/catalog/cluster/test_identity.py::"
 FORMING = "tests/catalog/cluster/test_forming.py::"
@@ -19,72 +19,76 @@ AUTOPILOT = "tests/catalog/cluster/test_autopilot.py::"
 FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_cluster"
 
 
-@broken(Named(FOLLOWS))
+@caught_by(NamedTest(FOLLOWS))
 def any_cluster_answers(patch):
     """A client uses whichever cluster has the address."""
     patch.setattr(ClusterIdentity, "accepts", lambda *_: True)
 
 
-@broken(Named(IDENTITY + "test_two_clusters_cannot_be_joined"))
+@caught_by(NamedTest(IDENTITY + "test_two_clusters_cannot_be_joined"))
 def gossip_without_a_cluster_id(patch):
     """The gossip pools of two clusters merge."""
     patch.setattr(Wire, "set_cluster_id", lambda *_: None)
 
 
-@broken(Named(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
+@caught_by(NamedTest(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
 def called_into_another_cluster(patch):
     """An empty agent belongs to the first cluster that calls its name and address."""
     patch.setattr("rumor._trio.agent.Agent.screen_calls", lambda *_: None)
 
 
-@broken(Named(IDENTITY + "test_a_founder_ignores_the_cluster_of_its_predecessor"))
+@caught_by(
+    NamedTest(IDENTITY + "test_a_bootstrapping_server_ignores_the_cluster_of_its_predecessor")
+)
 def called_after_the_join(patch):
     """An agent takes calls once it has joined, although it knows no cluster ID."""
     join = Membership.join
 
     async def join_and_take_calls(membership, discover=None):
         await join(membership, discover)
-        membership._calls.expects_call = lambda: True
+        membership._inbound_filter.expects_call = lambda: True
 
     patch.setattr(Membership, "join", join_and_take_calls)
 
 
-@broken(Named(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor"))
+@caught_by(
+    NamedTest(IDENTITY + "test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor")
+)
 def log_of_any_cluster(patch):
     """A server with an empty log follows the first leader that calls it."""
     patch.setattr("quorum.net._tcp.TcpLinks._check_cluster", lambda *_: None)
 
 
-@broken(Named(IDENTITY + "test_an_agent_that_has_used_a_recovered_cluster_knows_its_id"))
+@caught_by(NamedTest(IDENTITY + "test_an_agent_that_has_used_a_recovered_cluster_knows_its_id"))
 def recovery_known_only_by_gossip(patch):
     """An agent uses the recovered cluster, and keeps the ID of its predecessor."""
     patch.setattr(ClusterIdentity, "follow", lambda *_: None)
 
 
-@broken(Named(IDENTITY + "test_a_recovery_is_known_while_gossip_has_the_old_address"))
+@caught_by(NamedTest(IDENTITY + "test_a_recovery_is_known_while_gossip_has_the_old_address"))
 def recovery_not_announced(patch):
     """A recovered server at a new address waits until gossip accepts it."""
     patch.setattr(bootstrap_task, "ANNOUNCED_MAX", 0)
 
 
-@broken(Named(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
+@caught_by(NamedTest(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
 def any_agent_answers_for_a_server(patch):
     """The autopilot takes the readiness of whoever has a server's address."""
-    ask = Autopilot._ask
+    ask = Autopilot._call_server
 
     def mutated(it, name, method, *arguments):
         return ask(it, name, method, *(() if method is AgentStatus.ready else arguments))
 
-    patch.setattr(Autopilot, "_ask", mutated)
+    patch.setattr(Autopilot, "_call_server", mutated)
 
 
-@broken(Named(FORMING + "test_new_servers_found_no_cluster_while_the_old_ones_are_down"))
-def founded_despite_a_cluster_id(patch):
+@caught_by(NamedTest(FORMING + "test_new_servers_do_not_bootstrap_while_the_old_ones_are_down"))
+def bootstrapped_despite_a_cluster_id(patch):
     """Empty servers ignore the cluster that other agents have told them of."""
     patch.setattr(bootstrap_task, "advance", lambda *given, **_: advance(*given))
 
 
-@broken(Named(FORMING + "test_a_grown_cluster_keeps_its_voters_until_one_is_replaced"))
+@caught_by(NamedTest(FORMING + "test_a_grown_cluster_keeps_its_voters_until_one_is_replaced"))
 def lost_voter_removed(patch):
     """The autopilot removes a lost voter as if it had left."""
     remove = autopilot._remove_departed
@@ -97,7 +101,7 @@ def lost_voter_removed(patch):
     patch.setattr(autopilot, "_remove_departed", remove_silent)
 
 
-@broken(Named(AUTOPILOT + "test_dead_voters_are_removed_down_to_the_minimum"))
+@caught_by(NamedTest(AUTOPILOT + "test_dead_voters_are_removed_down_to_the_minimum"))
 def voters_removed_below_the_minimum(patch):
     """The autopilot removes dead voters however few remain."""
     remove = autopilot._remove_dead_voters
@@ -108,7 +112,7 @@ def voters_removed_below_the_minimum(patch):
     patch.setattr(autopilot, "_remove_dead_voters", remove_all)
 
 
-@broken(Named(FORMING + "test_a_new_server_is_ready_only_when_it_votes"))
+@caught_by(NamedTest(FORMING + "test_a_new_server_is_ready_only_when_it_votes"))
 def ready_without_a_vote(patch):
     """A learner of the autopilot counts as one that is not meant to vote."""
-    patch.setattr(Autopilot, "_amend", lambda _autopilot, statistics: statistics)
+    patch.setattr(Autopilot, "_amend_statistics", lambda _autopilot, statistics: statistics)

@@ -1,8 +1,8 @@
 """The mutation table of gossip: `python -m tests.mutation.gossip` breaks each rule once.
 
-Each row is a mistake that a developer could make. The simulator must find it within some seeds, by
-an invariant that depends on the rule. The simulated members always have room for all updates, so
-the rules about priorities name the unit test that must fail.
+Each mutation is a mistake that a developer could make. The simulator must find it within some
+seeds, by an invariant that depends on the rule. The simulated members always have room for all
+updates, so the rules about priorities name the unit test that must fail.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from rumor._core import (
 )
 from rumor._core.awareness import Awareness
 from rumor._core.broadcasts import Backlog, Priority
-from rumor._core.ledger import Ledger, Series
+from rumor._core.event_ledger import EventLedger, Series
 from rumor._core.members import LIVE, Members, supersedes
 from rumor._core.messages import Alive, Dead, Health, Incarnation, Name, Peer, UserEvent
 from rumor._core.schedule import Schedule
@@ -41,12 +41,12 @@ from rumor._core.state import State
 from rumor._core.suspicion import Suspicion
 from rumor._core.swim import Swim
 from rumor._trio import stream_transport
-from tests.mutation.rows import Named, Row, Verdict, broken
+from tests.mutation.framework import Mutation, NamedTest, Verdict, caught_by
 from tests.simulation.gossip import Report, run
 from tests.simulation.gossip.scenarios.isolation import measure
 
 SEEDS_MAX = 60
-"""Most rows need far fewer, but the random choices change with each change of the simulator."""
+"""Most mutations need far fewer, but the random choices change with the simulator."""
 
 PERIODS = 60.0
 
@@ -59,10 +59,10 @@ class Chaos:
     """A regular expression for the names of these invariants."""
     simulate: Callable[..., Report] = run
 
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
+    def detect(self, mutation: Mutation) -> Verdict:
+        """See `Detector.detect`."""
         with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
+            mutation.apply(patch)
             for count in range(1, SEEDS_MAX + 1):
                 violations = self.simulate(count - 1, periods=PERIODS).violations
                 if violations:
@@ -76,10 +76,10 @@ class Chaos:
 class Twice:
     """Two runs of one seed, which must be identical."""
 
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
+    def detect(self, mutation: Mutation) -> Verdict:
+        """See `Detector.detect`."""
         with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
+            mutation.apply(patch)
             differ = run(0, periods=20).digests != run(0, periods=20).digests
         return Verdict("simulation: two runs of one seed", differ, 1)
 
@@ -91,11 +91,11 @@ class Absences:
     kind: str
     members: int
 
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
+    def detect(self, mutation: Mutation) -> Verdict:
+        """See `Detector.detect`."""
         by = f"simulation: false failure reports, {self.kind}"
         with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
+            mutation.apply(patch)
             for count in range(1, SEEDS_MAX + 1):
                 failed, _, _ = measure((self.kind, self.members, count))
                 if failed:
@@ -103,9 +103,9 @@ class Absences:
         return Verdict(by, caught=False, seeds=SEEDS_MAX)
 
 
-def named(test: str) -> Named:
-    """Return the watcher for a unit test of the core, which must fail."""
-    return Named(f"tests/rumor/core/{test}", rows="tests.mutation.gossip")
+def named(test: str) -> NamedTest:
+    """Return the detector for a unit test of the core, which must fail."""
+    return NamedTest(f"tests/rumor/core/{test}", table="tests.mutation.gossip")
 
 
 def nothing(*_: object) -> None:
@@ -115,57 +115,60 @@ def nothing(*_: object) -> None:
 # --- which update is newer --------------------------------------------------------------------
 
 
-@broken(Chaos("Transition|Walk|Storm"))
+@caught_by(Chaos("Transition|Walk|Storm"))
 def equal_updates_replace(patch: pytest.MonkeyPatch) -> None:
     """An update that is equal to the record counts as newer, and is passed on again."""
 
-    def mutated(incarnation: Incarnation, health: Health, *, held: Peer) -> bool:
-        return (incarnation, health) >= (held.incarnation, held.health)
+    def mutated(incarnation: Incarnation, health: Health, *, current: Peer) -> bool:
+        return (incarnation, health) >= (current.incarnation, current.health)
 
     patch.setattr(updates, "supersedes", mutated)
 
 
-@broken(Chaos("Transition"), named("test_updates.py::test_a_newer_suspicion_starts_afresh"))
+@caught_by(Chaos("Transition"), named("test_updates.py::test_a_newer_suspicion_starts_afresh"))
 def alive_clears_its_suspicion(patch: pytest.MonkeyPatch) -> None:
     """An old Alive clears a suspicion of the same incarnation."""
 
-    def mutated(incarnation: Incarnation, health: Health, *, held: Peer) -> bool:
-        cleared = (held.incarnation, Health.ALIVE, Health.SUSPECT)
-        if (incarnation, health, held.health) == cleared:
+    def mutated(incarnation: Incarnation, health: Health, *, current: Peer) -> bool:
+        cleared = (current.incarnation, Health.ALIVE, Health.SUSPECT)
+        if (incarnation, health, current.health) == cleared:
             return True
-        return (incarnation, health) > (held.incarnation, held.health)
+        return (incarnation, health) > (current.incarnation, current.health)
 
     patch.setattr(updates, "supersedes", mutated)
 
 
-@broken(Chaos("Incarnation|Transition|Liveness|Convergence"))
+@caught_by(Chaos("Incarnation|Transition|Liveness|Convergence"))
 def health_over_incarnation(patch: pytest.MonkeyPatch) -> None:
     """Health overrides incarnation, so that no member can refute an accusation."""
 
-    def mutated(_: Incarnation, health: Health, *, held: Peer) -> bool:
-        return health > held.health
+    def mutated(_: Incarnation, health: Health, *, current: Peer) -> bool:
+        return health > current.health
 
     patch.setattr(updates, "supersedes", mutated)
 
 
-@broken(Chaos("Convergence"))
+@caught_by(Chaos("Convergence"))
 def dead_never_return(patch: pytest.MonkeyPatch) -> None:
     """A dead member cannot return with a larger incarnation: partitions never heal."""
 
-    def mutated(incarnation: Incarnation, health: Health, *, held: Peer) -> bool:
-        return held.health in LIVE and (incarnation, health) > (held.incarnation, held.health)
+    def mutated(incarnation: Incarnation, health: Health, *, current: Peer) -> bool:
+        return current.health in LIVE and (incarnation, health) > (
+            current.incarnation,
+            current.health,
+        )
 
     patch.setattr(updates, "supersedes", mutated)
 
 
-@broken(named("test_leave.py::test_force_leave_of_a_dead_member_spreads_to_all"))
+@caught_by(named("test_leave.py::test_force_leave_of_a_dead_member_spreads_to_all"))
 def death_over_leave(patch: pytest.MonkeyPatch) -> None:
     """A death overrides a leave message: a member that left stays in the list as failed."""
     order = (Health.ALIVE, Health.SUSPECT, Health.LEFT, Health.DEAD)
 
-    def mutated(incarnation: Incarnation, health: Health, *, held: Peer) -> bool:
-        mine, theirs = order.index(health), order.index(held.health)
-        return (incarnation, mine) > (held.incarnation, theirs)
+    def mutated(incarnation: Incarnation, health: Health, *, current: Peer) -> bool:
+        mine, theirs = order.index(health), order.index(current.health)
+        return (incarnation, mine) > (current.incarnation, theirs)
 
     patch.setattr(updates, "supersedes", mutated)
 
@@ -173,13 +176,13 @@ def death_over_leave(patch: pytest.MonkeyPatch) -> None:
 # --- suspicion and refutation -----------------------------------------------------------------
 
 
-@broken(Chaos("Liveness"))
+@caught_by(Chaos("Liveness"))
 def accusation_not_refuted(patch: pytest.MonkeyPatch) -> None:
     """A member does not answer an accusation against itself."""
     patch.setattr(updates, "_refute", nothing)
 
 
-@broken(Chaos("Liveness"))
+@caught_by(Chaos("Liveness"))
 def refutation_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     """A refutation has the incarnation of the accusation, so that other members ignore it."""
 
@@ -189,7 +192,7 @@ def refutation_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_refute", mutated)
 
 
-@broken(Chaos("Liveness|Walk"))
+@caught_by(Chaos("Liveness|Walk"))
 def accusation_accepted(patch: pytest.MonkeyPatch) -> None:
     """A member that is accused marks itself as dead."""
 
@@ -201,56 +204,58 @@ def accusation_accepted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_refute", mutated)
 
 
-@broken(Chaos("Completeness|Convergence"))
+@caught_by(Chaos("Completeness|Convergence"))
 def suspicion_without_end(patch: pytest.MonkeyPatch) -> None:
     """A suspicion never ends."""
     patch.setattr(updates, "on_suspicion_expired", nothing)
 
 
-@broken(Chaos("Storm|Completeness|Convergence"))
+@caught_by(Chaos("Storm|Completeness|Convergence"))
 def suspicion_restarted(patch: pytest.MonkeyPatch) -> None:
     """A repeated accusation counts as a new one: it is passed on, and no suspicion ends."""
 
     def mutated(suspicion: Suspicion, accuser: Name) -> bool:
         suspicion.accusers[accuser] = None
-        suspicion.longest = suspicion.shortest = suspicion.shortest + 1_000.0
+        suspicion.timeout_max = suspicion.timeout_min = suspicion.timeout_min + 1_000.0
         return True
 
     patch.setattr(Suspicion, "confirm", mutated)
 
 
-@broken(Chaos("Refutation|Walk"))
+@caught_by(Chaos("Refutation|Walk"))
 def death_believed_at_once(patch: pytest.MonkeyPatch) -> None:
     """The deaths that an isolated member reports when it returns take effect at once."""
 
     def mutated(state: State, dead: Dead) -> None:
-        held = state.members.get(dead.name)
-        if held is not None and supersedes(dead.incarnation, Health.DEAD, held=held):
-            updates.replace_record(state, evolve(held, health=Health.DEAD, accuser=dead.accuser))
+        current = state.members.get(dead.name)
+        if current is not None and supersedes(dead.incarnation, Health.DEAD, current=current):
+            updates.replace_record(state, evolve(current, health=Health.DEAD, accuser=dead.accuser))
 
     patch.setattr(updates, "_on_dead", mutated)
 
 
-@broken(Absences("suspended", 20))
+@caught_by(Absences("suspended", 20))
 def suspicions_end_during_suspension(patch: pytest.MonkeyPatch) -> None:
     """A suspended machine reports failures of members whose answers it could not receive."""
     patch.setattr(isolation, "on_late_step", nothing)
 
 
-@broken(named("test_isolation.py::test_suspicion_timeouts_restart_after_an_isolation"))
+@caught_by(named("test_isolation.py::test_suspicion_timeouts_restart_after_an_isolation"))
 def suspicions_end_during_isolation(patch: pytest.MonkeyPatch) -> None:
     """A member reports failures at the end of its isolation, before others can refute."""
     patch.setattr(isolation, "on_message", nothing)
 
 
-@broken(named("test_isolation.py::test_an_isolated_member_leaves_its_accusations_out_of_exchanges"))
+@caught_by(
+    named("test_isolation.py::test_an_isolated_member_leaves_its_accusations_out_of_exchanges")
+)
 def accusations_not_withheld(patch: pytest.MonkeyPatch) -> None:
     """An isolated member spreads its accusations as soon as it reaches another member."""
     replace_record = updates.replace_record
     patch.setattr(updates, "replace_record", lambda state, peer, **_: replace_record(state, peer))
 
 
-@broken(Chaos("Walk"))
+@caught_by(Chaos("Walk"))
 def user_not_notified(patch: pytest.MonkeyPatch) -> None:
     """The member list changes without a notification."""
     patch.setattr(updates, "_notify", nothing)
@@ -259,7 +264,7 @@ def user_not_notified(patch: pytest.MonkeyPatch) -> None:
 # --- records and names ------------------------------------------------------------------------
 
 
-@broken(Chaos("Transition"))
+@caught_by(Chaos("Transition"))
 def metadata_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     """New metadata has the old incarnation, so that some members never receive it."""
 
@@ -269,7 +274,7 @@ def metadata_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "set_meta", mutated)
 
 
-@broken(
+@caught_by(
     Chaos("Authenticity|Transition"),
     named("test_conflicts.py::test_a_name_used_twice_is_reported_and_the_first_owner_stays"),
 )
@@ -277,21 +282,21 @@ def name_taken(patch: pytest.MonkeyPatch) -> None:
     """Another process takes over the name of a living member."""
 
     def mutated(state: State, alive: Alive) -> None:
-        held = state.members.get(alive.name)
-        if held is None or alive.incarnation > held.incarnation:
+        current = state.members.get(alive.name)
+        if current is None or alive.incarnation > current.incarnation:
             peer = Peer(alive.name, alive.address, alive.incarnation, Health.ALIVE, alive.meta)
             updates.replace_record(state, evolve(peer, run_id=alive.run_id))
 
     patch.setattr(updates, "_on_alive", mutated)
 
 
-@broken(Chaos("Forgetting"))
+@caught_by(Chaos("Forgetting"))
 def tombstones_stay(patch: pytest.MonkeyPatch) -> None:
     """Dead members are never removed: the list grows with each member that is replaced."""
     patch.setattr(updates, "reap", nothing)
 
 
-@broken(Chaos("Walk"))
+@caught_by(Chaos("Walk"))
 def reaped_without_notification(patch: pytest.MonkeyPatch) -> None:
     """A member is removed from the list without a notification."""
 
@@ -304,13 +309,13 @@ def reaped_without_notification(patch: pytest.MonkeyPatch) -> None:
 # --- probes -----------------------------------------------------------------------------------
 
 
-@broken(Chaos("Completeness|Convergence"))
+@caught_by(Chaos("Completeness|Convergence"))
 def failed_probe_ignored(patch: pytest.MonkeyPatch) -> None:
     """A failed probe leads to no suspicion."""
-    patch.setattr(probe, "_fail", nothing)
+    patch.setattr(probe, "_on_probe_failed", nothing)
 
 
-@broken(Chaos("Completeness|Convergence"))
+@caught_by(Chaos("Completeness|Convergence"))
 def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
     """The list of targets is not filled again: each member is probed once."""
 
@@ -324,7 +329,7 @@ def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(probe, "_next_target", mutated)
 
 
-@broken(Chaos("Exception|Rest|Leave"))
+@caught_by(Chaos("Exception|Rest|Leave"))
 def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
     """Any ack ends the probe, regardless of its sender and sequence number."""
 
@@ -334,7 +339,7 @@ def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(probe, "on_ack", mutated)
 
 
-@broken(Chaos("Bounds"))
+@caught_by(Chaos("Bounds"))
 def health_without_bound(patch: pytest.MonkeyPatch) -> None:
     """The health score has no limit: after a bad minute a member hardly probes any more."""
 
@@ -344,16 +349,16 @@ def health_without_bound(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Awareness, "worsen", mutated)
 
 
-@broken(named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"))
+@caught_by(named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"))
 def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
     """The silence of dead members worsens local health, so that a mass failure is detected late."""
-    patch.setattr(Awareness, "note_silence", lambda awareness, *_: awareness.worsen())
+    patch.setattr(Awareness, "record_failed_probe", lambda awareness, *_: awareness.worsen())
 
 
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------
 
 
-@broken(
+@caught_by(
     Chaos("Reconnect"),
     named("test_join.py::test_failed_members_are_tried_again_whatever_the_size_of_the_cluster"),
 )
@@ -362,7 +367,7 @@ def no_reconnect(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(join, "reconnect", nothing)
 
 
-@broken(
+@caught_by(
     Chaos("Fingerprint"),
     named("test_anti_entropy.py::test_a_list_that_has_changed_is_no_longer_the_same"),
 )
@@ -371,13 +376,13 @@ def one_fingerprint(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(anti_entropy, "fingerprint", lambda *_: bytes(16))
 
 
-@broken(named("test_anti_entropy.py::test_a_digest_is_followed_by_a_push_of_the_difference"))
+@caught_by(named("test_anti_entropy.py::test_a_digest_is_followed_by_a_push_of_the_delta"))
 def differences_not_sent(patch: pytest.MonkeyPatch) -> None:
     """Two members compare their lists, but do not send what differs."""
     patch.setattr(anti_entropy, "compare", lambda *_, **__: ([], []))
 
 
-@broken(Chaos("Liveness|Walk"))
+@caught_by(Chaos("Liveness|Walk"))
 def leave_as_death(patch: pytest.MonkeyPatch) -> None:
     """A member that leaves tells the others that it is dead."""
 
@@ -387,7 +392,7 @@ def leave_as_death(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(leave, "replace_record", mutated)
 
 
-@broken(Chaos("Walk|Leave"))
+@caught_by(Chaos("Walk|Leave"))
 def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
     """A member leaves without telling the others."""
 
@@ -400,13 +405,13 @@ def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
 # --- user events ------------------------------------------------------------------------------
 
 
-@broken(Chaos("Once"))
+@caught_by(Chaos("Once"))
 def event_delivered_twice(patch: pytest.MonkeyPatch) -> None:
     """An event is delivered again each time it arrives."""
-    patch.setattr(Ledger, "is_new", lambda *_: True)
+    patch.setattr(EventLedger, "is_new", lambda *_: True)
 
 
-@broken(Chaos("Delivery"))
+@caught_by(Chaos("Delivery"))
 def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     """Two events with the same name and payload count as one."""
     on_event = user_events.on_event
@@ -419,44 +424,44 @@ def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(user_events, "on_event", mutated)
 
 
-@broken(Chaos("Loss"))
+@caught_by(Chaos("Loss"))
 def loss_not_reported(patch: pytest.MonkeyPatch) -> None:
     """A member gives up events without telling its user."""
-    patch.setattr(user_events, "_report", nothing)
+    patch.setattr(user_events, "_report_lost_events", nothing)
 
 
-@broken(Chaos("Loss"))
+@caught_by(Chaos("Loss"))
 def last_events_not_missed(patch: pytest.MonkeyPatch) -> None:
     """Only a later event of its series reveals a loss, so that of the last ones stays unknown."""
     patch.setattr(user_events, "after_exchange", nothing)
 
 
-@broken(Chaos("Loss"))
+@caught_by(Chaos("Loss"))
 def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
     """Events that arrived behind a gap are reported as lost together with the gap."""
-    give_up = Series.give_up
+    skip_to = Series.skip_to
 
     def mutated(series: Series, count: int) -> int:
         lost = max(0, count - series.count)
-        give_up(series, count)
+        skip_to(series, count)
         return lost
 
-    patch.setattr(Series, "give_up", mutated)
+    patch.setattr(Series, "skip_to", mutated)
 
 
-@broken(Chaos("Loss|Once|Delivery"))
+@caught_by(Chaos("Loss|Once|Delivery"))
 def series_survives_restart(patch: pytest.MonkeyPatch) -> None:
     """A new process numbers its events like the former one, so they count as duplicates."""
     patch.setattr(swim, "crc32", lambda _: 0)
 
 
-@broken(named("test_user_events.py::test_a_gap_that_no_member_can_fill_is_reported"))
+@caught_by(named("test_user_events.py::test_an_event_that_no_member_can_supply_is_reported_lost"))
 def gap_stays_open(patch: pytest.MonkeyPatch) -> None:
     """A member waits for ever for an event that died with its origin."""
-    patch.setattr(user_events, "_watch_gap", nothing)
+    patch.setattr(user_events, "_track_gap", nothing)
 
 
-@broken(named("test_lazy_push.py::test_missed_events_are_requested_one_call_at_a_time"))
+@caught_by(named("test_lazy_push.py::test_missed_events_are_requested_one_call_at_a_time"))
 def missed_event_not_requested(patch: pytest.MonkeyPatch) -> None:
     """A member that learns of a missed event waits for the next comparison of lists."""
     patch.setattr(lazy_push, "request_events", nothing)
@@ -465,19 +470,21 @@ def missed_event_not_requested(patch: pytest.MonkeyPatch) -> None:
 # --- priorities -------------------------------------------------------------------------------
 
 
-@broken(named("test_broadcasts.py::test_no_priority_starves"))
+@caught_by(named("test_broadcasts.py::test_no_priority_starves"))
 def urgent_always_first(patch: pytest.MonkeyPatch) -> None:
     """Urgent items always come first: under churn, user events are never sent."""
-    patch.setattr(broadcasts, "_ORDERS", [tuple(Priority)] * len(broadcasts.TURNS))
+    patch.setattr(broadcasts, "_ORDERS", [tuple(Priority)] * len(broadcasts.PRIORITY_ROTATION))
 
 
-@broken(named("test_broadcasts.py::test_no_priority_starves"))
+@caught_by(named("test_broadcasts.py::test_no_priority_starves"))
 def user_events_first(patch: pytest.MonkeyPatch) -> None:
     """User events always come first: with many of them, refutations are never sent."""
-    patch.setattr(broadcasts, "_ORDERS", [tuple(reversed(Priority))] * len(broadcasts.TURNS))
+    patch.setattr(
+        broadcasts, "_ORDERS", [tuple(reversed(Priority))] * len(broadcasts.PRIORITY_ROTATION)
+    )
 
 
-@broken(named("test_updates.py::test_the_priority_of_an_update_depends_on_its_effect"))
+@caught_by(named("test_updates.py::test_the_priority_of_an_update_depends_on_its_effect"))
 def all_updates_alike(patch: pytest.MonkeyPatch) -> None:
     """A refutation waits behind all suspicions."""
     patch.setattr(updates, "_priority_of", lambda *_: Priority.SUSPICION)
@@ -486,18 +493,18 @@ def all_updates_alike(patch: pytest.MonkeyPatch) -> None:
 # --- the backlog and the clock ----------------------------------------------------------------
 
 
-@broken(Chaos("Rest"))
+@caught_by(Chaos("Rest"))
 def no_transmit_limit(patch: pytest.MonkeyPatch) -> None:
     """Updates have no transmit limit: the backlog is never empty."""
     draw = Backlog.draw
 
-    def mutated(waiting: Any, room: int, _: int) -> tuple[bytes, ...]:
-        return draw(waiting, room, 1 << 60)
+    def mutated(waiting: Any, free_bytes: int, _: int) -> tuple[bytes, ...]:
+        return draw(waiting, free_bytes, 1 << 60)
 
     patch.setattr(Backlog, "draw", mutated)
 
 
-@broken(Chaos("Bounds"))
+@caught_by(Chaos("Bounds"))
 def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
     """Datagrams are larger than the limit."""
     draw = Backlog.draw
@@ -508,7 +515,7 @@ def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Backlog, "draw", mutated)
 
 
-@broken(Chaos("Exception|Deadline"))
+@caught_by(Chaos("Exception|Deadline"))
 def replaced_timer_fires(patch: pytest.MonkeyPatch) -> None:
     """A timer that was replaced or cancelled fires all the same."""
 
@@ -518,13 +525,13 @@ def replaced_timer_fires(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Schedule, "_drop_stale", mutated)
 
 
-@broken(Chaos("Deadline"))
+@caught_by(Chaos("Deadline"))
 def deadline_in_the_past(patch: pytest.MonkeyPatch) -> None:
     """The core always asks to be called at once, so that the driver never sleeps."""
     patch.setattr(Swim, "deadline", property(lambda _: 0.0))
 
 
-@broken(Twice())
+@caught_by(Twice())
 def global_randomness(patch: pytest.MonkeyPatch) -> None:
     """Random choices do not come from the seed: no run can be repeated."""
 
@@ -539,14 +546,14 @@ def global_randomness(patch: pytest.MonkeyPatch) -> None:
 # The seven rules of crash detection.
 
 
-def crash_test(name: str) -> Named:
-    """Return the watcher for a scripted simulation, which must fail."""
+def crash_test(name: str) -> NamedTest:
+    """Return the detector for a scripted simulation, which must fail."""
     return named(f"test_crashes.py::test_{name}")
 
 
-HELD_STREAMS = Named(
+HELD_STREAMS = NamedTest(
     "tests/rumor/trio/test_sockets.py"
-    "::test_held_streams_have_no_keepalives_and_are_closed_in_children",
+    "::test_crash_detection_streams_have_no_keepalives_and_close_on_fork",
     "tests.mutation.gossip",
 )
 
@@ -562,25 +569,25 @@ def _falsify_monitor(patch: pytest.MonkeyPatch, function: str, field: str, value
     patch.setattr(crashes, function, mutated)
 
 
-@broken(crash_test("refusals_alone_start_no_check"))
+@caught_by(crash_test("refused_connections_alone_start_no_crash_check"))
 def refusal_starts_a_check(patch: pytest.MonkeyPatch) -> None:
     """A refused stream counts as a crash, although no established stream has ended."""
-    _falsify_monitor(patch, "on_request_failed", "check_until", inf)
+    _falsify_monitor(patch, "on_request_failed", "check_deadline", inf)
 
 
-@broken(crash_test("an_ack_cancels_the_check"))
+@caught_by(crash_test("an_ack_cancels_the_crash_check"))
 def check_ignores_acks(patch: pytest.MonkeyPatch) -> None:
     """A member that refuses streams is accused although it answers pings."""
     patch.setattr(crashes, "on_ack", lambda *_: None)
 
 
-@broken(crash_test("a_monitor_that_hears_nobody_accuses_nobody"))
+@caught_by(crash_test("an_isolated_crash_monitor_accuses_nobody"))
 def isolated_monitor_accuses(patch: pytest.MonkeyPatch) -> None:
     """A monitor accuses although it has heard nobody since the refusals."""
     _falsify_monitor(patch, "conclude_check", "refused_at", -inf)
 
 
-@broken(crash_test("each_receiver_verifies_an_accusation"), Chaos("Refutation"))
+@caught_by(crash_test("each_receiver_verifies_a_crash_accusation"), Chaos("Refutation"))
 def crash_is_believed(patch: pytest.MonkeyPatch) -> None:
     """The receiver of an accusation does not wait for the answer of the accused."""
     verify = crashes.verify
@@ -592,39 +599,39 @@ def crash_is_believed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(crashes, "verify", mutated)
 
 
-@broken(crash_test("the_verdict_reaches_a_member_that_missed_the_accusation"))
+@caught_by(crash_test("a_dead_message_reaches_a_member_that_missed_the_accusation"))
 def crash_verdict_withheld(patch: pytest.MonkeyPatch) -> None:
     """A member keeps the verdict to itself."""
     withhold = lambda state, peer: updates.replace_record(state, peer, spread=False)
     patch.setattr(crashes, "replace_record", withhold)
 
 
-@broken(crash_test("a_refutation_ends_the_check"))
+@caught_by(crash_test("a_refutation_ends_the_crash_check"))
 def check_outlasts_refutation(patch: pytest.MonkeyPatch) -> None:
     """The check goes on when the monitor returns to a member that has refuted."""
-    follow_successor = crashes.follow_successor
+    monitor_successor = crashes.monitor_successor
 
     def mutated(state: State) -> None:
-        until = state.monitor.check_until
-        follow_successor(state)
-        state.monitor.check_until = until
+        until = state.monitor.check_deadline
+        monitor_successor(state)
+        state.monitor.check_deadline = until
 
-    patch.setattr(crashes, "follow_successor", mutated)
+    patch.setattr(crashes, "monitor_successor", mutated)
 
 
-@broken(crash_test("a_proxy_that_closes_each_stream_causes_no_storm"))
+@caught_by(crash_test("a_proxy_that_closes_each_stream_causes_no_redial_storm"))
 def unlimited_redials(patch: pytest.MonkeyPatch) -> None:
     """Each stream that ends is replaced at once."""
-    _falsify_monitor(patch, "on_stream_ended", "redialled_at", -inf)
+    _falsify_monitor(patch, "on_stream_ended", "redialed_at", -inf)
 
 
-@broken(HELD_STREAMS)
+@caught_by(HELD_STREAMS)
 def held_stream_is_inherited(patch: pytest.MonkeyPatch) -> None:
     """A forked child keeps the stream open after the member has crashed."""
     patch.setattr(stream_transport, "close_in_children", lambda _: None)
 
 
-@broken(HELD_STREAMS)
+@caught_by(HELD_STREAMS)
 def held_stream_has_keepalives(patch: pytest.MonkeyPatch) -> None:
     """TCP keepalives let a reject rule end the stream."""
     hold = stream_transport._hold
@@ -636,15 +643,17 @@ def held_stream_has_keepalives(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(stream_transport, "_hold", mutated)
 
 
-@broken(crash_test("a_slow_member_waits_longer_for_the_ack"))
+@caught_by(crash_test("a_slow_member_waits_longer_for_the_ack"))
 def crash_timeout_ignores_local_health(patch: pytest.MonkeyPatch) -> None:
     """A member that knows that it is slow gives the accused no more time."""
-    patch.setattr(crashes, "_timeout", lambda state: state.config.probe_timeout)
+    patch.setattr(crashes, "_scaled_probe_timeout", lambda state: state.config.probe_timeout)
 
 
-ROWS: dict[str, Row] = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}
+MUTATIONS: dict[str, Mutation] = {
+    mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
+}
 
 if __name__ == "__main__":
     from tests.mutation.__main__ import main
 
-    sys.exit(main(rows=ROWS))
+    sys.exit(main(mutations=MUTATIONS))

@@ -1,16 +1,16 @@
-"""Broken rules of `Catalog.keep`, and of the copies that equal queries share."""
+"""Mutations of `Catalog.keep`, and of the copies that equal queries share."""
 
 from __future__ import annotations
 
 from catalog._client import keep
 from catalog._registry.kept import KeptTable
-from catalog._servers.copies import Copies
-from tests.mutation.rows import Named, broken
+from catalog._servers.copies import QueryCache
+from tests.mutation.framework import NamedTest, caught_by
 
 KEEP = "tests/catalog/client/test_keep.py::test_"
 
 
-@broken(Named(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
+@caught_by(NamedTest(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
 def any_write_extends_a_kept_row(patch):
     """A scheduler's writes keep the row of a dead worker alive."""
     put = KeptTable.put
@@ -23,13 +23,13 @@ def any_write_extends_a_kept_row(patch):
     patch.setattr(KeptTable, "put", mutated)
 
 
-@broken(Named(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
+@caught_by(NamedTest(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
 def any_write_creates_a_kept_row(patch):
     """A scheduler's write brings a dead worker back."""
     patch.setattr(KeptTable, "put", lambda table, key, row: table.rows.put(key, row))
 
 
-@broken(Named(f"{KEEP}workers_share_a_row_until_the_last_one_ends"))
+@caught_by(NamedTest(f"{KEEP}workers_share_a_row_until_the_last_one_ends"))
 def first_sharer_removes_the_row(patch):
     """The end of one worker unlists the others."""
     patch.setattr(
@@ -39,24 +39,26 @@ def first_sharer_removes_the_row(patch):
     )
 
 
-@broken(Named(f"{KEEP}a_holder_that_is_cut_off_ends_before_its_successor_begins"))
+@caught_by(NamedTest(f"{KEEP}a_partitioned_holder_stops_before_its_successor_starts"))
 def holder_is_told_late(patch):
     """A block goes on after its row has expired."""
-    patch.setattr(keep, "SAFE_SHARE", 1.5)
+    patch.setattr(keep, "SAFE_FRACTION", 1.5)
 
 
-@broken(Named(f"{KEEP}a_holder_learns_that_its_row_was_removed_and_spares_its_successor"))
+@caught_by(NamedTest(f"{KEEP}a_holder_whose_row_was_removed_does_not_delete_its_successors_row"))
 def any_client_is_the_holder(patch):
     """A removal leaves the holds, so a former holder keeps the row from its successor."""
     patch.setattr(KeptTable, "pop", lambda table, key: table.rows.pop(key))
 
 
-@broken(
-    Named(
-        "tests/catalog/node/access/test_lasting_requests.py::test_a_copy_serves_only_its_own_token"
+@caught_by(
+    NamedTest(
+        "tests/catalog/node/access/test_lasting_requests.py::test_a_cache_entry_serves_only_its_own_token"
     )
 )
 def copy_is_shared_across_tokens(patch):
     """A reader gets rows that only an earlier reader may see."""
-    reading = Copies.reading
-    patch.setattr(Copies, "reading", lambda it, key, *rest: reading(it, (key[0], *key[2:]), *rest))
+    reading = QueryCache.reading
+    patch.setattr(
+        QueryCache, "reading", lambda it, key, *rest: reading(it, (key[0], *key[2:]), *rest)
+    )

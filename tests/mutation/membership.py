@@ -1,4 +1,4 @@
-"""Broken rules of configurations and of snapshots."""
+"""Mutations of configurations and of snapshots."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from quorum._core.majority import reached, won
 from quorum._core.messages import Entries, Members
 from quorum._core.progress import Mode, Progress
 from quorum._core.raft import Raft
+from tests.mutation.framework import ExhaustiveSearch, NamedTest, Scenario, Seeds, caught_by
 from tests.mutation.mixes import CHANGES, CRASHES
-from tests.mutation.rows import Named, Orders, Scenario, Seeds, broken
 
 TESTS = "tests/quorum/core/test_membership.py::"
 
 
-@broken(
+@caught_by(
     Seeds("Commit", {"faults": CHANGES}),
-    Orders("Commit", 3, 12, {"changes": 1, "instant_disks": True}),
+    ExhaustiveSearch("Commit", 3, 12, {"changes": 1, "instant_disks": True}),
 )
 def one_majority_commits(patch):
     """In a joint configuration the new majority alone commits."""
@@ -30,19 +30,21 @@ def one_majority_commits(patch):
     patch.setattr("quorum._core.state.reached", mutated)
 
 
-@broken(Seeds("Election", {"faults": CHANGES}))
+@caught_by(Seeds("Election", {"faults": CHANGES}))
 def one_majority_elects(patch):
     """In a joint configuration the new majority alone elects."""
     patch.setattr(election, "won", lambda members, votes: won(evolve(members, outgoing=()), votes))
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration", {"faults": CHANGES}))
 def joint_skipped(patch):
     """A server goes straight from one set of voters to any other."""
-    patch.setattr(membership, "_towards", lambda old, new: evolve(new, learners=old.learners[:0]))
+    patch.setattr(
+        membership, "_next_configuration", lambda old, new: evolve(new, learners=old.learners[:0])
+    )
 
 
-@broken(Seeds("Liveness", {"faults": CHANGES}))
+@caught_by(Seeds("Liveness", {"faults": CHANGES}))
 def joint_left_by_its_author_only(patch):
     """A joint configuration stays for ever when the leader that began it is gone."""
     leave = membership.leave_joint
@@ -54,7 +56,7 @@ def joint_left_by_its_author_only(patch):
     patch.setattr(membership, "leave_joint", mutated)
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration", {"faults": CHANGES}))
 def change_before_first_commit(patch):
     """A new leader changes members before it has committed an entry of its own term."""
     propose = membership.on_members_proposed
@@ -67,7 +69,7 @@ def change_before_first_commit(patch):
     patch.setattr(membership, "on_members_proposed", mutated)
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration", {"faults": CHANGES}))
 def changes_overlap(patch):
     """A server begins a change of members while the one before is not committed."""
     propose = membership.on_members_proposed
@@ -80,7 +82,7 @@ def changes_overlap(patch):
     patch.setattr(membership, "on_members_proposed", mutated)
 
 
-@broken(
+@caught_by(
     Seeds("Configuration", {"steps": 2000}),
     Scenario("membership", "a_truncated_configuration_is_rolled_back"),
 )
@@ -96,7 +98,7 @@ def configuration_kept(patch):
     patch.setattr(Log, "truncate", mutated)
 
 
-@broken(Seeds("Configuration|Commit|Election", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration|Commit|Election", {"faults": CHANGES}))
 def active_when_committed(patch):
     """A configuration takes effect when it is committed, instead of when it is appended."""
     states = {}
@@ -117,38 +119,42 @@ def active_when_committed(patch):
     patch.setattr(Log, "members_index", property(lambda log: newest(log)[0]))
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration", {"faults": CHANGES}))
 def removed_leader_stays(patch):
     """A leader stays in office after its own removal is committed."""
     patch.setattr(membership, "is_removed", lambda _: False)
 
 
-@broken(Named(TESTS + "test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down"))
+@caught_by(
+    NamedTest(TESTS + "test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down")
+)
 def removed_leader_goes_early(patch):
     """A server steps down as soon as its removal is in its log, not when it is committed."""
     patch.setattr(membership, "is_removed", lambda state: state.id not in state.log.members.voters)
 
 
-@broken(Named(TESTS + "test_a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected"))
+@caught_by(
+    NamedTest(TESTS + "test_a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected")
+)
 def demoted_server_gives_up(patch):
     """A server does not stand for election although its demotion is in its own log only."""
     patch.setattr(membership, "may_lead", lambda state: state.log.members.is_voter(state.id))
 
 
-@broken(Named(TESTS + "test_a_learner_that_is_too_slow_stays_one"))
+@caught_by(NamedTest(TESTS + "test_a_slow_learner_is_not_promoted"))
 def slow_learner_promoted(patch):
     """A server makes a voter of a learner that has not caught up."""
-    watch = membership.watch_learner
+    watch = membership.track_catch_up
 
     def mutated(state, name, peer):
         watch(state, name, peer)
         peer.caught_up = True
 
-    patch.setattr(membership, "watch_learner", mutated)
+    patch.setattr(membership, "track_catch_up", mutated)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/simulation/test_quorum_versions.py::test_no_leader_promotes_a_server_that_is_too_old"
     )
 )
@@ -157,8 +163,8 @@ def old_version_promoted(patch):
     patch.setattr(versions, "why_outdated", lambda *_: "")
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/replica/test_outdated_learners.py::"
         "test_an_outdated_learner_votes_only_after_its_upgrade"
     )
@@ -174,7 +180,7 @@ def other_release_trusted(patch):
     patch.setattr(versions, "why_outdated", mutated)
 
 
-@broken(Named(TESTS + "test_compare_and_set_on_the_configuration"))
+@caught_by(NamedTest(TESTS + "test_compare_and_set_on_the_configuration"))
 def expectation_ignored(patch):
     """A server changes members although they are not those that the operator decided about."""
     propose = membership.on_members_proposed
@@ -185,14 +191,16 @@ def expectation_ignored(patch):
     )
 
 
-@broken(Seeds("Configuration|Snapshot|Commit|Liveness", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration|Snapshot|Commit|Liveness", {"faults": CHANGES}))
 def configuration_lost_in_snapshot(patch):
     """A server leaves the members out of its snapshots."""
     mark_at = Log.mark_at
     patch.setattr(Log, "mark_at", lambda log, index: evolve(mark_at(log, index), members=Members()))
 
 
-@broken(Named("tests/quorum/core/test_snapshots.py::test_a_snapshot_replaces_a_log_that_diverged"))
+@caught_by(
+    NamedTest("tests/quorum/core/test_snapshots.py::test_a_snapshot_replaces_a_log_that_diverged")
+)
 def newer_configuration_survives_snapshot(patch):
     """Keeps an uncommitted configuration when a snapshot replaces the log that it was in."""
     reset = Log.reset
@@ -206,9 +214,9 @@ def newer_configuration_survives_snapshot(patch):
     patch.setattr(Log, "reset", mutated)
 
 
-@broken(
-    Named(
-        "tests/quorum/core/test_snapshots.py::test_a_longer_log_goes_too_when_a_snapshot_disagrees"
+@caught_by(
+    NamedTest(
+        "tests/quorum/core/test_snapshots.py::test_a_conflicting_snapshot_discards_even_a_longer_log"
     )
 )
 def log_kept_under_a_snapshot(patch):
@@ -222,26 +230,26 @@ def log_kept_under_a_snapshot(patch):
     patch.setattr(Log, "reset", mutated)
 
 
-@broken(Seeds("Term durability|No exception|Vote durability", {"faults": CRASHES, "steps": 800}))
+@caught_by(Seeds("Term durability|No exception|Vote durability", {"faults": CRASHES, "steps": 800}))
 def term_of_the_snapshot(patch):
     """A server takes over the term of a snapshot's last entry as its own."""
     install = snapshots._install
 
     def mutated(state, mark):
         install(state, mark)
-        state.hard_changed = state.hard_changed or state.term != mark.term
+        state.hard_state_changed = state.hard_state_changed or state.term != mark.term
         state.term = mark.term
 
     patch.setattr(snapshots, "_install", mutated)
 
 
-@broken(Seeds("Liveness"))
+@caught_by(Seeds("Liveness"))
 def nothing_sent_when_compacted(patch):
     """Has nothing to send to a follower that needs entries which a snapshot has replaced."""
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(
+@caught_by(
     Seeds("Liveness", {"steps": 2000}),
     Scenario("snapshots", "a_snapshot_that_was_lost_is_sent_again"),
 )
@@ -256,9 +264,9 @@ def lost_snapshot_awaited(patch):
     patch.setattr(snapshots, "on_snapshot_sent", mutated)
 
 
-@broken(
-    Named(
-        "tests/quorum/core/test_progress.py::test_a_snapshot_that_arrived_is_known_by_any_answer_that_shows_it"
+@caught_by(
+    NamedTest(
+        "tests/quorum/core/test_progress.py::test_a_match_at_the_snapshot_index_ends_snapshot_mode"
     )
 )
 def only_the_report_ends_a_snapshot(patch):
@@ -275,7 +283,7 @@ def only_the_report_ends_a_snapshot(patch):
     patch.setattr(Progress, "matched", mutated)
 
 
-@broken(Seeds("Snapshot|State Machine Safety|No exception"))
+@caught_by(Seeds("Snapshot|State Machine Safety|No exception"))
 def snapshot_of_what_is_not_applied(patch):
     """Marks a snapshot with the commit index, not with what its machine had applied by then."""
     mark_at = Log.mark_at

@@ -1,4 +1,4 @@
-"""Broken rules of everyday operation: identities, invalid messages, transfers, and limits."""
+"""Mutations of everyday operation: identities, invalid messages, transfers, and limits."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from attrs import evolve
 
 from quorum._core import election, membership, replication, snapshots, transfer
 from quorum._core.effects import Answer
-from quorum._core.extensions import identity, screening
+from quorum._core.extensions import identity, validation
 from quorum._core.messages import Members
 from quorum._core.state import State
-from tests.mutation.rows import Named, Scenario, Seeds, broken
+from tests.mutation.framework import NamedTest, Scenario, Seeds, caught_by
 from tests.simulation.raft.world import Faults
 
 WIPES = {"faults": Faults(timed=("wiped disk", "leader cut off"), interval=1.0), "steps": 800}
 TWICE = {"faults": Faults(timed=("second bootstrap",))}
 
 
-@broken(
+@caught_by(
     Seeds("Election|Commit", WIPES),
     Scenario(
         "identity", "a_server_with_an_empty_disk_elects_no_leader_that_lacks_a_committed_entry"
@@ -27,7 +27,7 @@ def any_disk_counts(patch):
     patch.setattr(Members, "counts", lambda *_: True)
 
 
-@broken(Seeds("Configuration", WIPES))
+@caught_by(Seeds("Configuration", WIPES))
 def disk_replaced_in_one_step(patch):
     """Replaces a voter's disk in one change, so that two majorities need not share a disk."""
 
@@ -39,19 +39,19 @@ def disk_replaced_in_one_step(patch):
     patch.setattr(identity, "append_configuration", mutated)
 
 
-@broken(Scenario("identity", "a_disk_that_is_needed_for_a_majority_stays_in_the_configuration"))
+@caught_by(Scenario("identity", "a_disk_that_is_needed_for_a_majority_stays_in_the_configuration"))
 def needed_disk_dropped(patch):
     """Drops a missing disk from the configuration although the others are no majority."""
     patch.setattr(identity, "_has_majority", lambda state: True)
 
 
-@broken(Scenario("identity", "a_change_that_depends_on_a_lost_disk_is_refused"))
+@caught_by(Scenario("identity", "a_change_that_depends_on_a_lost_disk_is_refused"))
 def change_needs_lost_disk(patch):
     """Begins a membership change that only a lost disk could commit."""
-    patch.setattr(membership, "_can_count_majority", lambda *_: True)
+    patch.setattr(membership, "_has_reachable_majority", lambda *_: True)
 
 
-@broken(Scenario("identity", "a_leader_is_elected_while_the_disks_of_new_voters_are_unknown"))
+@caught_by(Scenario("identity", "a_leader_is_elected_while_the_disks_of_new_voters_are_unknown"))
 def new_voters_cannot_vote(patch):
     """New voters may vote only after a leader has named their disks, which needs their votes."""
     patch.setattr(
@@ -59,56 +59,58 @@ def new_voters_cannot_vote(patch):
     )
 
 
-@broken(Scenario("identity", "a_vote_is_not_repeated_to_another_disk_of_the_candidate"))
+@caught_by(Scenario("identity", "a_vote_is_not_repeated_if_the_candidates_server_id_changed"))
 def vote_for_a_name(patch):
     """Gives its vote to every disk that campaigns under the same name."""
     vote = election.on_request_vote
     patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3]))
 
 
-@broken(Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election|clock", TWICE))
+@caught_by(Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election|clock", TWICE))
 def clusters_mix(patch):
     """Accepts messages of any cluster whose servers have the same names."""
     patch.setattr(identity, "is_same_bootstrap", lambda *_: True)
 
 
-@broken(Scenario("identity", "the_log_of_an_unfinished_bootstrap_is_discarded"))
+@caught_by(Scenario("identity", "the_log_of_an_unfinished_bootstrap_is_discarded"))
 def unfinished_bootstrap_kept(patch):
     """Takes the entry of another bootstrap for the leader's, because index and term are equal."""
     patch.setattr(replication, "on_other_bootstrap", replication.on_append_entries)
 
 
-@broken(Scenario("identity", "empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another"))
+@caught_by(
+    Scenario("identity", "empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another")
+)
 def second_bootstrap(patch):
     """Empty servers bootstrap a cluster although they hear that it exists."""
     patch.setattr(identity, "_note_existing_cluster", lambda *_: None)
 
 
-@broken(Scenario("screening", "committed_entries_are_verified"))
+@caught_by(Scenario("validation", "committed_entries_are_verified"))
 def committed_entries_trusted(patch):
     """Assumes that entries up to its commit index match the leader's."""
-    patch.setattr(screening, "contradicts_commit", lambda *_: False)
+    patch.setattr(validation, "contradicts_commit", lambda *_: False)
 
 
-@broken(Scenario("screening", "no_message_makes_a_core_fail"))
+@caught_by(Scenario("validation", "no_message_makes_a_core_fail"))
 def any_term_accepted(patch):
     """Adopts any term, also the last one that fits into a message."""
-    patch.setattr(screening, "TERM_STEP_MAX", 1 << 64)
+    patch.setattr(validation, "TERM_STEP_MAX", 1 << 64)
 
 
-@broken(Scenario("screening", "no_message_makes_a_core_fail"))
+@caught_by(Scenario("validation", "no_message_makes_a_core_fail"))
 def impossible_message_processed(patch):
     """Processes snapshots with impossible indexes, and messages of a second leader of its term."""
-    patch.setattr(screening, "_problem", lambda *_: "")
+    patch.setattr(validation, "_rejection_reason", lambda *_: "")
 
 
-@broken(Scenario("transfer", "a_transfer_whose_target_is_not_elected_fails"))
+@caught_by(Scenario("transfer", "a_transfer_whose_target_is_not_elected_fails"))
 def transfer_not_confirmed(patch):
     """Reports a transfer as successful although the target has not become leader."""
-    patch.setattr(State, "refuse", lambda state, tag, *_: state.out.append(Answer(tag, 0)))
+    patch.setattr(State, "refuse", lambda state, tag, *_: state.effects.append(Answer(tag, 0)))
 
 
-@broken(Scenario("transfer", "a_transfer_waits_for_the_end_of_a_membership_change"))
+@caught_by(Scenario("transfer", "a_transfer_waits_for_the_end_of_a_membership_change"))
 def transfer_within_a_change(patch):
     """Sends TimeoutNow before it has appended the final configuration."""
     patch.setattr(
@@ -116,50 +118,50 @@ def transfer_within_a_change(patch):
     )
 
 
-@broken(Scenario("transfer", "a_removed_leader_hands_over_at_once"))
+@caught_by(Scenario("transfer", "a_removed_leader_transfers_leadership_at_once"))
 def removed_leader_just_leaves(patch):
     """A removed leader lets the others wait for an election timeout."""
-    patch.setattr(transfer, "hand_over", lambda state: None)
+    patch.setattr(transfer, "transfer_after_removal", lambda state: None)
 
 
-@broken(Scenario("snapshots", "the_log_is_kept_for_a_follower_that_receives_a_snapshot"))
+@caught_by(Scenario("snapshots", "the_log_is_kept_for_a_follower_that_receives_a_snapshot"))
 def log_dropped_during_a_transfer(patch):
     """Compacts the entries that a follower needs after the snapshot that it is receiving."""
     patch.setattr(snapshots, "entries_needed", lambda state, stop, tail: tail)
 
 
-@broken(Seeds("Bounded state"))
+@caught_by(Seeds("Bounded state"))
 def log_kept_for_ever(patch):
     """Keeps all entries, in case a follower needs them."""
     patch.setattr(snapshots, "entries_needed", lambda state, stop, tail: stop)
 
 
-@broken(Scenario("snapshots", "a_follower_gets_one_snapshot_at_a_time"))
+@caught_by(Scenario("snapshots", "a_follower_gets_one_snapshot_at_a_time"))
 def two_snapshots_at_once(patch):
     """Sends a snapshot to a follower that is still receiving one."""
     send = replication._send_snapshot
 
     def mutated(state, name, peer):
-        state.sending.clear()
+        state.snapshot_recipients.clear()
         send(state, name, peer)
 
     patch.setattr(replication, "_send_snapshot", mutated)
 
 
-@broken(Seeds("Bounded state"))
+@caught_by(Seeds("Bounded state"))
 def every_round_remembered(patch):
     """Keeps the time of every heartbeat round."""
     replicate = replication.replicate
 
     def mutated(state):
         replicate(state)
-        state.answered[str(state.round)] = state.now
+        state.last_vote_reply_at[str(state.round)] = state.now
 
     patch.setattr(replication, "replicate", mutated)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/objects/test_object_snapshot.py::test_a_state_that_grows_too_deep_keeps_its_log"
     )
 )

@@ -12,8 +12,8 @@ from attrs import evolve
 from rumor._core import records, updates
 from rumor._core.members import LIVE
 from rumor._core.record_set import RecordChange, RecordDelta, RecordSet
+from tests.mutation.framework import Mutation, NamedTest, caught_by
 from tests.mutation.gossip import Chaos, nothing
-from tests.mutation.rows import Named, Row, broken
 from tests.simulation.gossip import record_chaos
 
 STAYS_DELETED = (
@@ -25,12 +25,14 @@ STAYS_DELETED = (
 simulated = partial(Chaos, simulate=partial(record_chaos.run, nodes=3))
 
 
-def named(test: str) -> Named:
-    """Return the watcher for a unit test of the records, which must fail."""
-    return Named(f"tests/rumor/core/test_records.py::test_{test}", rows="tests.mutation.records")
+def named(test: str) -> NamedTest:
+    """Return the detector for a unit test of the records, which must fail."""
+    return NamedTest(
+        f"tests/rumor/core/test_records.py::test_{test}", table="tests.mutation.records"
+    )
 
 
-@broken(simulated("RecordState"))
+@caught_by(simulated("RecordState"))
 def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
     """A change is applied before its predecessors, so a deletion among them is lost."""
     add = RecordSet.add
@@ -42,7 +44,7 @@ def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RecordSet, "add", mutated)
 
 
-@broken(simulated("RecordState"))
+@caught_by(simulated("RecordState"))
 def delta_deletes_nothing(patch: pytest.MonkeyPatch) -> None:
     """Keys that a delta does not list are kept."""
     merge = RecordSet.merge
@@ -53,27 +55,27 @@ def delta_deletes_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RecordSet, "merge", mutated)
 
 
-@broken(Named(STAYS_DELETED, rows="tests.mutation.records"))
+@caught_by(NamedTest(STAYS_DELETED, table="tests.mutation.records"))
 def version_forgotten_with_the_copy(patch: pytest.MonkeyPatch) -> None:
     """After a false failure an older state is accepted, so deleted records reappear."""
-    patch.setattr(records, "_floor", lambda *_: 0)
+    patch.setattr(records, "_version_floor", lambda *_: 0)
 
 
-@broken(simulated("RecordOwner"))
+@caught_by(simulated("RecordOwner"))
 def records_outlive_a_failure(patch: pytest.MonkeyPatch) -> None:
     """The records of a member that failed or left stay."""
     drop = records.on_member
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE and drop(*args))
 
 
-@broken(simulated("RecordOwner"), named("the_records_of_a_process_end_when_another_replaces_it"))
+@caught_by(simulated("RecordOwner"), named("a_restart_drops_the_records_of_the_previous_process"))
 def records_outlive_a_restart(patch: pytest.MonkeyPatch) -> None:
     """The records of a process stay when another one has replaced it."""
     drop = records.on_member
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE or drop(*args))
 
 
-@broken(
+@caught_by(
     simulated("RecordConvergence"),
     named("an_exchange_sends_and_requests_the_changes_that_were_missed"),
 )
@@ -82,42 +84,44 @@ def no_anti_entropy_for_records(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "compare", lambda *_: ((), ()))
 
 
-@broken(simulated("RecordConvergence"))
+@caught_by(simulated("RecordConvergence"))
 def no_eager_push(patch: pytest.MonkeyPatch) -> None:
     """Changes are not forwarded, and arrive later than stated."""
     patch.setattr(records, "_forward", nothing)
 
 
-@broken(simulated("RecordEvents"))
+@caught_by(simulated("RecordEvents"))
 def change_without_an_event(patch: pytest.MonkeyPatch) -> None:
     """Subscribers do not learn of changes."""
-    patch.setattr(records, "_report", nothing)
+    patch.setattr(records, "_emit_changes", nothing)
 
 
 # The run must be long enough to fill the outbox; otherwise only the lack of convergence shows.
-@broken(Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)))
+@caught_by(Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)))
 def outbox_without_a_limit(patch: pytest.MonkeyPatch) -> None:
     """Changes stay in the outbox, which grows with each of them."""
     patch.setattr(records, "WINDOW", 1 << 60)
     patch.setattr(records, "send_batch", nothing)
 
 
-@broken(simulated("RecordMemory"))
+@caught_by(simulated("RecordMemory"))
 def floors_outlive_the_member(patch: pytest.MonkeyPatch) -> None:
     """The version of a member that was removed from the list is kept for ever."""
     reap = updates.reap
 
     def mutated(state: Any, name: str) -> None:
-        floors = dict(state.records.floors)
+        floors = dict(state.records.version_floors)
         reap(state, name)
-        state.records.floors = floors
+        state.records.version_floors = floors
 
     patch.setattr(updates, "reap", mutated)
 
 
-ROWS: dict[str, Row] = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}
+MUTATIONS: dict[str, Mutation] = {
+    mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
+}
 
 if __name__ == "__main__":
     from tests.mutation.__main__ import main
 
-    sys.exit(main(rows=ROWS))
+    sys.exit(main(mutations=MUTATIONS))

@@ -1,8 +1,8 @@
-"""Broken rules of the registry: `python -m tests.mutation.registry` says what each breaks.
+"""Mutations of the registry: `python -m tests.mutation.registry` says what each breaks.
 
-The rows are plausible mistakes, some of which Consul or its clients have made. The registry's
+The mutations are plausible mistakes, some of which Consul or its clients have made. The registry's
 simulator detects those that show in its first seconds, and an aimed test each of the others, which
-costs less than a search of seeds. `datacenters` has the rows about several data centres.
+costs less than a search of seeds. `datacenters` has the mutations about several data centres.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from catalog._registry.services.part import Services
 from catalog._registry.sessions import part as sessions
 from catalog._registry.timers import Timers
 from catalog._registry.transactions import Transactions, _Attempt
-from catalog._servers.copies import Copy
+from catalog._servers.copies import CacheEntry
 from catalog._servers.options import Consistency
 from catalog._servers.servers import Results, Servers, nothing
 from quorum._machine.running import RUNNING
 from quorum._objects import replicated_object
 from tests.mutation import api, datacenters
+from tests.mutation.framework import Mutation, caught_by
 from tests.mutation.registry_runs import RegistryRuns, named
-from tests.mutation.rows import Row, broken
 
 # --- locks and sessions -----------------------------------------------------------------------
 
@@ -46,14 +46,14 @@ SESSIONS = "registry/sessions/test_part.py::test_"
 EXPIRY = named(f"{SESSIONS}a_session_expires_two_ttls_after_its_renewal_which_wakes_no_reader")
 
 
-@broken(named(f"{LOCKS}a_lock_cannot_be_acquired_during_its_delay"))
+@caught_by(named(f"{LOCKS}a_lock_cannot_be_acquired_during_its_delay"))
 def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     """A lock can be acquired during its lock-delay."""
     ended = Keys._on_session_ended
     patch.setattr(Keys, "_on_session_ended", lambda it, one: ended(it, evolve(one, lock_delay=0)))
 
 
-@broken(named(f"{LOCKS}the_delay_survives_a_snapshot"))
+@caught_by(named(f"{LOCKS}the_delay_survives_a_snapshot"))
 def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
     """Keeps lock-delays in memory only, as Consul does: a restored server knows of none."""
     install = replicated_object.Replicated._install
@@ -65,14 +65,14 @@ def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replicated_object.Replicated, "_install", mutated)
 
 
-@broken(RegistryRuns("Exclusion"))
+@caught_by(RegistryRuns("Exclusion"))
 def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
     """Any session can acquire a lock that is already held."""
     require = Keys._require_free
     patch.setattr(Keys, "_require_free", lambda keys, key, _entry: require(keys, key, None))
 
 
-@broken(named("registry/keys/test_part.py::test_lock_indexes_never_come_twice"))
+@caught_by(named("registry/keys/test_part.py::test_lock_indexes_are_never_reused"))
 def fencing_token_not_counted(patch: pytest.MonkeyPatch) -> None:
     """A key that is created again begins to count its holders from the start."""
     remove = Keys._remove
@@ -81,13 +81,13 @@ def fencing_token_not_counted(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(EXPIRY)
+@caught_by(EXPIRY)
 def session_expires_early(patch: pytest.MonkeyPatch) -> None:
     """A server ends a session before the time that its owner may count on."""
     patch.setattr(sessions, "GRACE_FACTOR", 0.5)
 
 
-@broken(EXPIRY)
+@caught_by(EXPIRY)
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     """A server answers a renewal, and goes on counting from when the session began."""
     start = Timers.start_lease
@@ -96,19 +96,19 @@ def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(EXPIRY)
+@caught_by(EXPIRY)
 def session_never_expires(patch: pytest.MonkeyPatch) -> None:
     """Sessions never expire, so crashed holders keep their locks."""
     patch.setattr(Timers, "start_lease", lambda *_: None)
 
 
-@broken(named("registry/test_timers.py::test_half_a_period_is_left_after_a_pause_of_the_leader"))
+@caught_by(named("registry/test_timers.py::test_half_the_ttl_remains_after_a_leader_pause"))
 def pause_counts(patch: pytest.MonkeyPatch) -> None:
     """A lease has one half only, so it expires while a paused leader can take no renewals."""
     patch.setattr(Timers, "start_lease", Timers.start)
 
 
-@broken(named("client/test_locks.py::test_tasks_of_one_session_hold_a_lock_one_after_the_other"))
+@caught_by(named("client/test_locks.py::test_tasks_of_one_session_hold_a_lock_one_after_the_other"))
 def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
     """Two tasks of one session can hold the same lock."""
     patch.setattr(
@@ -118,7 +118,7 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(named("test_facades.py::test_closing_a_connection_wakes_the_holders_of_its_locks"))
+@caught_by(named("test_facades.py::test_closing_a_connection_wakes_the_holders_of_its_locks"))
 def lock_released_under_a_thread(patch: pytest.MonkeyPatch) -> None:
     """Closing a connection releases its locks, although threads are still inside their blocks."""
     patch.setattr(Lease, "_must_expire", False)
@@ -127,19 +127,19 @@ def lock_released_under_a_thread(patch: pytest.MonkeyPatch) -> None:
 # --- commands ---------------------------------------------------------------------------------
 
 
-@broken(named("registry/keys/test_part.py::test_cas_compares_the_modify_index"))
+@caught_by(named("registry/keys/test_part.py::test_cas_compares_the_modify_index"))
 def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
     """Compare and set writes without comparing the index."""
     patch.setattr("catalog._registry.keys.part.check_cas", lambda *_: None)
 
 
-@broken(named("registry/keys/test_part.py::test_a_rollback_restores_the_table"))
+@caught_by(named("registry/keys/test_part.py::test_a_rollback_restores_the_table"))
 def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
     """What a command changed before its refusal stays."""
     patch.setattr("quorum._objects.table.on_failure", lambda _undo: None)
 
 
-@broken(named("registry/test_transactions.py::test_nothing_remains_of_a_transaction_that_fails"))
+@caught_by(named("registry/test_transactions.py::test_nothing_remains_of_a_transaction_that_fails"))
 def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     """A transaction reports the refusal of a step, and keeps the effects of the others."""
     patch.setattr(
@@ -149,32 +149,34 @@ def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
+@caught_by(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
 def arguments_not_validated(patch: pytest.MonkeyPatch) -> None:
     """A server logs values that no constructor would accept."""
     patch.setattr("catalog._registry.base.validate", lambda _: None)
 
 
-@broken(named("registry/test_old_entries.py::test_stricter_validators_change_no_result"))
+@caught_by(named("registry/test_old_entries.py::test_stricter_validators_change_no_result"))
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A command runs validators when it is applied: a later version would refuse old entries."""
     patch.setattr("catalog._registry.calls.evolve_unchecked", evolve)
 
 
-@broken(RegistryRuns("Replica"))
+@caught_by(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
     now = calls.now
     patch.setattr("catalog._registry.timers.now", lambda: evolve(now(), time=trio.current_time()))
 
 
-@broken(named("test_promise.py::test_a_command_is_applied_once_if_the_leader_dies_with_its_answer"))
+@caught_by(
+    named("test_guarantees.py::test_a_command_is_applied_once_if_the_leader_dies_with_its_answer")
+)
 def repetition_applied_again(patch: pytest.MonkeyPatch) -> None:
     """A command that is sent again after a change of the leader is applied again."""
-    api.api_repetition_applied.break_rule(patch)
+    api.api_repetition_applied.apply(patch)
 
 
-@broken(named("test_promise.py::test_each_entry_has_a_fresh_context"))
+@caught_by(named("test_guarantees.py::test_each_entry_has_a_fresh_context"))
 def entries_share_a_context(patch: pytest.MonkeyPatch) -> None:
     """A command's context variables reach the next command."""
     shared = Context()
@@ -186,7 +188,7 @@ def entries_share_a_context(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replicated_object, "context_of", mutated)
 
 
-@broken(named("test_promise.py::test_the_leaders_work_ends_with_its_term"))
+@caught_by(named("test_guarantees.py::test_a_leader_task_is_cancelled_when_its_term_ends"))
 def work_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
     """The work of a leader goes on after it was deposed."""
     patch.setattr(leader_task, "_term_as_leader", lambda _: 1)
@@ -195,55 +197,57 @@ def work_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
 # --- reading ----------------------------------------------------------------------------------
 
 
-@broken(named("servers/test_copies.py::test_a_reader_confirms_the_leader_before_it_joins_others"))
+@caught_by(
+    named("servers/test_copies.py::test_a_reader_confirms_the_leader_before_it_shares_a_watch")
+)
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
 
     async def mutated(it: Servers, query: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return (await it.look_with_age(query, *args, **kwargs))[0]
+        return (await it.read_stale_with_age(query, *args, **kwargs))[0]
 
     patch.setattr(Servers, "read", mutated)
 
 
-@broken(named("servers/test_behind.py::test_readers_learn_that_no_server_is_current"))
+@caught_by(named("servers/test_lagging_server.py::test_readers_learn_that_no_server_is_current"))
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
     """Stale results report an age of zero."""
-    look = Servers.look_with_age
+    look = Servers.read_stale_with_age
 
     async def mutated(*args: Any, **kwargs: Any) -> Any:
         return (await look(*args, **kwargs))[0], 0.0
 
-    patch.setattr(Servers, "look_with_age", mutated)
+    patch.setattr(Servers, "read_stale_with_age", mutated)
 
 
-@broken(named("client/test_subscriptions.py::test_transit_time_counts_towards_the_age"))
+@caught_by(named("client/test_subscriptions.py::test_transit_time_counts_towards_the_age"))
 def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age of a result ignores the time for which the client was paused."""
     read = BaseSubscription._read
 
     async def mutated(one: Any, wait: float) -> None:
         await read(one, wait)
-        one._contact = trio.current_time()
+        one._last_current_at = trio.current_time()
 
     patch.setattr(BaseSubscription, "_read", mutated)
 
 
-@broken(RegistryRuns("Index"))
+@caught_by(RegistryRuns("Index"))
 def answered_without_news(patch: pytest.MonkeyPatch) -> None:
     """A blocking query returns immediately, without a change."""
-    wait = Servers._wait
+    wait = Servers._blocking_query
 
-    async def mutated(it: Servers, copy: Copy, ask: Any, after: int, options: Any) -> Any:
+    async def mutated(it: Servers, copy: CacheEntry, ask: Any, after: int, options: Any) -> Any:
         if options.consistency is Consistency.STALE:  # or else subscribers would never rest
             return await wait(it, copy, ask, after, options)
         return await ask()
 
-    patch.setattr(Servers, "_wait", mutated)
+    patch.setattr(Servers, "_blocking_query", mutated)
 
 
-@broken(
+@caught_by(
     named(
-        "registry/services/test_part.py::test_a_vanished_service_has_the_index_of_the_last_extinction"
+        "registry/services/test_part.py::test_a_removed_service_has_the_index_of_the_last_service_removal"
     )
 )
 def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
@@ -255,13 +259,13 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tables, "note_end", forget)
 
 
-@broken(named("servers/test_copies.py::test_readers_share_a_read_and_take_turns"))
+@caught_by(named("servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
     patch.setattr("catalog._turns.TURNS_PER_ROUND", sys.maxsize)
 
 
-@broken(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
+@caught_by(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
     patch.setattr("catalog._rpc.codec.options_for_values", lambda _size: {})
@@ -270,21 +274,25 @@ def tags_decoded(patch: pytest.MonkeyPatch) -> None:
 # --- copies and subscriptions -----------------------------------------------------------------
 
 
-@broken(RegistryRuns("Order"))
+@caught_by(RegistryRuns("Order"))
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
     """A subscriber is not told of the first of the changes in an answer."""
-    find = BaseSubscription._difference
-    patch.setattr(BaseSubscription, "_difference", lambda one, before: find(one, before)[1:])
+    find = BaseSubscription._diff_rows
+    patch.setattr(BaseSubscription, "_diff_rows", lambda one, before: find(one, before)[1:])
 
 
-@broken(named("servers/test_behind.py::test_a_subscription_goes_on_at_another_server"))
+@caught_by(
+    named("servers/test_lagging_server.py::test_a_subscription_fails_over_to_another_server")
+)
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
-    patch.setattr("quorumkit._tasks.waiting_room.WaitingRoom.send_away", lambda *_: None)
+    patch.setattr(
+        "quorumkit._tasks.interruptible_waits.InterruptibleWaits.interrupt_all", lambda *_: None
+    )
     patch.setattr(Results, "connected", property(lambda _: True))
 
 
-@broken(
+@caught_by(
     named(
         "servers/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
     )
@@ -299,7 +307,7 @@ def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(quorum.Replica, "read", mutated)
 
 
-@broken(RegistryRuns("Copy|Order|Age|Convergence"))
+@caught_by(RegistryRuns("Copy|Order|Age|Convergence"))
 def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
     """A copy takes the index of a change, but misses its value."""
     step = Results.__anext__
@@ -316,7 +324,7 @@ def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
 ANTI_ENTROPY = "node/local/test_anti_entropy.py::test_"
 
 
-@broken(named(f"{ANTI_ENTROPY}a_crash_between_disk_and_catalog_leaves_no_zombie"))
+@caught_by(named(f"{ANTI_ENTROPY}a_crash_between_disk_and_catalog_leaves_no_zombie"))
 def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
     """Anti-entropy never removes entries that only the catalog has."""
     compare = AntiEntropy._compare
@@ -327,14 +335,14 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(AntiEntropy, "_compare", mutated)
 
 
-@broken(named(f"{ANTI_ENTROPY}tampering_is_repaired"))
+@caught_by(named(f"{ANTI_ENTROPY}anti_entropy_reverts_external_changes_to_the_catalog"))
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent compares its registrations with the catalog only at its start."""
     patch.setattr(SyncInterval, "next_full", lambda _: 1e9)
     patch.setattr(anti_entropy, "RETURN_SECONDS", 0.0)
 
 
-@broken(named("registry/services/test_part.py::test_a_sync_leaves_exactly_the_agents_checks"))
+@caught_by(named("registry/services/test_part.py::test_a_sync_leaves_exactly_the_agents_checks"))
 def sync_keeps_removed_checks(patch: pytest.MonkeyPatch) -> None:
     """A check that the agent has dropped stays in the catalog, where nobody updates it."""
     put = Services._put_instance
@@ -345,19 +353,21 @@ def sync_keeps_removed_checks(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Services, "_put_instance", mutated)
 
 
-@broken(named("node/test_reconcile.py::test_a_failed_member_turns_critical_and_keeps_its_services"))
+@caught_by(
+    named("node/test_reconcile.py::test_a_failed_member_turns_critical_and_keeps_its_services")
+)
 def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
     """A server leaves a node critical that gossip has found alive again."""
-    patch.setattr(reconcile, "_agrees", lambda view, member: view.node == member.node)
+    patch.setattr(reconcile, "_is_in_sync", lambda view, member: view.node == member.node)
 
 
-ROWS: dict[str, Row] = {
-    row.name: row
-    for row in (*list(vars().values()), *vars(datacenters).values())
-    if isinstance(row, Row)
+MUTATIONS: dict[str, Mutation] = {
+    mutation.name: mutation
+    for mutation in (*list(vars().values()), *vars(datacenters).values())
+    if isinstance(mutation, Mutation)
 }
 
 if __name__ == "__main__":
     from tests.mutation.__main__ import main
 
-    sys.exit(main(rows=ROWS))
+    sys.exit(main(mutations=MUTATIONS))

@@ -1,4 +1,4 @@
-"""The watcher for registry rules, which simulates one or several data centres."""
+"""The detector for registry rules, which simulates one or several data centres."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 import pytest
 from attrs import frozen
 
-from tests.mutation.rows import Named, Row, Verdict
+from tests.mutation.framework import Mutation, NamedTest, Verdict
 from tests.simulation.registry import Report, run
 from tests.simulation.registry.wan import federation
 from tests.simulation.registry.wan.workload import WanWorkload
@@ -16,12 +16,12 @@ __all__ = ["RegistryRuns", "named"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
-"""The limit on seeds per row. It is generous, because draws change with the simulator."""
+"""The limit on seeds per mutation. It is generous, because draws change with the simulator."""
 
 
-def named(test: str) -> Named:
-    """Return a watcher that runs a test of `tests/catalog`, for a row of `registry`."""
-    return Named(f"tests/catalog/{test}", rows="tests.mutation.registry")
+def named(test: str) -> NamedTest:
+    """Return a detector that runs a test of `tests/catalog`, for a mutation of `registry`."""
+    return NamedTest(f"tests/catalog/{test}", table="tests.mutation.registry")
 
 
 @frozen
@@ -34,10 +34,10 @@ class RegistryRuns:
     users: type[WanWorkload] = WanWorkload
     """The users of several data centres."""
 
-    def watch(self, row: Row) -> Verdict:
-        """See `Watcher.watch`."""
+    def detect(self, mutation: Mutation) -> Verdict:
+        """See `Detector.detect`."""
         with pytest.MonkeyPatch.context() as patch:
-            row.break_rule(patch)
+            mutation.apply(patch)
             for count in range(1, SEEDS_MAX + 1):
                 violations = self.play(count - 1).violations
                 if violations:

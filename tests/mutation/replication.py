@@ -1,4 +1,4 @@
-"""Broken rules of replication, of the commit index and of what is applied."""
+"""Mutations of replication, of the commit index and of what is applied."""
 
 from __future__ import annotations
 
@@ -14,14 +14,21 @@ from quorum._core.progress import Mode, Progress
 from quorum._core.raft import Raft
 from quorum._core.state import State
 from quorum._machine.state_machine import CommandMachine, Failed
+from tests.mutation.framework import (
+    CrashPoints,
+    ExhaustiveSearch,
+    NamedTest,
+    Scenario,
+    Seeds,
+    caught_by,
+)
 from tests.mutation.mixes import CHANGES, CRASHES, INSTANT, LOGS, NARROW_LINKS
-from tests.mutation.rows import CrashPoints, Named, Orders, Scenario, Seeds, broken
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_replication.py::"
 
 
-@broken(Seeds("Acknowledgement"), Orders("Acknowledgement", 2, 6))
+@caught_by(Seeds("Acknowledgement"), ExhaustiveSearch("Acknowledgement", 2, 6))
 def acknowledged_too_early(patch):
     """A server acknowledges entries that are still on their way to the disk."""
     answer = State.acknowledge
@@ -32,13 +39,13 @@ def acknowledged_too_early(patch):
     )
 
 
-@broken(Seeds("Commit|" + LOGS, {"faults": CRASHES, "steps": 800}))
+@caught_by(Seeds("Commit|" + LOGS, {"faults": CRASHES, "steps": 800}))
 def stale_write_trusted(patch):
     """A write that was overtaken by a truncation still counts when it completes."""
     patch.setattr(DurabilityGate, "truncated", lambda _gate, _start: None)
 
 
-@broken(Seeds("Commit"), Orders("Commit", 2, 8))
+@caught_by(Seeds("Commit"), ExhaustiveSearch("Commit", 2, 8))
 def own_disk_assumed(patch):
     """The leader counts itself for what its own disk does not have yet."""
     advance = replication.advance_commit
@@ -51,7 +58,7 @@ def own_disk_assumed(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@broken(Seeds("State Machine Safety", {"faults": CRASHES}))
+@caught_by(Seeds("State Machine Safety", {"faults": CRASHES}))
 def applied_too_early(patch):
     """A server applies what is committed, but not on its own disk yet."""
     apply = Raft._apply
@@ -65,7 +72,7 @@ def applied_too_early(patch):
     patch.setattr(Raft, "_apply", mutated)
 
 
-@broken(Seeds("Commit"), Orders("Commit", 2, 16, {"timeouts": 2, "crashes": 1}))
+@caught_by(Seeds("Commit"), ExhaustiveSearch("Commit", 2, 16, {"timeouts": 2, "crashes": 1}))
 def old_term_counted(patch):
     """A server commits an entry of an older term because a majority has it (Figure 8)."""
     advance = replication.advance_commit
@@ -78,7 +85,7 @@ def old_term_counted(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@broken(Seeds("Liveness"))
+@caught_by(Seeds("Liveness"))
 def old_term_stops_commits(patch):
     """Stops at the first entry of an older term instead of committing it with one of its own."""
     advance = replication.advance_commit
@@ -90,7 +97,7 @@ def old_term_stops_commits(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@broken(Seeds("Commit"))
+@caught_by(Seeds("Commit"))
 def median_of_the_unsorted(patch):
     """A server takes the middle one of the followers' match indexes without sorting them."""
 
@@ -100,7 +107,7 @@ def median_of_the_unsorted(patch):
     patch.setattr(majority, "_reached", mutated)
 
 
-@broken(Seeds("Commit", {"faults": CHANGES}))
+@caught_by(Seeds("Commit", {"faults": CHANGES}))
 def learners_commit(patch):
     """Learners count for commits."""
 
@@ -112,24 +119,30 @@ def learners_commit(patch):
     patch.setattr("quorum._core.state.reached", mutated)
 
 
-@broken(Seeds("Log Matching"), Orders("Log Matching", 2, 11, {"requests": 1, "repeats": 1}))
+@caught_by(
+    Seeds("Log Matching"), ExhaustiveSearch("Log Matching", 2, 11, {"requests": 1, "repeats": 1})
+)
 def matching_truncated(patch):
     """A server truncates whatever follows, although the entries are the same."""
-    patch.setattr(Log, "agreement", lambda _log, entries: entries.first - 1)
+    patch.setattr(Log, "last_matching_index", lambda _log, entries: entries.first - 1)
 
 
-@broken(
+@caught_by(
     Seeds(LOGS, {"faults": CRASHES, "steps": 800}),
-    Orders("Acknowledgement", 3, 7, {**INSTANT, "crashes": 1}),
+    ExhaustiveSearch("Acknowledgement", 3, 7, {**INSTANT, "crashes": 1}),
 )
 def conflict_kept(patch):
     """A server appends only beyond its log's end, and never looks whether what it has agrees."""
-    patch.setattr(Log, "agreement", lambda log, entries: min(entries.last, log.last_index))
+    patch.setattr(
+        Log, "last_matching_index", lambda log, entries: min(entries.last, log.last_index)
+    )
 
 
-@broken(
+@caught_by(
     Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}),
-    Named("tests/quorum/core/test_paper.py::test_entries_after_a_gap_or_another_past_are_refused"),
+    NamedTest(
+        "tests/quorum/core/test_paper.py::test_entries_after_a_gap_or_a_term_mismatch_are_rejected"
+    ),
 )
 def consistency_unchecked(patch):
     """A server accepts entries whatever comes before them."""
@@ -142,7 +155,7 @@ def consistency_unchecked(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@broken(Seeds(LOGS + "|No exception|Persistence"))
+@caught_by(Seeds(LOGS + "|No exception|Persistence"))
 def unknown_past_trusted(patch):
     """A follower appends entries although it cannot check the entry before them."""
     handle = replication.on_append_entries
@@ -162,7 +175,7 @@ def unknown_past_trusted(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@broken(Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}))
+@caught_by(Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}))
 def last_index_committed(patch):
     """A follower sets its commit index to min(leaderCommit, last index of its log)."""
     handle = replication.on_append_entries
@@ -174,7 +187,7 @@ def last_index_committed(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@broken(Seeds("Commit|State Machine Safety|No exception"))
+@caught_by(Seeds("Commit|State Machine Safety|No exception"))
 def commit_falls(patch):
     """A follower lowers its commit index after a reordered message."""
     handle = replication.on_append_entries
@@ -186,7 +199,7 @@ def commit_falls(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@broken(Seeds("Match"), Orders("Match", 2, 15, {"requests": 1, "heartbeats": 1}))
+@caught_by(Seeds("Match"), ExhaustiveSearch("Match", 2, 15, {"requests": 1, "heartbeats": 1}))
 def match_falls(patch):
     """The leader lowers matchIndex after a reordered reply."""
     handle = Progress.matched
@@ -198,7 +211,7 @@ def match_falls(patch):
     patch.setattr(Progress, "matched", mutated)
 
 
-@broken(Named(TESTS + "test_replies_of_other_terms"))
+@caught_by(NamedTest(TESTS + "test_replies_of_other_terms"))
 def stale_replies_counted(patch):
     """A server counts the answer of a follower to an earlier term of the same leader."""
     receive = Raft._receive
@@ -211,25 +224,25 @@ def stale_replies_counted(patch):
     patch.setattr(Raft, "_receive", mutated)
 
 
-@broken(Named(TESTS + "test_replies_of_other_terms"))
+@caught_by(NamedTest(TESTS + "test_replies_of_other_terms"))
 def higher_term_in_a_reply_ignored(patch):
     """A server goes on leading although an answer shows that there is a newer term."""
-    notice = Raft._notice_term
+    notice = Raft._step_down_if_newer_term
 
     def mutated(raft, sender, term):
         if not raft._state.is_leader:
             notice(raft, sender, term)
 
-    patch.setattr(Raft, "_notice_term", mutated)
+    patch.setattr(Raft, "_step_down_if_newer_term", mutated)
 
 
-@broken(Named(TESTS + "test_an_answer_from_before_a_peer_was_added_counts_for_nothing"))
-def former_life_trusted(patch):
+@caught_by(NamedTest(TESTS + "test_a_reply_from_before_a_peer_was_added_is_ignored"))
+def former_incarnation_trusted(patch):
     """A server counts what a server acknowledged before it was removed and added again."""
-    patch.setattr(Progress, "since", property(lambda _: -1, lambda _, __: None))
+    patch.setattr(Progress, "first_round", property(lambda _: -1, lambda _, __: None))
 
 
-@broken(Seeds("Liveness"))
+@caught_by(Seeds("Liveness"))
 def refusals_ignored(patch):
     """A server never goes back when a follower refuses: safe, and stuck."""
     handle = replication.on_append_reply
@@ -241,19 +254,19 @@ def refusals_ignored(patch):
     patch.setattr(replication, "on_append_reply", mutated)
 
 
-@broken(Named(TESTS + "test_a_divergence_of_many_terms_heals_in_as_many_round_trips"))
+@caught_by(NamedTest(TESTS + "test_a_log_conflict_takes_one_round_trip_per_term"))
 def one_step_back(patch):
     """A server goes back one entry for each refusal: a long divergence takes for ever to heal."""
-    patch.setattr(Log, "last_within", lambda _log, index, _term: index)
+    patch.setattr(Log, "last_index_up_to_term", lambda _log, index, _term: index)
 
 
-@broken(Named(TESTS + "test_a_leader_without_a_majority_refuses_once_its_limit_is_reached"))
+@caught_by(NamedTest(TESTS + "test_a_leader_without_a_majority_refuses_once_its_limit_is_reached"))
 def never_overloaded(patch):
     """A server takes proposals without a bound while no majority acknowledges them."""
     patch.setattr(State, "overloaded", property(lambda _: False))
 
 
-@broken(Named(TESTS + "test_the_window_limits_the_messages_in_flight"))
+@caught_by(NamedTest(TESTS + "test_the_window_limits_the_messages_in_flight"))
 def no_window(patch):
     """A server sends ahead without a bound to a follower that does not answer."""
     ready = Progress.ready
@@ -264,9 +277,7 @@ def no_window(patch):
     patch.setattr(Progress, "ready", mutated)
 
 
-@broken(
-    Seeds("Exactly once"), Scenario("forwarding", "a_message_that_comes_twice_is_appended_once")
-)
+@caught_by(Seeds("Exactly once"), Scenario("forwarding", "a_duplicate_forward_is_appended_once"))
 def forwarded_twice(patch):
     """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
@@ -278,7 +289,7 @@ def forwarded_twice(patch):
     patch.setattr(forwarding, "on_forward", mutated)
 
 
-@broken(
+@caught_by(
     Seeds("Persistence"), Scenario("replication", "replaced_entries_do_not_return_after_a_restart")
 )
 def old_tail_kept_on_disk(patch):
@@ -295,7 +306,7 @@ def old_tail_kept_on_disk(patch):
     patch.setattr(SimulatedDisk, "_write", mutated)
 
 
-@broken(CrashPoints())
+@caught_by(CrashPoints())
 def tail_forgotten(patch):
     """Restarts without the last entry of its log: a write was reported before it was synced."""
     load = SimulatedDisk.load
@@ -310,10 +321,10 @@ def tail_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", mutated)
 
 
-@broken(Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}))
+@caught_by(Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}))
 def disk_loses_writes(patch):
     """A server reports one write in ten as durable although its entries are lost."""
-    carry_out, calls = SimulatedDisk._carry_out, [0]
+    carry_out, calls = SimulatedDisk._execute, [0]
 
     def mutated(disk, order):
         calls[0] += 1
@@ -321,7 +332,7 @@ def disk_loses_writes(patch):
             order = evolve(order, entries=None)
         carry_out(disk, order)
 
-    patch.setattr(SimulatedDisk, "_carry_out", mutated)
+    patch.setattr(SimulatedDisk, "_execute", mutated)
 
 
 class Raising(CommandMachine):
@@ -343,7 +354,7 @@ class Raising(CommandMachine):
         self.count = int(snapshot)
 
 
-@broken(
+@caught_by(
     Seeds(
         "State Machine Safety",
         {"machine": Raising, "command": lambda chance: chance.choice((b"good", b"good", b"bad"))},
@@ -355,7 +366,7 @@ def raising_command_ends_the_run(patch):
     def mutated(machine, entries):
         results, raised = [], False
         for entry in entries:
-            result = Failed("skipped") if raised else machine._attempt(entry)
+            result = Failed("skipped") if raised else machine._apply_or_fail(entry)
             raised = raised or isinstance(result, Failed)
             results.append(result)
         return results
@@ -363,7 +374,7 @@ def raising_command_ends_the_run(patch):
     patch.setattr(CommandMachine, "apply", mutated)
 
 
-@broken(Seeds("Bounded traffic", NARROW_LINKS))
+@caught_by(Seeds("Bounded traffic", NARROW_LINKS))
 def probe_repeated_at_each_heartbeat(patch):
     """A leader sends its probe again at each heartbeat, until the follower has answered."""
     check_timers, sent = Raft._check_timers, Progress.sent
@@ -371,7 +382,7 @@ def probe_repeated_at_each_heartbeat(patch):
     def unpause(raft):
         check_timers(raft)
         for peer in raft._state.peers.values():
-            peer.paused = peer.paused and not raft._state.beat
+            peer.paused = peer.paused and not raft._state.heartbeat_due
 
     def stay(peer, last, size):
         sent(peer, peer.next - 1 if peer.mode is Mode.PROBE else last, size)
@@ -380,7 +391,7 @@ def probe_repeated_at_each_heartbeat(patch):
     patch.setattr(Progress, "sent", stay)
 
 
-@broken(Seeds("Bounded traffic", NARROW_LINKS))
+@caught_by(Seeds("Bounded traffic", NARROW_LINKS))
 def probe_repeated_at_each_rejection(patch):
     """A leader sends its probe again for each rejection of a message from before that probe."""
     handle = replication.on_append_reply
@@ -393,13 +404,13 @@ def probe_repeated_at_each_rejection(patch):
     patch.setattr(replication, "on_append_reply", mutated)
 
 
-@broken(Scenario("forwarding", "a_refused_command_is_not_appended_by_a_very_late_copy"))
+@caught_by(Scenario("forwarding", "a_refused_command_is_not_appended_by_a_very_late_copy"))
 def old_forwards_forgotten(patch):
     """A leader takes a forwarded request for new if many others came after its first copy."""
-    forget = forwarding._forget_oldest
+    forget = forwarding._evict_oldest_request
 
     def mutated(state):
         forget(state)
-        state.forgotten_forwards.clear()
+        state.evicted_forwards.clear()
 
-    patch.setattr(forwarding, "_forget_oldest", mutated)
+    patch.setattr(forwarding, "_evict_oldest_request", mutated)

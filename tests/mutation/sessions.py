@@ -1,4 +1,4 @@
-"""Broken rules of client sessions and of the cluster's clock."""
+"""Mutations of client sessions and of the cluster's clock."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from quorum._core.state import State
 from quorum._machine import session_snapshot as session_image
 from quorum._machine.session_requests import Request, parse
 from quorum._machine.sessions import Sessions, _Session
+from tests.mutation.framework import NamedTest, Seeds, caught_by
 from tests.mutation.mixes import CRASHES
-from tests.mutation.rows import Named, Seeds, broken
 
 REPEATED = "Exactly once|State Machine Safety|Linearizability"
 
 
-@broken(Seeds("Exactly once"))
+@caught_by(Seeds("Exactly once"))
 def repetition_applied(patch):
     """A server applies a command once more when its client asks again."""
-    decide = Sessions._command
+    decide = Sessions._deduplicate
 
     def mutated(sessions, session, sequence):
         session.results.pop(sequence, None)
         return decide(sessions, session, sequence)
 
-    patch.setattr(Sessions, "_command", mutated)
+    patch.setattr(Sessions, "_deduplicate", mutated)
 
 
-@broken(
+@caught_by(
     Seeds(REPEATED, {"faults": CRASHES, "steps": 800}),
-    Named(
-        "tests/quorum/machine/test_sessions.py::test_a_repetition_gets_its_result_from_a_snapshot"
+    NamedTest(
+        "tests/quorum/machine/test_sessions.py::test_a_duplicate_gets_its_result_from_a_snapshot"
     ),
 )
 def results_left_out_of_snapshots(patch):
@@ -43,10 +43,10 @@ def results_left_out_of_snapshots(patch):
     patch.setattr("quorum._machine.sessions.session_image.pack", mutated)
 
 
-@broken(Seeds(REPEATED, {"steps": 800}))
+@caught_by(Seeds(REPEATED, {"steps": 800}))
 def ended_session_taken_for_new(patch):
     """A server treats a command of an ended session as the start of a new session."""
-    receive = Sessions._receive
+    receive = Sessions._handle_envelope
 
     def mutated(sessions, index, envelope):
         request, key, _, _ = parse(envelope)
@@ -54,14 +54,14 @@ def ended_session_taken_for_new(patch):
             while len(sessions) >= sessions._limits.sessions_max:
                 sessions._sessions.popitem(last=False)
             sessions._sessions[key] = _Session(
-                ttl_ms=sessions._limits.ttl_ms, heard=sessions._clock
+                ttl_ms=sessions._limits.ttl_ms, last_contact=sessions._clock
             )
         return receive(sessions, index, envelope)
 
-    patch.setattr(Sessions, "_receive", mutated)
+    patch.setattr(Sessions, "_handle_envelope", mutated)
 
 
-@broken(Seeds("State Machine Safety"))
+@caught_by(Seeds("State Machine Safety"))
 def sessions_end_by_local_time(patch):
     """A server ends sessions by how long this server has been up, not by the log's time."""
     apply = Sessions.apply
@@ -75,7 +75,7 @@ def sessions_end_by_local_time(patch):
     patch.setattr(Sessions, "apply", mutated)
 
 
-@broken(Seeds("Cluster clock"))
+@caught_by(Seeds("Cluster clock"))
 def cluster_clock_goes_back(patch):
     """A new leader stamps entries by its own clock, whatever the log's last stamp is."""
     patch.setattr(State, "stamp", lambda state: int(state.now * 1000))
@@ -84,29 +84,31 @@ def cluster_clock_goes_back(patch):
 CLOCK = "tests/quorum/core/extensions/test_clock.py::"
 
 
-@broken(Named(CLOCK + "test_idle_time_survives_a_crash_of_the_leader"))
+@caught_by(NamedTest(CLOCK + "test_idle_time_survives_a_crash_of_the_leader"))
 def idle_time_lost(patch):
     """A new leader continues cluster time from the last entry."""
-    patch.setattr(clock, "learn", lambda *_: None)
+    patch.setattr(clock, "observe", lambda *_: None)
 
 
-@broken(Named(CLOCK + "test_the_time_of_a_leader_without_our_last_entry_is_not_used"))
+@caught_by(NamedTest(CLOCK + "test_the_time_of_a_leader_without_our_last_entry_is_not_used"))
 def time_of_any_leader(patch):
     """A new leader continues the time of a leader that lacked its last entry."""
 
     def mutated(state, _term, time):
         state.known_time = state.log.last_term, max(time, state.known_time[1])
 
-    patch.setattr(clock, "learn", mutated)
+    patch.setattr(clock, "observe", mutated)
 
 
-@broken(Named("tests/quorum/trio/test_byte_limits.py::test_all_replicas_cache_the_same_results"))
+@caught_by(
+    NamedTest("tests/quorum/trio/test_byte_limits.py::test_all_replicas_cache_the_same_results")
+)
 def cache_freed_out_of_order(patch):
     """Frees the room of acknowledged results before the earlier commands of the run are applied."""
     flush = Sessions._flush
 
     def mutated(sessions, entries, run, results):
-        for slot in filter(None, run.keep):
+        for slot in filter(None, run.slots):
             sessions._release(slot.dropped)
             slot.dropped = ()
         flush(sessions, entries, run, results)

@@ -1,4 +1,4 @@
-"""Broken rules of the `simulate` functions, with which users test their own code."""
+"""Mutations of the `simulate` functions, with which users test their own code."""
 
 from __future__ import annotations
 
@@ -9,37 +9,37 @@ from quorum.testing._simulated_cluster import SimulatedCluster
 from quorumkit._simulation import seeds
 from rumor import RumorError
 from rumor.testing import _simulation as simulation
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 
 QUORUM = "tests/simulation/test_quorum_simulate.py::"
 ALL = "tests/quorumkit/simulation/test_seeds.py::"
 
 
-@broken(Named(QUORUM + "test_a_machine_with_its_own_randomness_is_found"))
+@caught_by(NamedTest(QUORUM + "test_a_machine_with_its_own_randomness_is_found"))
 def simulated_results_not_compared(patch):
     """Compares only the states of replicas, which are equal although their results differ."""
     patch.setattr(reference, "_are_equal", lambda _result, _expected: True)
 
 
-@broken(Named(QUORUM + "test_a_failing_run_says_what_happened_and_how_to_repeat_it"))
+@caught_by(NamedTest(QUORUM + "test_a_failing_run_says_what_happened_and_how_to_repeat_it"))
 def simulated_restore_not_compared(patch):
     """Does not look at a replica that has restored a snapshot."""
     patch.setattr(reference.ComparingObserver, "restored", lambda *_arguments: None)
 
 
-@broken(Named(QUORUM + "test_a_crash_cancels_the_workload_in_the_process_of_its_server"))
+@caught_by(NamedTest(QUORUM + "test_a_crash_cancels_the_workload_in_the_process_of_its_server"))
 def simulated_workload_survives_its_process(patch):
     """Lets a workload go on after its server has crashed."""
     patch.setattr(SimulatedCluster, "in_process_of", lambda *_arguments: nullcontext())
 
 
-@broken(Named(ALL + "test_an_error_of_the_package_that_no_fault_causes_is_not_expected"))
+@caught_by(NamedTest(ALL + "test_an_error_of_the_package_that_no_fault_causes_is_not_expected"))
 def simulated_mistake_expected(patch):
     """Takes each error of gossip for the effect of a fault."""
     patch.setattr(simulation, "EXPECTED", (RumorError,))
 
 
-@broken(Named(ALL + "test_the_threads_of_trio_are_called_directly"))
+@caught_by(NamedTest(ALL + "test_trio_thread_calls_run_inline"))
 def simulated_threads_are_real(patch):
     """Lets virtual time run while a real thread works."""
     patch.setattr(seeds, "without_threads", nullcontext)

@@ -1,20 +1,22 @@
-"""Broken rules of the journal on disk."""
+"""Mutations of the journal on disk."""
 
 from __future__ import annotations
 
 from quorum.storage import _journal_storage as journal_storage
 from quorum.storage import _recovery as recovery
 from quorum.storage._journal_files import JournalFiles
-from quorum.storage._record_format import Tail, judge_tail
+from quorum.storage._record_format import Tail, classify_tail
 from quorum.storage._replay import Replay
 from quorum.storage._segment_writer import SegmentWriter
-from tests.mutation.rows import Named, broken
+from tests.mutation.framework import NamedTest, caught_by
 from tests.quorum.storage.faulty_disk import FaultyDisk, _FaultyFile
 
 CRASHES = "tests/quorum/storage/test_crashes.py::"
 
 
-@broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_failure_is_final"))
+@caught_by(
+    NamedTest("tests/quorum/storage/test_journal_storage.py::test_a_write_failure_is_permanent")
+)
 def failed_sync_retried(patch):
     """The journal retries a failed sync, and trusts the success of the retry."""
     sync = _FaultyFile.sync
@@ -28,7 +30,9 @@ def failed_sync_retried(patch):
     patch.setattr(_FaultyFile, "sync", mutated)
 
 
-@broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_failure_is_final"))
+@caught_by(
+    NamedTest("tests/quorum/storage/test_journal_storage.py::test_a_write_failure_is_permanent")
+)
 def storage_error_swallowed(patch):
     """The journal reports a write that failed as done."""
     persist = JournalFiles.persist
@@ -42,41 +46,41 @@ def storage_error_swallowed(patch):
     patch.setattr(JournalFiles, "persist", mutated)
 
 
-@broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
+@caught_by(NamedTest(CRASHES + "test_a_power_failure_anywhere_loses_nothing_acknowledged"))
 def nothing_synced(patch):
     """The journal reports a write as durable when the system has it, not when the disk has."""
     patch.setattr(_FaultyFile, "sync", lambda _: None)
 
 
-@broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
+@caught_by(NamedTest(CRASHES + "test_a_power_failure_anywhere_loses_nothing_acknowledged"))
 def directory_not_synced(patch):
     """The journal syncs a new file, but not the directory that names it."""
     patch.setattr(FaultyDisk, "sync_directory", lambda *_: None)
 
 
-@broken(Named(CRASHES + "test_every_flipped_bit_is_noticed"))
+@caught_by(NamedTest(CRASHES + "test_every_flipped_bit_is_detected"))
 def damage_taken_for_a_torn_write(patch):
     """Cuts the journal at any record that is not sound, and so drops what was acknowledged."""
 
     def mutated(data, start, link):
-        tail = judge_tail(data, start, link)
+        tail = classify_tail(data, start, link)
         return Tail.TORN if tail is Tail.DAMAGED else tail
 
-    patch.setattr(recovery, "judge_tail", mutated)
+    patch.setattr(recovery, "classify_tail", mutated)
 
 
-@broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
+@caught_by(NamedTest(CRASHES + "test_a_power_failure_anywhere_loses_nothing_acknowledged"))
 def torn_write_refused(patch):
     """The journal treats a torn write as damage, and refuses to start."""
 
     def mutated(data, start, link):
-        tail = judge_tail(data, start, link)
+        tail = classify_tail(data, start, link)
         return Tail.DAMAGED if tail is Tail.TORN else tail
 
-    patch.setattr(recovery, "judge_tail", mutated)
+    patch.setattr(recovery, "classify_tail", mutated)
 
 
-@broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
+@caught_by(NamedTest(CRASHES + "test_a_power_failure_anywhere_loses_nothing_acknowledged"))
 def segment_in_place(patch):
     """Writes a new segment under its final name, so that a crash leaves half of it there."""
     create = JournalFiles._create
@@ -93,7 +97,7 @@ def segment_in_place(patch):
     )
 
 
-@broken(Named(CRASHES + "test_a_restart_makes_durable_what_it_found"))
+@caught_by(NamedTest(CRASHES + "test_a_restart_makes_durable_what_it_recovered"))
 def page_cache_trusted(patch):
     """The journal continues a journal after a restart without writing its last record again."""
 
@@ -104,25 +108,27 @@ def page_cache_trusted(patch):
     patch.setattr(SegmentWriter, "resume", classmethod(mutated))
 
 
-@broken(Named(CRASHES + "test_commands_leave_room_for_votes"))
+@caught_by(NamedTest(CRASHES + "test_commands_leave_free_space_for_votes"))
 def reserve_used_by_commands(patch):
     """The journal lets client commands use the space that is reserved for votes on a full disk."""
-    make_room = SegmentWriter.make_room
+    preallocate = SegmentWriter.preallocate
     patch.setattr(
         SegmentWriter,
-        "make_room",
-        lambda writer, body, **_: make_room(writer, body, may_use_reserve=True),
+        "preallocate",
+        lambda writer, body, **_: preallocate(writer, body, may_use_reserve=True),
     )
 
 
-@broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_directory_does_not_grow"))
+@caught_by(
+    NamedTest("tests/quorum/storage/test_journal_storage.py::test_a_directory_does_not_grow")
+)
 def received_snapshots_kept(patch):
     """The journal deletes older snapshots only when the server takes one itself."""
     patch.setattr(JournalFiles, "delete_unneeded", lambda _: None)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/storage/test_journal_storage.py::test_a_stalled_disk_does_not_block_the_loop"
     )
 )
@@ -131,7 +137,9 @@ def disk_waited_for(patch):
     patch.setattr(journal_storage, "SHORT_SECONDS", 1e6)
 
 
-@broken(Named("tests/quorum/storage/test_replay.py::test_any_history_is_found_again"))
+@caught_by(
+    NamedTest("tests/quorum/storage/test_replay.py::test_replay_recovers_any_history_of_operations")
+)
 def truncation_forgotten(patch):
     """The journal reads back entries that were replaced by a later write."""
 
@@ -141,14 +149,14 @@ def truncation_forgotten(patch):
     patch.setattr(Replay, "_append", mutated)
 
 
-@broken(Named(CRASHES + "test_every_flipped_bit_of_a_snapshot_is_noticed"))
+@caught_by(NamedTest(CRASHES + "test_every_flipped_bit_of_a_snapshot_is_detected"))
 def snapshot_unchecked(patch):
     """The journal hands out a snapshot without comparing its checksum."""
     patch.setattr("zlib.crc32", lambda *_: 0)
 
 
-@broken(
-    Named(
+@caught_by(
+    NamedTest(
         "tests/quorum/trio/test_full_disk.py::test_a_snapshot_on_a_full_disk_replaces_the_whole_log"
     )
 )

@@ -1,4 +1,4 @@
-"""The main table of broken rules, by name and in the order of its chapters, and the others."""
+"""The main table of broken rules, by name and in the order of its modules, and the others."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ from tests.mutation import (
     storage,
     table_rules,
 )
-from tests.mutation.rows import ROOT, Row
+from tests.mutation.framework import ROOT, Mutation
 
-CHAPTERS = (
+MODULES = (
     elections,
     recovery,
     replication,
@@ -73,20 +73,25 @@ CHAPTERS = (
     simulators,
 )
 
-ROWS: dict[str, Row] = {
-    row.name: row for chapter in CHAPTERS for row in vars(chapter).values() if isinstance(row, Row)
+MUTATIONS: dict[str, Mutation] = {
+    mutation.name: mutation
+    for module in MODULES
+    for mutation in vars(module).values()
+    if isinstance(mutation, Mutation)
 }
 
 OTHER_TABLES = ("tests.mutation.gossip", "tests.mutation.records", "tests.mutation.registry")
-"""Their rows are run by the tests of their own simulators, as are those of the applications."""
+"""Their mutations are run by their own simulators' tests, as are those of the applications."""
 
 
-def all_rows() -> dict[str, Row]:
-    """Return the rows of every table. Those of the applications need them to be installed."""
-    paths = sorted(ROOT.glob("apps/*/tests/**/mutation.py"))
+def all_mutations() -> dict[str, Mutation]:
+    """Return the mutations of every table. Those of the applications need them to be installed."""
+    paths = sorted(ROOT.glob("apps/*/tests/**/mutations.py"))
     apps = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in paths]
-    rows = dict(ROWS)
+    mutations = dict(MUTATIONS)
     for module in (*OTHER_TABLES, *apps):
-        for name, row in import_module(module).ROWS.items():
-            assert rows.setdefault(name, row) is row, f"two rows are named {name}"
-    return rows
+        for name, mutation in import_module(module).MUTATIONS.items():
+            assert mutations.setdefault(name, mutation) is mutation, (
+                f"two mutations are named {name}"
+            )
+    return mutations

@@ -111,8 +111,8 @@ class Cluster:
 
 
 @isolated
-def test_reject_rules_and_pauses_are_no_crashes(site):
-    """A crash is one, even if a forked child lives on; the member then returns without seeds."""
+def test_firewall_rejects_and_pauses_are_not_reported_as_crashes(site):
+    """A real crash is, even if a forked child survives; the member then rejoins without seeds."""
     cluster = Cluster(site)
     rules = [(one, "input") for one in (REJECT_TCP, REJECT_UDP, REJECT_ANN, "reject")]
     for rule, hook in [*rules, ("reject", "output")]:
@@ -128,7 +128,7 @@ def test_reject_rules_and_pauses_are_no_crashes(site):
 
 
 @isolated
-def test_reset_streams_and_a_dead_proxy_are_no_crashes(site):
+def test_stream_resets_and_a_dead_proxy_are_not_reported_as_crashes(site):
     """A crash behind the proxy is detected."""
     cluster = Cluster(site, "hidden")
     for rule in ("accept", REJECT_UDP, REJECT_ANN):

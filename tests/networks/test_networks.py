@@ -158,8 +158,8 @@ def expect_refusal_without_secret(host, command):
 
 
 @isolated
-def test_a_class_needs_one_secret_and_one_command_for_each_machine(site):
-    """The cluster then survives its first server."""
+def test_cluster_setup_needs_one_secret_and_one_command_per_machine(site):
+    """The cluster then survives the loss of its first server."""
     command = "quorum serve quorum.batteries:Counter --data-dir data"
     expect_refusal_without_secret(site.servers[0], command)
     set_up_with_one_secret(site, command, "--listen")
@@ -169,8 +169,8 @@ def test_a_class_needs_one_secret_and_one_command_for_each_machine(site):
 
 
 @isolated
-def test_servers_start_whatever_their_own_names_mean(site):
-    """One name means loopback, as on Debian; one is stale; and one is not known yet."""
+def test_servers_start_whatever_their_host_names_resolve_to(site):
+    """One name resolves to loopback, as on Debian; one is stale; and one does not resolve yet."""
     ann = site.servers[0]
     (ann.folder / "hosts").write_text("127.0.0.1 localhost\n127.0.1.1 ann.shop\n")
     site.names["bob.shop"] = "10.9.0.99"
@@ -184,7 +184,7 @@ def test_servers_start_whatever_their_own_names_mean(site):
 
 
 @isolated
-def test_a_cluster_outlives_its_name_service_and_its_addresses(site):
+def test_a_cluster_survives_a_dns_outage_and_address_changes(site):
     """First the network breaks while DNS is away. Then all addresses change, and DNS follows."""
     ann, bob, cem = site.servers
     site.start_cluster()
@@ -219,7 +219,7 @@ def test_the_registry_works_while_the_first_name_server_is_silent(site):
 
 
 @isolated
-def test_the_registry_follows_its_names_to_new_addresses(site):
+def test_the_registry_follows_dns_to_new_addresses(site):
     """One agent's name means loopback to itself, and DNS never learns that of the client agent."""
     hosts = [*site.servers, site.client]
     (hosts[0].folder / "hosts").write_text("127.0.0.1 localhost\n127.0.1.1 ann.shop\n")
@@ -246,8 +246,8 @@ def test_raft_works_while_the_first_name_server_is_silent(site):
 
 
 @isolated
-def test_a_client_returns_to_its_load_balancer(site):
-    """The addresses that it learns are silent. A write that cannot be sent is not in doubt."""
+def test_a_client_falls_back_to_its_load_balancer(site):
+    """The advertised addresses are unreachable. A write that cannot be sent is not in doubt."""
     balancer, client = Host("balancer", 11, site.folder), site.client
     client.cut_off(*site.servers)
     site.start_cluster(lambda one: one.ip)

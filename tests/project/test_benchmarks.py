@@ -65,7 +65,7 @@ def test_a_benchmark_that_forks_ends_quietly_as_a_background_job():
 
 
 @pytest.mark.long
-def test_a_benchmark_of_another_name_is_refused_with_the_list():
+def test_an_unknown_benchmark_is_refused_with_the_valid_names():
     """The status is 2, as for any invalid command line."""
     line = [sys.executable, "-m", "benchmarks", "everything"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
@@ -98,7 +98,7 @@ def test_the_picture_shows_the_recorded_results(tmp_path):
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/explanations/performance.md"])
-def test_the_speed_on_a_page_is_that_of_the_report(page):
+def test_documented_throughput_matches_the_benchmark_report(page):
     """Each ratio in its table is a cell of a measured table."""
     measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
     _, heading, rows = (ROOT / page).read_text().partition("| Ratio |\n")
@@ -117,7 +117,7 @@ def test_a_plot_is_drawn(tmp_path):
     assert "<svg" in path.read_text()
 
 
-def test_the_default_leads_with_do_and_is_planned_for_less_than_seven_minutes():
+def test_the_default_plan_starts_with_writes_and_takes_under_seven_minutes():
     """That includes all peers."""
     routes = list(calls.routes(missing=()))
 
@@ -126,7 +126,7 @@ def test_the_default_leads_with_do_and_is_planned_for_less_than_seven_minutes():
     assert calls.estimate(routes, calls.parse_options([])) < 420
 
 
-async def test_the_systems_take_turns_and_each_is_filled_first(monkeypatch):
+async def test_benchmarked_systems_alternate_and_each_is_preloaded(monkeypatch):
     """Otherwise a row would depend on the order of the systems, and on the rows before it."""
     orders = []
 
@@ -146,7 +146,7 @@ async def test_the_systems_take_turns_and_each_is_filled_first(monkeypatch):
     assert [(name, c) for row in (filled, small, new) for name in turns for c in row] == orders
 
 
-def test_the_interval_of_a_ratio_narrows_with_more_runs():
+def test_the_confidence_interval_of_a_ratio_narrows_with_more_runs():
     """The expected bounds use a table of Student's t."""
     assert "" == interval([0.5])
     assert "0.29 to 0.87" == interval([0.4, 0.5, 0.625])

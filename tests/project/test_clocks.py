@@ -10,7 +10,7 @@ import trio
 from tests.clocks import GAP_SECONDS_MAX, PauseFreeClock
 
 
-def test_sleep_and_work_count_but_a_pause_does_not():
+def test_the_test_clock_counts_sleep_and_work_but_not_process_pauses():
     """The loop sleeps for 0.05 s, works for 0.01 s, and is then paused for a minute."""
     clock = PauseFreeClock(iter([0.0, 0.0, 0.0, 0.05, 0.06, 60.0]).__next__)
     start = clock.current_time()

@@ -35,7 +35,7 @@ SECRET, CLUSTER = new_secret(), DEFAULT_CLUSTER
 SERVER, CLIENT = ("ann", "eve", "server.dc1.catalog"), ("eve", "web", "user.dc1.catalog")
 """The names in certificates. The server is ann, and each caller says that it is eve."""
 
-GREETINGS = {
+HANDSHAKES = {
     "raft": (MAGIC, frame(encode_hello(Hello(CLUSTER, "eve")))),
     "client": (PREFIX + MAGIC, protocol.pack(0, "hello", *protocol.VERSIONS)),
     "agent": (handshake.MAGIC, handshake.Hello("", "").to_frame().to_bytes()),
@@ -80,19 +80,21 @@ class Credentials:
             "another authority": self._context(trustme.CA(), SERVER),
             "the system's authority": self._context(self.system, SERVER),
         }
-        return [name for name, it in contexts.items() if await is_greeted(address, kind, it)]
+        return [
+            name for name, it in contexts.items() if await completes_handshake(address, kind, it)
+        ]
 
 
-async def is_greeted(address, kind, context):
-    """A server's greeting has its name, and a refusal has not."""
-    magic, greeting = GREETINGS[kind]
+async def completes_handshake(address, kind, context):
+    """A server's handshake has its name, and a refusal has not."""
+    magic, handshake = HANDSHAKES[kind]
     async with await trio.open_tcp_stream(*parse_address(address)) as raw:
         await raw.send_all(magic)
         if context is not None:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         stream = raw if context is None else trio.SSLStream(raw, context)
         with suppress(trio.BrokenResourceError):
-            await stream.send_all(greeting)
+            await stream.send_all(handshake)
             return b"ann" in await stream.receive_some()
     return False
 
@@ -131,7 +133,7 @@ PORTS = pytest.mark.parametrize(
     ids=["class", "registry"],
 )
 ADMITTED = {
-    "secret": {kind: ["the secret"] for kind in GREETINGS},
+    "secret": {kind: ["the secret"] for kind in HANDSHAKES},
     "files": {
         "raft": ["a server's"],
         "client": ["a server's", "a client's"],
@@ -143,10 +145,10 @@ ADMITTED = {
 @pytest.mark.long
 @PORTS
 @pytest.mark.parametrize("protection", ADMITTED)
-async def test_only_our_own_authority_counts(
+async def test_only_the_configured_ca_is_trusted(
     credentials, address, tmp_path, open_server, kinds, protection
 ):
-    """A client's certificate opens no connection of Raft."""
+    """A client certificate cannot open a Raft connection."""
     files = credentials.files(credentials.own, SERVER) if protection == "files" else None
     async with open_server(address, tmp_path / "data", files):
         for kind in kinds:
@@ -154,7 +156,7 @@ async def test_only_our_own_authority_counts(
 
 
 @pytest.mark.long
-async def test_a_client_refuses_a_server_of_the_systems_authority(credentials, address, tmp_path):
+async def test_a_client_refuses_a_server_signed_by_a_system_ca(credentials, address, tmp_path):
     """That server has the right name, and would accept the client."""
     tls = quorum.Tls(*credentials.files(credentials.own, CLIENT))
     async with (
@@ -178,7 +180,7 @@ async def test_a_server_that_is_listed_as_a_client_can_join(credentials, address
 
 
 @pytest.mark.long
-def test_the_same_holds_if_ssl_was_changed_before_our_import():
+def test_system_cas_are_not_trusted_even_if_ssl_was_patched_before_import():
     """pip-system-certs does that when the interpreter starts."""
     program = "import truststore; truststore.inject_into_ssl(); import pytest; exit(pytest.main())"
     subprocess.run(
@@ -188,10 +190,10 @@ def test_the_same_holds_if_ssl_was_changed_before_our_import():
 
 @PORTS
 @pytest.mark.parametrize("sent", [0, 1, 5], ids=["nothing", "one byte", "the magic"])
-async def test_unfinished_handshakes_shut_nobody_out(
+async def test_unfinished_handshakes_do_not_lock_out_clients(
     address, tmp_path, monkeypatch, nursery, open_server, kinds, sent
 ):
-    """The oldest ones make room, and none takes the place of a client."""
+    """The oldest ones are evicted, and none takes a client's slot."""
     for limit in (
         "quorumkit._net.handshakes.HANDSHAKES_MAX",
         "quorum.net._client_port.CLIENTS_MAX",
@@ -209,5 +211,5 @@ async def test_unfinished_handshakes_shut_nobody_out(
     async with open_server(address, tmp_path):
         for kind in kinds:
             for _ in range(10):
-                await nursery.start(stall, GREETINGS[kind][0][:sent])
-            assert await is_greeted(address, kind, SecretTls(SECRET).client_context())
+                await nursery.start(stall, HANDSHAKES[kind][0][:sent])
+            assert await completes_handshake(address, kind, SecretTls(SECRET).client_context())

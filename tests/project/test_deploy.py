@@ -31,7 +31,7 @@ CONTAINERFILE = (DEPLOY / "notes/Containerfile").read_text()
 
 
 @pytest.mark.parametrize("name", ["grafana.json", "alerts.yml"])
-async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_clock, name):
+async def test_dashboard_and_alerts_query_only_existing_metrics(autojump_clock, name):
     """A renamed metric must not leave an empty panel behind."""
     registry = CollectorRegistry()
     async with open_cluster(Counter) as cluster:
@@ -53,8 +53,8 @@ async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_cloc
     assert set() == asked - there
 
 
-def test_the_dashboard_is_what_grafana_imports():
-    """Panels have numbers and places of their own, and each says what to look for."""
+def test_the_dashboard_is_valid_for_grafana():
+    """Each panel has a unique ID and position, and a description."""
     board = json.loads((DEPLOY / "grafana.json").read_text())
     panels = board["panels"]
     assert len(panels) == len({panel["id"] for panel in panels})
@@ -62,8 +62,8 @@ def test_the_dashboard_is_what_grafana_imports():
     assert all(panel["description"] and panel["targets"] for panel in panels)
 
 
-def test_the_settings_are_for_all_servers(monkeypatch):
-    """The unit sets the rest through variables."""
+def test_one_settings_file_serves_all_servers(monkeypatch):
+    """The systemd unit sets the rest through variables."""
     for name in ("n1", "n2", "n3"):
         monkeypatch.setenv("QUORUM_NAME", name)
         monkeypatch.setenv("QUORUM_DIRECTORY", f"/var/lib/kv/{name}")

@@ -43,14 +43,14 @@ ERRORS_OF_ONE_PROCESS = [
 
 
 @pytest.mark.parametrize(("error", "outcome"), ERRORS + ERRORS_OF_ONE_PROCESS)
-def test_an_error_and_its_copies_end_with_the_outcome(error, outcome):
+def test_an_error_message_ends_with_the_request_outcome_even_after_pickling(error, outcome):
     """A worker process sends its error to its parent with `pickle`."""
     for each in (error, copy(error), pickle.loads(pickle.dumps(error))):
         assert str(each) == f"{error.reason}. {outcome}"
 
 
 @pytest.mark.parametrize("error", [error for error, _ in ERRORS])
-def test_both_protocols_send_only_the_reason(error):
+def test_both_protocols_send_an_error_without_its_outcome_suffix(error):
     """The receiver's class adds the outcome again."""
     with pytest.raises(errors.QuorumError) as received:
         result_of([1, *fields_of(error)])
@@ -77,7 +77,7 @@ def texts(tree):
 
 
 @pytest.mark.long
-def test_no_message_gives_the_outcome_by_hand():
+def test_no_error_message_hardcodes_the_request_outcome():
     """If this fails, delete the clause, and raise the class that has this outcome."""
     found = []
     for path in SOURCES:

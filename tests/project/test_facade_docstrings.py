@@ -50,7 +50,7 @@ def outdated(module):
 
 
 @pytest.mark.parametrize("module", FACADES)
-def test_each_method_has_a_whole_docstring(module):
+def test_each_facade_method_has_a_full_docstring(module):
     """It is that of trio, and more than a pointer to another method."""
     names = [method.__qualname__ for method in outdated(module)]
     assert [] == names, f"run `python -m {__name__}`"

@@ -19,8 +19,8 @@ ROOT = Path(__file__).resolve().parents[2]
 TEXT = (ROOT / "docs" / "reference" / "monitoring.md").read_text()
 
 
-async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
-    """Both say who leads."""
+async def test_a_log_record_has_a_message_and_structured_fields(autojump_clock, caplog):
+    """Both name the leader."""
     with caplog.at_level(logging.INFO, "quorum"):
         async with open_cluster(Counter) as cluster:
             leader = await cluster.leader()

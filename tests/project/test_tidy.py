@@ -110,7 +110,7 @@ def test_functions_are_short():
     assert [] == too_long
 
 
-def test_the_sources_have_no_open_tasks():
+def test_the_sources_have_no_todo_comments():
     """What is missing belongs in an issue."""
     task = re.compile(rb"\b(TODO|FIXME|XXX)\b|NotImplementedError")
 
@@ -147,7 +147,7 @@ def import_cycle(*roots: Path) -> list[str]:
 
 
 @pytest.mark.lint
-def test_no_files_import_each_other_in_a_circle():
+def test_there_are_no_import_cycles():
     """This holds for the library and the applications, also for type checking alone."""
     assert [] == import_cycle(ROOT / "src", *ROOT.glob("apps/*/src"))
 
@@ -162,7 +162,7 @@ def test_no_files_import_each_other_in_a_circle():
         "def later():\n    from top import one",
     ],
 )
-def test_each_kind_of_import_can_close_a_circle(tmp_path, back):
+def test_cycles_are_detected_through_each_kind_of_import(tmp_path, back):
     """The check above reads stubs, functions and the imports for type checkers."""
     (top := tmp_path / "top").mkdir()
     (top / "__init__.pyi").write_text("from top.one import name as name")
@@ -225,8 +225,8 @@ def test_cores_and_simulators_are_deterministic(patterns, allowed):
 
 
 @pytest.mark.lint
-def test_every_test_says_what_fact_it_shows():
-    """Each test has a docstring."""
+def test_every_test_has_a_docstring():
+    """The docstring adds what the name leaves out."""
     assert [] == [
         f"{name_of(path)}::{node.name}"
         for path in TESTS
@@ -260,7 +260,7 @@ def test_each_package_tells_type_checkers_that_it_is_typed():
     assert [] == [name_of(path) for path in packages if not path.with_name("py.typed").exists()]
 
 
-def test_public_names_are_those_in_all():
+def test_public_names_are_listed_in_dunder_all():
     """Each public module says what it offers."""
     for package in MODULES:
         module = import_module(package)
@@ -333,7 +333,7 @@ def test_code_that_builds_on_a_package_uses_only_its_public_names(folders, packa
         "import catalog\ncatalog.limits.CONTROL.sub('', '')",
     ],
 )
-def test_each_way_to_reach_a_private_name_is_noticed(source):
+def test_each_way_to_reach_a_private_name_is_detected(source):
     """The check above reads imports of modules and of names, and attributes of modules."""
     assert not all(map(is_public, names_from({"catalog"}, source)))
 

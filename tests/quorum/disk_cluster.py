@@ -93,8 +93,8 @@ async def start_cluster(
     members = Members(voters=names)
 
     def make_storage(name: str) -> JournalStorage:
-        founders = members if name in names and not (directory / name).exists() else None
-        place: dict[str, Any] = {"node": name, "cluster": "shop", "members": founders}
+        initial_voters = members if name in names and not (directory / name).exists() else None
+        place: dict[str, Any] = {"node": name, "cluster": "shop", "members": initial_voters}
         return JournalStorage(directory / name, fill_bytes=1 << 14, **place)
 
     cluster = DiskCluster(nursery, make, members, config, make_storage=make_storage)

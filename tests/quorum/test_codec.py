@@ -37,7 +37,7 @@ def test_unpack_undoes_pack(entries: Entries) -> None:
 
 @pytest.mark.long
 @given(runs())
-def test_both_directions_keep_the_bytes(entries: Entries) -> None:
+def test_packing_and_unpacking_cache_the_encoded_bytes(entries: Entries) -> None:
     """A run that was packed or unpacked carries its bytes, and packs to the same object again."""
     data = pack(entries)
 
@@ -76,15 +76,15 @@ def test_every_truncation_is_refused() -> None:
             unpack(data[:size])
 
 
-def test_every_extension_is_refused() -> None:
-    """A byte too many is an error, not a surplus."""
+def test_trailing_bytes_are_refused() -> None:
+    """Even one extra byte is an error."""
     with pytest.raises(ValueError, match="add up"):
         unpack(pack(SAMPLE) + b"\x00")
 
 
 @settings(max_examples=50)
 @given(runs(), st.data())
-def test_a_mutated_run_is_refused_or_well_formed(entries: Entries, data: st.DataObject) -> None:
+def test_mutated_entries_are_refused_or_well_formed(entries: Entries, data: st.DataObject) -> None:
     """Changing one byte gives ValueError or another run, never anything else."""
     packed = bytearray(pack(entries))
     at = data.draw(st.integers(0, len(packed) - 1))
@@ -97,7 +97,7 @@ def test_a_mutated_run_is_refused_or_well_formed(entries: Entries, data: st.Data
     assert sum(map(len, changed.payloads)) <= len(packed)
 
 
-def test_a_lying_count_allocates_nothing() -> None:
+def test_a_forged_count_allocates_nothing() -> None:
     """A header that promises millions of entries costs no memory."""
     lie = bytes.fromhex("0100000000000000 00001000 01000000 01000000") + bytes(24)
     tracemalloc.start()
@@ -122,7 +122,7 @@ def test_too_many_entries_are_refused() -> None:
 
 
 def test_an_unknown_kind_is_refused() -> None:
-    """An entry that this version cannot apply is not taken for one that it can."""
+    """An entry that this version cannot apply is not mistaken for one that it can."""
     with pytest.raises(ValueError, match="unknown kind"):
         unpack(pack(Entries(1, (1,), (0,), b"\x04", (b"",))))
 
@@ -133,7 +133,7 @@ def test_numbers_that_do_not_fit_are_refused() -> None:
         pack(Entries(1, (-1,), (0,), b"\x00", (b"",)))
 
 
-def test_a_mark_round_trips() -> None:
+def test_a_snapshot_mark_round_trips() -> None:
     """A snapshot's mark survives a round trip, including its configuration."""
     members = Members(("a", "b"), ("a", "c"), ("d",), (("a", "host:1"),))
     mark = SnapshotMark(5, 2, 1_700_000_000_000, members, 3)
@@ -151,7 +151,7 @@ def test_arbitrary_marks_raise_value_error_only(data: bytes) -> None:
 @pytest.mark.parametrize(
     "mark", [SnapshotMark(-1), SnapshotMark(members=Members(addresses=[("a", "x" * 70_000)]))]
 )
-def test_a_mark_that_does_not_fit_is_refused(mark: SnapshotMark) -> None:
+def test_an_out_of_range_snapshot_mark_is_refused(mark: SnapshotMark) -> None:
     """A mark that could not be decoded is not encoded."""
     with pytest.raises(ValueError):
         pack_mark(mark)

@@ -41,8 +41,8 @@ def test_an_invalid_setting_is_named(name, value):
         tuned(Config(), **{name: value})
 
 
-def test_a_long_election_timeout_works_by_itself():
-    """It raises `disk_grace`, even in a copy of other settings."""
+def test_a_long_election_timeout_needs_no_other_setting():
+    """It increases `disk_grace`, even in a copy of other settings."""
     assert 3 == Config(election_timeout=3).disk_grace
     assert 20 == evolve(Config.wan(), election_timeout=20).disk_grace
     assert 9 == Config(election_timeout=3, disk_grace=9).disk_grace

@@ -19,7 +19,7 @@ from quorum.errors import NotLeader, SessionExpired
         Indeterminate("who knows"),
     ],
 )
-def test_an_error_arrives_as_it_was(error):
+def test_an_error_survives_pickling(error):
     """Pickling keeps the message and the attributes."""
     arrived = pickle.loads(pickle.dumps(error))
     assert (type(error), str(error), vars(error)) == (type(arrived), str(arrived), vars(arrived))

@@ -18,7 +18,7 @@ from quorum.errors import AppliedWithoutResult, MachineFailed
 from quorum.lowlevel import CommandMachine, Members, MemoryNetwork, MemoryStorage, Sessions
 
 NAMES = ("ann", "bob", "cem")
-PATIENCE = 60.0
+TEST_TIMEOUT = 60.0
 
 
 class Counter(CommandMachine):
@@ -59,7 +59,7 @@ def cluster():
 
 
 @pytest.mark.long
-def test_threads_have_servers():
+def test_the_blocking_facade_runs_servers():
     """The names, results and errors are the same as in trio."""
     settings = cluster()
     with ExitStack() as stack:
@@ -75,7 +75,7 @@ def test_threads_have_servers():
         with pytest.raises(ValueError, match="command_bytes_max"):
             leader.propose(bytes(1 << 24))
         servers["cem"].read_barrier()
-        assert 42 == servers["cem"].look(lambda: settings["cem"]["machine"].machine.total)
+        assert 42 == servers["cem"].read_stale(lambda: settings["cem"]["machine"].machine.total)
         assert leader.term == leader.statistics().term
         with blocking.fail_after(0.01), pytest.raises(TimeoutError):
             leader.wait_applied(10**9)
@@ -84,12 +84,12 @@ def test_threads_have_servers():
     assert "Replicate commands" in str(blocking.Server.propose_many.__doc__)
 
 
-def test_asyncio_has_servers():
+def test_the_asyncio_facade_runs_servers():
     """The names, results and errors are the same as in trio."""
 
     async def main():
         settings = cluster()
-        async with asyncio.timeout(PATIENCE), AsyncExitStack() as stack:
+        async with asyncio.timeout(TEST_TIMEOUT), AsyncExitStack() as stack:
             servers = {
                 name: await stack.enter_async_context(aio.open_server(**each))
                 for name, each in settings.items()
@@ -100,7 +100,7 @@ def test_asyncio_has_servers():
             with pytest.raises(CommandFailed):
                 await leader.propose(b"x")
             await servers["cem"].read_barrier()
-            assert 300 == await servers["cem"].look(
+            assert 300 == await servers["cem"].read_stale(
                 lambda: settings["cem"]["machine"].machine.total
             )
             assert leader.term == (await leader.statistics()).term
@@ -121,7 +121,7 @@ def test_a_server_that_fails_cancels_its_block_in_asyncio():
             await server.wait_leader()
             with pytest.raises(Indeterminate):
                 await server.propose(b"break")
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(TEST_TIMEOUT)
 
     with pytest.raises(MachineFailed, match="broken"):
         asyncio.run(main())
@@ -159,7 +159,7 @@ def alone():
     return settings
 
 
-def test_threads_have_replicated_objects():
+def test_the_blocking_facade_runs_replicated_objects():
     """Parts and watches work, and a watcher that timed out misses no change."""
     with blocking.open_replica(state=Office(), **alone()) as office:
         tally = office.part(lambda office: office.tally)
@@ -170,17 +170,24 @@ def test_threads_have_replicated_objects():
                 next(totals)
             assert total == tally.do(Tally.add, 1)
             assert total == next(totals)
-        assert 3 == tally.read(lambda tally: tally.total) == tally.look(lambda tally: tally.total)
+        assert (
+            3
+            == tally.read(lambda tally: tally.total)
+            == tally.read_stale(lambda tally: tally.total)
+        )
         with pytest.raises(AppliedWithoutResult):
             tally.do(Tally.count)
         assert office.server.is_leader
 
 
-def test_asyncio_has_replicated_objects():
+def test_the_asyncio_facade_runs_replicated_objects():
     """Parts and watches work, and a watcher that timed out misses no change."""
 
     async def main():
-        async with asyncio.timeout(PATIENCE), aio.open_replica(state=Office(), **alone()) as office:
+        async with (
+            asyncio.timeout(TEST_TIMEOUT),
+            aio.open_replica(state=Office(), **alone()) as office,
+        ):
             tally = office.part(lambda office: office.tally)
             totals = tally.watch(lambda tally: tally.total)
             assert 0 == await anext(totals)
@@ -190,7 +197,7 @@ def test_asyncio_has_replicated_objects():
                 assert total == await tally.do(Tally.add, 1)
                 assert total == await anext(totals)
             assert 3 == await tally.read(lambda tally: tally.total)
-            assert 3 == await tally.look(lambda tally: tally.total)
+            assert 3 == await tally.read_stale(lambda tally: tally.total)
             with pytest.raises(AppliedWithoutResult):
                 await tally.do(Tally.count)
             assert office.server.is_leader
@@ -199,7 +206,7 @@ def test_asyncio_has_replicated_objects():
 
 
 @pytest.mark.parametrize("facades", [aio, blocking], ids=["aio", "blocking"])
-def test_nothing_is_missing(facades):
+def test_the_facades_expose_every_method(facades):
     """Every method of a server, a session and a replicated object is there."""
     for original in (quorum.Server, quorum.Replica):
         names = {name for name in dir(original) if not name.startswith("_")}
@@ -247,7 +254,7 @@ def run_program(text, *, interrupt=False):
             if interrupt:
                 first = one.stdout.readline()
                 one.send_signal(signal.SIGINT)
-            output, errors = one.communicate(timeout=PATIENCE)
+            output, errors = one.communicate(timeout=TEST_TIMEOUT)
         finally:
             one.kill()
     return first + output, errors.strip().splitlines()[-1:], one.returncode
@@ -471,12 +478,12 @@ def test_other_asyncio_loops_get_their_results():
     assert asyncio.run(main()) == [False, False]
 
 
-def test_what_has_ended_with_its_loop_can_be_closed():
+def test_closing_is_harmless_after_the_event_loop_has_exited():
     """The end of `asyncio.run` has closed it already."""
     asyncio.run(asyncio.run(aio.connect("127.0.0.1:1").open()).close())
 
 
-def test_a_thread_may_wait_longer_than_the_system_can_count():
+def test_a_blocking_call_accepts_a_timeout_above_the_system_maximum():
     """Programs write `sys.maxsize` for never."""
     with blocking.fail_after(sys.maxsize), blocking.connect("127.0.0.1:1"):
         pass

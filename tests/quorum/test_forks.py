@@ -80,7 +80,7 @@ with blocking.open_replica("a", Counter(), storage=storage, links=links, config=
 
 @pytest.mark.parametrize("style", ["blocking", "aio"])
 def test_a_worker_uses_the_client_that_its_parent_has_connected(style):
-    """It gets a session and threads of its own, and the parent's connection goes on."""
+    """It gets a session and threads of its own, and the parent's connection continues."""
     program = [sys.executable, "-c", PROGRAM, str(*free_ports(1)), style]
     done = subprocess.run(program, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stdout) == (0, "4\n"), done.stderr

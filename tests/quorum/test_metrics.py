@@ -34,7 +34,7 @@ def samples(registry):
     }
 
 
-async def test_servers_expose_what_they_know_and_have_done(autojump_clock, cluster):
+async def test_servers_export_their_gauges_and_counters(autojump_clock, cluster):
     """The metrics cover state, roles, peers and counters, for several servers together."""
     await cluster.start()
     leader = await cluster.leader()
@@ -158,7 +158,7 @@ async def test_a_stopped_leader_neither_leads_nor_is_ready(autojump_clock, monke
             server = counter.server
             assert check(server.statistics()).ready
             if fails:
-                monkeypatch.setattr(server._loop, "_turn", lambda _: 1 / 0)
+                monkeypatch.setattr(server._loop, "_step_core", lambda _: 1 / 0)
                 server.submit(b"")
                 await trio.sleep_forever()
     readiness = check(server.statistics())

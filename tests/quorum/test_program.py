@@ -27,7 +27,7 @@ from tests.quorum.net.test_tls import Issuer
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="signals")]
 
-PATIENCE = 120
+TEST_TIMEOUT = 120
 SERVE = "quorum serve shop:Shop --data-dir data"
 SHOP = """
 from dataclasses import dataclass
@@ -106,11 +106,11 @@ def client(code):
 
 def result(process):
     """Wait for the application too, which has the same pipe."""
-    return process.communicate(timeout=PATIENCE)[0], process.returncode
+    return process.communicate(timeout=TEST_TIMEOUT)[0], process.returncode
 
 
 def get(port, path="/"):
-    return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=PATIENCE, trust_env=False).text
+    return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=TEST_TIMEOUT, trust_env=False).text
 
 
 LAST_CALL = """
@@ -136,8 +136,8 @@ def test_a_signal_ends_the_application_before_its_server(start, tmp_path, send, 
     assert list(tmp_path.glob("data/snapshot*")), "the server has stopped cleanly"
 
 
-def test_process_1_collects_orphans_and_stops_cleanly(start):
-    """That is its place in a container."""
+def test_pid_1_reaps_orphans_and_stops_cleanly(start):
+    """A container runs the server as PID 1."""
     container = "unshare --map-root-user --pid --fork"
     if start(f"{container} true").wait():
         pytest.skip("this user cannot make namespaces")
@@ -159,12 +159,12 @@ def test_process_1_collects_orphans_and_stops_cleanly(start):
         ("from web import *\ntry: shop.do(Shop.fail)\nfinally: time.sleep(999)", 1),
     ],
 )
-def test_if_either_ends_so_does_the_other(start, code, status):
+def test_server_and_application_exit_together(start, code, status):
     """Only a stop that was asked for counts as a success."""
     assert result(start(f"{SERVE} {client(code)}")) == ("", status)
 
 
-def test_only_a_failure_of_the_server_sets_a_deadline(tmp_path, monkeypatch, caplog):
+def test_only_a_failure_of_the_server_sets_a_shutdown_deadline(tmp_path, monkeypatch, caplog):
     """A task may take hours, but it is useless without its server."""
     monkeypatch.setattr(_application, "STOP_SECONDS_MAX", 0.1)
     monkeypatch.setattr(sys, "setswitchinterval", lambda _: None)
@@ -251,7 +251,7 @@ def test_ctrl_z_suspends_the_whole_job(tmp_path):
         os.killpg(job.pid, signal.SIGTSTP)
         assert os.WIFSTOPPED(os.waitpid(job.pid, os.WUNTRACED)[1])
         os.killpg(job.pid, signal.SIGCONT)
-        job.communicate(b"\n", timeout=PATIENCE)
+        job.communicate(b"\n", timeout=TEST_TIMEOUT)
     assert job.returncode == 0
 
 
@@ -279,7 +279,7 @@ def test_the_application_waits_for_a_server_that_boots_later(start, tmp_path):
     assert result(first) == ("1\n", 0)
 
 
-def test_an_edit_can_follow_the_kill_of_a_slow_application(start, tmp_path):
+def test_edited_code_starts_after_a_slow_application_was_killed(start, tmp_path):
     """The server saves its state while it waits, also the writes after the signal."""
     service = start(f"{SERVE} {client(LAST_CALL + 'time.sleep(999)')}")
     assert service.stdout.readline() == "1\n"
@@ -359,14 +359,14 @@ def test_an_edit_takes_effect_and_a_faulty_release_does_not_start(start, tmp_pat
         assert get(port) == expected
         assert 'quorum_has_leader{server="n1"} 1' in get(http, "/metrics")
         service.terminate()
-        assert service.wait(PATIENCE) == 0
+        assert service.wait(TEST_TIMEOUT) == 0
 
     (tmp_path / "shop.py").write_text(SHOP.replace("total", "renamed"))
-    assert start(line).wait(PATIENCE) == 1
+    assert start(line).wait(TEST_TIMEOUT) == 1
     assert "former_fields" in capfd.readouterr().err
 
 
-def test_the_recipe_for_development_follows_an_edit(start, tmp_path):
+def test_the_development_recipe_reloads_edited_code(start, tmp_path):
     """It is the line of the guide, and keeps the data."""
     (line,) = re.findall(r"\$ (watchfiles .*)", (ROOT / "docs/raft/web.md").read_text())
     (port,) = free_ports(1)

@@ -40,7 +40,7 @@ def file(tmp_path):
     return path
 
 
-def test_a_file_and_arguments_say_the_same(file):
+def test_a_file_and_arguments_give_equal_settings(file):
     """The cluster has a default, and the name follows from the address."""
     assert SETTINGS == load_settings(file)
     assert SETTINGS == load_settings(
@@ -72,7 +72,7 @@ def test_the_environment_overrides_the_file(file, monkeypatch):
     assert {"n2": "h:1", "n3": "h:2"} == load_settings().members
 
 
-def test_a_table_that_an_argument_replaces_is_checked(file):
+def test_an_overridden_toml_table_is_still_validated(file):
     """A setting that no longer exists is refused by name."""
     assert load_settings(file, name="n1", raft=Config()).raft == Config()
     file.write_text(FILE.replace("heartbeat", "heart_beat"))
@@ -80,29 +80,29 @@ def test_a_table_that_an_argument_replaces_is_checked(file):
         load_settings(file, name="n1", raft=Config())
 
 
-def test_the_seed_of_a_simulation_is_no_setting(file, monkeypatch):
+def test_the_seed_of_a_simulation_is_not_a_setting(file, monkeypatch):
     """Repeating a simulation puts the seed into the application's environment too."""
     monkeypatch.setenv(SEED, "1")
     assert SETTINGS == load_settings(file)
 
 
-def test_parts_are_for_a_founder_or_for_one_that_is_added_later(tmp_path):
+def test_settings_build_parts_for_an_initial_voter_or_a_later_joiner(tmp_path):
     """A server outside the bootstrap members needs `listen`, and bootstraps nothing."""
-    founder = evolve(SETTINGS, directory=tmp_path)
-    assert {"storage", "links", "config"} == founder.parts().keys()
-    assert founder.raft is founder.parts()["config"]
-    later = evolve(founder, name="n4", listen="10.0.0.4:8300")
+    initial_voter = evolve(SETTINGS, directory=tmp_path)
+    assert {"storage", "links", "config"} == initial_voter.parts().keys()
+    assert initial_voter.raft is initial_voter.parts()["config"]
+    later = evolve(initial_voter, name="n4", listen="10.0.0.4:8300")
     assert "10.0.0.4:8300" == later.listen
     with pytest.raises(ConfigError, match=r"n4 is not among the members \(n1, n2\)"):
-        evolve(founder, name="n4", listen="")
+        evolve(initial_voter, name="n4", listen="")
 
 
-async def test_a_founder_knows_where_the_others_are(tmp_path):
+async def test_an_initial_voter_knows_its_peers_addresses(tmp_path):
     """The addresses are in the initial configuration, which an added server lacks."""
-    founder = evolve(SETTINGS, directory=tmp_path / "n1")
+    initial_voter = evolve(SETTINGS, directory=tmp_path / "n1")
     later = evolve(SETTINGS, directory=tmp_path / "n4", name="n4", listen="h:1")
     for settings, members in (
-        (founder, Members(("n1", "n2"), addresses=SETTINGS.members.items())),
+        (initial_voter, Members(("n1", "n2"), addresses=SETTINGS.members.items())),
         (later, Members()),
     ):
         storage = settings.parts()["storage"]

@@ -22,7 +22,7 @@ from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorumkit._bridge import from_threads
 from quorumkit._bridge.callers import immediate
-from quorumkit._bridge.from_asyncio import GATHER_CALLERS_MIN, AsyncioCallers, AsyncioIterator
+from quorumkit._bridge.from_asyncio import BATCH_CALLERS_MIN, AsyncioCallers, AsyncioIterator
 from quorumkit._bridge.from_asyncio import open_facade as tasks_entered
 from quorumkit._bridge.from_threads import (
     ThreadCallers,
@@ -33,7 +33,7 @@ from quorumkit._bridge.from_threads import open_facade as threads_entered
 from quorumkit._bridge.portal import interrupted, not_started, open_portal
 from quorumkit._tasks.nursery import background_tasks
 
-PATIENCE = 30.0
+WAIT_MAX = 30.0
 
 
 class Stopped(Exception):
@@ -57,7 +57,7 @@ def by_asyncio(test):
 
     async def main():
         with open_portal() as portal:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(WAIT_MAX):
                 await test(AsyncioCallers(portal, Stopped))
 
     def run():
@@ -143,7 +143,7 @@ async def test_a_task_gets_results_and_errors(callers):
 
 
 @by_asyncio
-async def test_calls_of_one_turn_cross_together(callers):
+async def test_calls_in_one_loop_iteration_are_batched(callers):
     """300 calls wake the other side a few times, not 300."""
     crossings, soon = [], callers.portal.call_soon
 
@@ -164,7 +164,7 @@ async def test_calls_of_one_turn_cross_together(callers):
 @by_asyncio
 async def test_many_callers_that_resume_together_are_not_interrupted(callers):
     """Each of them lets other threads run, as under a short switch interval."""
-    count, replies, steps = 2 * GATHER_CALLERS_MIN, [], []
+    count, replies, steps = 2 * BATCH_CALLERS_MIN, [], []
 
     def answer_all_at_once(reply):
         steps.append("started")
@@ -191,17 +191,17 @@ async def test_cancellation_propagates_to_the_trio_thread(callers):
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.02):
             await callers.run(waiting)
-    assert await asyncio.to_thread(waiting.cancelled.wait, PATIENCE)
+    assert await asyncio.to_thread(waiting.cancelled.wait, WAIT_MAX)
 
 
-def test_a_thread_gives_up_in_time():
+def test_a_blocking_call_times_out():
     """Its trio task is cancelled, and the earliest deadline applies."""
     with threads() as callers:
         waiting = Waiting()
-        with fail_after(PATIENCE), fail_after(0.02), fail_after(PATIENCE):
+        with fail_after(WAIT_MAX), fail_after(0.02), fail_after(WAIT_MAX):
             with pytest.raises(TimeoutError, match="may have happened"):
                 callers.run(waiting)
-            assert waiting.cancelled.wait(PATIENCE)
+            assert waiting.cancelled.wait(WAIT_MAX)
         assert 1 == callers.run(lambda: number(1))
 
 
@@ -223,7 +223,7 @@ def test_two_threads_can_hand_over_results_at_once():
         assert ["a", "b"] == [next(first), *callers._take_results(), *first]
 
 
-def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):
+def test_a_context_manager_is_exited_by_the_task_that_entered_it(monkeypatch):
     """This holds even after its deadline has passed."""
     with threads() as callers:
         manager = Manager()
@@ -231,8 +231,8 @@ def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):
             assert ["entered"] == manager.steps
             assert task is not callers.wait(immediate(trio.lowlevel.current_task))
         assert ["entered", "left"] == manager.steps
-        with fail_after(PATIENCE), callers.enter(manager.open()):
-            monkeypatch.setattr(from_threads, "monotonic", lambda: time.monotonic() + PATIENCE)
+        with fail_after(WAIT_MAX), callers.enter(manager.open()):
+            monkeypatch.setattr(from_threads, "monotonic", lambda: time.monotonic() + WAIT_MAX)
         assert ["entered", "left"] * 2 == manager.steps
 
 
@@ -248,18 +248,18 @@ async def test_a_block_that_fails_cancels_its_task(callers):
     """As in trio, tasks outside the block are unaffected, and outer cancellations persist."""
     with pytest.raises(OSError, match="full"):
         async with callers.enter(Manager(fails_after=0.01).open()):
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(WAIT_MAX)
     task = asyncio.current_task()
     assert 0 == task.cancelling()
     manager = Manager()
     with pytest.raises(TimeoutError):  # noqa: PT012 - the timeout starts inside the block
         async with asyncio.timeout(None) as timeout, callers.enter(manager.open()):
             timeout.reschedule(0)
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(WAIT_MAX)
     assert ["entered", "left"] == manager.steps
 
 
-def test_a_thread_learns_why_its_calls_end():
+def test_a_thread_gets_the_cause_of_a_shutdown():
     """Pending and later calls get the cause, which also propagates out of nested blocks."""
     told = []
 
@@ -281,7 +281,7 @@ def test_a_thread_learns_why_its_calls_end():
     assert [f"{error.reason}{why}. {error.outcome}" for error in errors] == told
 
 
-def test_a_task_learns_why_its_calls_end():
+def test_a_task_gets_the_cause_of_a_shutdown():
     """Pending calls get the cause, which also propagates out of nested blocks."""
     calls, manager = [], Manager()
 
@@ -311,7 +311,7 @@ def test_a_cancelled_open_or_close_leaves_nothing_running(is_open):
     async def slow():
         has_entered.set()
         try:
-            await trio.sleep(0 if is_open else PATIENCE)
+            await trio.sleep(0 if is_open else WAIT_MAX)
             yield
         finally:
             with trio.CancelScope(shield=True):
@@ -324,7 +324,7 @@ def test_a_cancelled_open_or_close_leaves_nothing_running(is_open):
             await opening.open()
         call = asyncio.create_task(opening.close() if is_open else opening.open())
         await asyncio.sleep(0)  # the call has begun
-        await asyncio.to_thread(has_entered.wait, PATIENCE)
+        await asyncio.to_thread(has_entered.wait, WAIT_MAX)
         call.cancel()
         await asyncio.wait([call])
         assert has_left.is_set()
@@ -343,7 +343,7 @@ async def test_a_failure_during_exit_is_raised(callers):
 
 
 @by_asyncio
-async def test_a_task_that_is_cancelled_while_it_enters_leaves_nothing(callers):
+async def test_cancellation_during_enter_leaks_nothing(callers):
     """The same holds for a task that is cancelled again while it exits."""
     steps = []
 
@@ -389,7 +389,7 @@ def test_an_error_at_the_exit_does_not_swallow_a_cancellation(cause):
     @asynccontextmanager
     async def lost():
         try:
-            with trio.move_on_after(0.05 if cause == "the manager fails" else PATIENCE):
+            with trio.move_on_after(0.05 if cause == "the manager fails" else WAIT_MAX):
                 yield
         finally:
             is_leaving.set()
@@ -405,7 +405,7 @@ def test_an_error_at_the_exit_does_not_swallow_a_cancellation(cause):
     @by_asyncio
     async def main(callers):
         task = asyncio.create_task(hold(callers))
-        await asyncio.to_thread(is_leaving.wait, PATIENCE)
+        await asyncio.to_thread(is_leaving.wait, WAIT_MAX)
         await asyncio.sleep(0.02)  # the task waits for the exit
         task.cancel()
         callers.portal.call_soon(may_leave.set)
@@ -433,7 +433,7 @@ class Numbers:
 
 
 @by_asyncio
-async def test_a_task_that_gives_up_reading_misses_nothing(callers):
+async def test_a_cancelled_read_loses_no_item(callers):
     """The item in transit goes to the next call."""
     reader, read = AsyncioIterator(callers, Numbers()), []
     while len(read) < 3:
@@ -445,7 +445,7 @@ async def test_a_task_that_gives_up_reading_misses_nothing(callers):
 
 
 @by_asyncio
-async def test_a_task_that_gives_up_reading_misses_no_error(callers):
+async def test_a_cancelled_read_loses_no_error(callers):
     """A watch reports the restore of its cluster only once."""
     has_raised = threading.Event()
 
@@ -459,7 +459,7 @@ async def test_a_task_that_gives_up_reading_misses_no_error(callers):
     reader = AsyncioIterator(callers, Once())
     reading = asyncio.ensure_future(anext(reader))
     await asyncio.sleep(0)
-    assert has_raised.wait(PATIENCE)
+    assert has_raised.wait(WAIT_MAX)
     reading.cancel()
     with pytest.raises(ValueError, match="restored"):
         await anext(reader)
@@ -472,7 +472,7 @@ async def test_readers_that_share_an_iterator_get_different_items(callers):
     assert [0, 1] == sorted(await asyncio.gather(anext(reader), anext(reader)))
 
 
-def test_a_thread_reads_to_the_end():
+def test_a_thread_can_exhaust_an_async_iterator():
     """The wrapper behaves like any other iterator."""
     with threads() as callers:
         assert [0, 1, 2] == list(ThreadIterator(callers, Numbers()))
@@ -496,10 +496,10 @@ def test_pending_calls_fail_when_trio_ends():
         waiting, trio_thread = Waiting(), callers.wait(immediate(threading.current_thread))
         worker = threading.Thread(target=work, args=(callers, waiting))
         worker.start()
-        assert waiting.began.wait(PATIENCE)
+        assert waiting.began.wait(WAIT_MAX)
         work(callers, die)
-        worker.join(PATIENCE)
-        trio_thread.join(PATIENCE)
+        worker.join(WAIT_MAX)
+        trio_thread.join(WAIT_MAX)
         assert [str(interrupted(writes=True))] * 2 == outcomes
         with pytest.raises(Stopped, match="open another"):
             callers.run(lambda: number(1))
@@ -507,13 +507,13 @@ def test_pending_calls_fail_when_trio_ends():
             assert 1 == others.run(lambda: number(1))
 
 
-def test_trio_does_not_wait_for_itself():
-    """A call from the trio thread itself raises instead of deadlocking."""
+def test_a_blocking_call_from_the_trio_thread_raises():
+    """It would otherwise deadlock."""
     with threads() as callers, pytest.raises(RuntimeError, match="wait for itself"):
         callers.wait(immediate(lambda: callers.run(lambda: number(1))))
 
 
-def test_a_thread_that_cannot_begin_says_why(monkeypatch):
+def test_a_failed_trio_thread_start_reports_its_cause(monkeypatch):
     """The next caller tries to start it again."""
 
     def run(_):
@@ -527,14 +527,14 @@ def test_a_thread_that_cannot_begin_says_why(monkeypatch):
         assert 1 == callers.run(lambda: number(1))
 
 
-def test_the_thread_ends_with_the_last_block():
+def test_the_trio_thread_exits_with_the_last_context_manager():
     """A process without open context managers can therefore fork safely."""
     with threads(), threads() as callers:
         thread = callers.wait(immediate(threading.current_thread))
         with threads() as others:
             assert thread is others.wait(immediate(threading.current_thread))
         assert thread.is_alive()
-    thread.join(PATIENCE)
+    thread.join(WAIT_MAX)
     assert not thread.is_alive()
 
 
@@ -578,7 +578,7 @@ def test_a_timeout_says_whether_a_change_is_in_doubt(writes):
         callers.run(trio.sleep_forever, writes=writes)
 
 
-def test_threads_that_gave_up_do_not_keep_the_next_one_asleep():
+def test_timed_out_threads_do_not_block_later_wakeups():
     """Threads wake each other in turn, but one that has timed out wakes no other."""
     replies = []
 

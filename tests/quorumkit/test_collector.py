@@ -31,7 +31,7 @@ def run(program):
     assert done.returncode == 0, done.stderr
 
 
-def test_a_collection_does_not_grow_with_the_state():
+def test_gc_work_does_not_grow_with_the_state():
     """None visits even a third of the final state."""
     run("""
         with collector.short_collections():
@@ -71,7 +71,7 @@ def test_the_result_of_a_failed_command_does_not_keep_the_state_alive():
 
 
 @pytest.mark.long
-def test_connections_that_were_frozen_leave_nothing_behind(tmp_path):
+def test_connections_do_not_leak_after_gc_freeze(tmp_path):
     """Nor does `serve` touch the collector of an application."""
     run(f"""
         import subprocess, time

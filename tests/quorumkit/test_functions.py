@@ -30,7 +30,7 @@ async def async_generator() -> AsyncIterator[int]:
 
 
 @pytest.mark.parametrize("function", [plain, generator, coroutine, async_generator])
-def test_the_kind_of_a_function_is_seen_through_what_wraps_it(function: Any) -> None:
+def test_async_functions_and_generators_are_detected_through_wrappers(function: Any) -> None:
     """A decorated function and a partial are judged as the function is."""
     decorated = wraps(function)(lambda: function())  # noqa: PLW0108 - it hides the kind
     for each in function, decorated, partial(function):

@@ -12,7 +12,7 @@ from quorumkit import _progress as progress
 from quorumkit._progress import note_progress, show_progress
 
 
-def test_the_last_note_is_shown_while_the_work_goes_on(monkeypatch):
+def test_the_latest_progress_is_printed_periodically(monkeypatch):
     """That also works for notes from trio, and while a step makes no notes."""
     lines = SimpleQueue[str]()
     monkeypatch.setattr(sys, "stderr", SimpleNamespace(write=lines.put))
@@ -27,7 +27,7 @@ def test_the_last_note_is_shown_while_the_work_goes_on(monkeypatch):
             pass
 
 
-def test_a_short_operation_and_a_library_show_nothing(monkeypatch, capsys):
+def test_short_operations_and_library_calls_print_no_progress(monkeypatch, capsys):
     """So cron sends no mail for them."""
     monkeypatch.setattr(progress, "INTERVAL_SECONDS", 600)
     note_progress("copying")

@@ -35,7 +35,7 @@ def test_a_plain_test_kills_restarts_and_partitions(quorum_cluster):
 
     cluster.kill(first)
     with pytest.raises(Stopped):
-        replica.look(Counter.get)
+        replica.read_stale(Counter.get)
     with pytest.raises(LookupError, match="restart it"):
         cluster[first]
     with pytest.raises(LookupError, match="only s1, s2, s3, s4, s5"):
@@ -86,16 +86,16 @@ def test_the_error_of_a_server_that_cannot_start_reaches_the_test(quorum_cluster
 
 
 @pytest.mark.long
-def test_features_leave_the_threads_of_the_application_alone(quorum_cluster):
+def test_catalog_jobs_do_not_run_in_the_trio_thread(quorum_cluster):
     """In the trio thread, a job would stop all servers for as long as it runs."""
     quorum_cluster(Gpus, servers=1)
     lock, threads = quorum_cluster(Lock, config=FAST, servers=1)["s1"], queue.Queue()
     with leading(lock, lambda _token: threads.put(threading.get_ident())):
-        assert lock.look(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
+        assert lock.read_stale(lambda _lock: threading.get_ident()) != threads.get(timeout=60)
 
 
 @pytest.mark.long
-def test_features_have_the_same_faults(quorum_cluster):
+def test_catalog_clusters_support_the_same_fault_injection(quorum_cluster):
     """A killed agent raises the error of `catalog`."""
     worker = Worker("w1", "h100")
 
@@ -128,14 +128,14 @@ class Careless:
         self.number = next(NUMBERS)
 
 
-def test_replicas_that_differ_are_an_error_at_the_end():
+def test_diverged_replicas_fail_the_test_at_teardown():
     """The command is not deterministic."""
     with pytest.raises(MachineFailed), ExitStack() as stack:  # noqa: PT012 - its end raises
         cluster = start_cluster(stack, Careless, config=FAST)
         cluster[cluster.leader()].do(Careless.draw)
 
 
-def test_an_object_is_refused(quorum_cluster):
+def test_an_instance_is_rejected_in_place_of_a_factory(quorum_cluster):
     """Each start of a server needs a new one."""
     with pytest.raises(TypeError, match="one class"):
         quorum_cluster(Counter())

@@ -19,7 +19,7 @@ def default_interval():
     sys.setswitchinterval(before)
 
 
-def test_the_interval_is_short_until_the_last_server_has_ended(tmp_path):
+def test_the_gil_switch_interval_is_short_until_the_last_server_stops(tmp_path):
     """The servers end in the order in which they began."""
     first = blocking.serve(Counter(), directory=tmp_path / "a").open()
     with blocking.serve(Counter(), directory=tmp_path / "b"):
@@ -28,14 +28,14 @@ def test_the_interval_is_short_until_the_last_server_has_ended(tmp_path):
     assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
 
 
-def test_the_server_of_a_registry_shortens_the_interval_too():
+def test_a_catalog_server_shortens_the_gil_switch_interval_too():
     """It runs in a thread, like that of a class."""
     with open_catalog(AgentConfig.dev(bind="127.0.0.1:0")):
         assert sys.getswitchinterval() == pytest.approx(SWITCH_SECONDS)
     assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
 
 
-def test_the_interval_of_the_application_stays(tmp_path):
+def test_a_gil_switch_interval_set_by_the_application_is_preserved(tmp_path):
     """It may be set while a server runs, or before."""
     with blocking.serve(Counter(), directory=tmp_path):
         sys.setswitchinterval(0.001)

@@ -107,7 +107,7 @@ def test_a_failed_full_sync_is_an_error(monkeypatch, tmp_path):
         system.sync_directory(tmp_path)
 
 
-def test_a_socket_has_room_for_the_largest_datagram_on_macos(monkeypatch):
+def test_the_send_buffer_fits_the_largest_datagram_on_macos(monkeypatch):
     """`datagram_bytes_max` may be larger than the default of its send buffer."""
 
     class Small(socket.socket):
@@ -180,7 +180,7 @@ def test_files_are_read_and_written_at_offsets_without_pread(monkeypatch, tmp_pa
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform == "win32", reason="there the names are missing anyway")
-def test_all_modules_import_and_a_server_runs_without_the_names_of_unix():
+def test_all_modules_import_and_a_server_runs_without_unix_only_apis():
     """The server has a data directory, and its client uses TCP."""
     done = subprocess.run(
         [sys.executable, "-c", LIKE_WINDOWS], capture_output=True, text=True, check=False
@@ -192,7 +192,7 @@ def test_all_modules_import_and_a_server_runs_without_the_names_of_unix():
     ("module", "question"),
     [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
 )
-def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, module, question):
+def test_green_threads_cause_an_error_that_names_the_remedy(monkeypatch, module, question):
     """Trio itself would fail with an `AttributeError` about `epoll`."""
     monkey = SimpleNamespace(**{question: lambda name: name == "select"})
     monkeypatch.setitem(sys.modules, module, monkey)
@@ -208,7 +208,7 @@ def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, mo
         simulate(Counter, workload=lambda client: client.replica.do(Counter.add, 1))
 
 
-def test_a_patch_after_the_opening_makes_calls_and_further_openings_fail(monkeypatch):
+def test_monkey_patching_after_open_makes_later_calls_fail(monkeypatch):
     """Otherwise they would wait for ever: the trio thread freezes when it starts a thread."""
     monkey = SimpleNamespace(is_module_patched=lambda _: True)
     storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
@@ -224,7 +224,7 @@ def test_a_patch_after_the_opening_makes_calls_and_further_openings_fail(monkeyp
             asyncio.run(aio.connect("127.0.0.1:1").open())
 
 
-def test_the_functions_for_trio_name_those_for_asyncio():
+def test_the_trio_api_points_asyncio_callers_to_the_aio_module():
     """Trio itself would say "must be called from async context", or raise an `AttributeError`."""
     storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
 

@@ -38,7 +38,7 @@ def batched(portal):
 
 
 @pytest.mark.parametrize("calls", [1, 20])
-def test_the_chain_reaches_every_thread(calls):
+def test_chained_wakeups_reach_every_waiting_thread(calls):
     """It does not depend on further calls of the threads."""
     with ThreadPoolExecutor(THREADS) as pool, open_portal() as portal:
         call = batched(portal)
@@ -46,7 +46,7 @@ def test_the_chain_reaches_every_thread(calls):
         assert list(sums) == [calls] * THREADS
 
 
-def test_the_chain_continues_after_its_portal_has_ended():
+def test_chained_wakeups_continue_after_the_portal_closes():
     """The portal ends as soon as the first thread has its result."""
     with ThreadPoolExecutor(THREADS) as pool:
         with open_portal() as portal:
@@ -105,7 +105,7 @@ def test_a_call_that_times_out_does_not_return_an_earlier_result():
 
 
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="Windows cannot signal a thread")
-def test_a_signal_handler_of_a_waiting_thread_stops_no_chain():
+def test_a_call_from_a_signal_handler_does_not_block_other_wakeups():
     """The handler waits for a call that is answered together with the one that it interrupted."""
     replies, is_handling, results, waiting = [], Event(), [], get_ident()
 

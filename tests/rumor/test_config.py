@@ -85,7 +85,7 @@ def test_the_envelope_is_never_larger_than_what_the_core_reserves() -> None:
     assert overhead <= ENVELOPE_BYTES_MAX
 
 
-def test_a_switch_is_on_or_off() -> None:
+def test_boolean_settings_are_type_checked() -> None:
     """Numbers and booleans are not interchangeable."""
     assert Tuning(stream_probe=False).stream_probe is False
     with pytest.raises(ConfigError, match="True or False"):

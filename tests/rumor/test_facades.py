@@ -10,14 +10,14 @@ import rumor
 from rumor import AgentClosed, Joined, Keyring, Left, QueryInvalid, UserEvent, aio, blocking
 from rumor._trio.memory import MemoryNetwork
 
-PATIENCE = 10.0
+WAIT_MAX = 10.0
 
 
-def test_threads_have_agents():
+def test_the_blocking_agent_works():
     """Members, events and queries work as in trio."""
     network = MemoryNetwork()
     with (
-        blocking.fail_after(PATIENCE),
+        blocking.fail_after(WAIT_MAX),
         blocking.open_agent("ada", open_port=network.open_port) as ada,
         ada.subscribe() as events,
     ):
@@ -42,13 +42,13 @@ def test_threads_have_agents():
         ada.broadcast("hello")
 
 
-def test_asyncio_has_agents():
+def test_the_asyncio_agent_works():
     """Members, events and queries work as in trio."""
 
     async def main():
         port = MemoryNetwork().open_port
         async with (
-            asyncio.timeout(PATIENCE),
+            asyncio.timeout(WAIT_MAX),
             aio.open_agent("ada", open_port=port, keyring=Keyring(b"k" * 32)) as ada,
             ada.subscribe() as events,
             aio.open_agent(
@@ -68,7 +68,7 @@ def test_asyncio_has_agents():
 
 
 @pytest.mark.parametrize("facades", [aio, blocking], ids=["aio", "blocking"])
-def test_nothing_is_missing(facades):
-    """Every method of an agent is there, but for those that run it."""
+def test_the_facades_expose_every_agent_method(facades):
+    """Only the methods that run the agent are omitted."""
     names = {name for name in dir(rumor.Agent) if not name.startswith("_")}
     assert names - {"close", "living", "rejoin", "run"} <= set(dir(facades.Agent))

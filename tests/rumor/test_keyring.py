@@ -14,7 +14,7 @@ NONCE = bytes(12)
 
 
 @pytest.mark.parametrize("size", [16, 24, 32])
-def test_keys_of_three_sizes_seal(size: int) -> None:
+def test_all_three_aes_key_sizes_work(size: int) -> None:
     """The ciphertext is longer by the authentication tag."""
     ring = Keyring(b"k" * size)
     sealed = ring.encrypt(NONCE, b"data", b"label")
@@ -65,7 +65,7 @@ def test_invalid_input_changes_nothing() -> None:
     assert (ring.primary, len(ring.keys)) == (OLD, KEYS_MAX)
 
 
-def test_another_label_and_too_few_bytes_are_not_authentic() -> None:
+def test_a_wrong_label_or_truncated_data_fails_authentication() -> None:
     """Data that was encrypted for one purpose is rejected for another."""
     ring = Keyring(OLD)
     sealed = ring.encrypt(NONCE, b"x", b"one")
@@ -79,8 +79,8 @@ def test_another_label_and_too_few_bytes_are_not_authentic() -> None:
             ring.decrypt(nonce, data, label)
 
 
-def test_keys_are_not_shown() -> None:
-    """A ring may end up in a log."""
+def test_repr_hides_the_keys() -> None:
+    """A keyring may end up in a log."""
     assert repr(Keyring(b"secret" * 4)) == "<Keyring of 1 keys>"
 
 

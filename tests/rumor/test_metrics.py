@@ -8,7 +8,7 @@ from rumor import blocking, open_agent
 from rumor.metrics import exported
 
 
-async def test_agents_expose_what_they_know_and_have_done() -> None:
+async def test_agents_export_member_and_traffic_metrics() -> None:
     """Members, gauges and counters have the agent's label, and disappear after the block."""
     registry = CollectorRegistry()
     async with open_agent("ada") as ada, open_agent("bob", seeds=[ada.address]):

@@ -14,7 +14,7 @@ import trio
 from rumor._seeds import ResolveError, resolve, seed_checksum
 
 
-async def test_service_records_name_hosts_and_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_srv_records_resolve_to_hosts_and_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """The answers come from a real DNS server on this machine."""
     with trio.socket.socket(type=socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 0))

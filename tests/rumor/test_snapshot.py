@@ -68,7 +68,7 @@ def after(history: list[Record]) -> tuple[object, ...]:
     return told(snapshot)
 
 
-def test_the_file_says_what_was_written() -> None:
+def test_a_snapshot_round_trips() -> None:
     """The latest record about each item counts."""
     snapshot = read(MAGIC + pack(HISTORY))
 
@@ -76,7 +76,7 @@ def test_the_file_says_what_was_written() -> None:
     assert snapshot.records == 8
 
 
-def test_every_cut_leaves_what_came_before_it() -> None:
+def test_truncation_preserves_earlier_records() -> None:
     """A torn record is dropped, at whatever byte it is torn."""
     data, ends = MAGIC, [len(MAGIC)]
     for record in HISTORY:
@@ -90,7 +90,7 @@ def test_every_cut_leaves_what_came_before_it() -> None:
         assert snapshot.records == whole
 
 
-def test_every_changed_bit_leaves_what_came_before_it() -> None:
+def test_a_bit_flip_preserves_earlier_records() -> None:
     """Reading stops at the bad checksum. Only a damaged file header raises an error."""
     data = MAGIC + pack(HISTORY)
     for place in range(len(MAGIC), len(data)):
@@ -103,7 +103,7 @@ def test_every_changed_bit_leaves_what_came_before_it() -> None:
 
 
 @given(st.lists(records, max_size=30))
-def test_the_compact_form_says_the_same(history: list[Record]) -> None:
+def test_compaction_preserves_the_contents(history: list[Record]) -> None:
     """It has one record per member and series, and at most three more."""
     snapshot = read(MAGIC + pack([HISTORY[0], *history]))
     compact = snapshot.compact()
@@ -156,7 +156,7 @@ def open_file(path: Path) -> SnapshotFile:
     return SnapshotFile(path, cluster="c", name="ada")
 
 
-def test_a_file_is_made_appended_to_and_found_again(tmp_path: Path) -> None:
+def test_a_snapshot_file_is_created_appended_to_and_reopened(tmp_path: Path) -> None:
     """Three consecutive processes of a member use the file."""
     path = tmp_path / "ada"
     first = open_file(path)
@@ -174,7 +174,7 @@ def test_a_file_is_made_appended_to_and_found_again(tmp_path: Path) -> None:
     assert len(path.read_bytes()) < 150
 
 
-def test_a_long_file_is_rewritten(tmp_path: Path) -> None:
+def test_a_long_snapshot_file_is_compacted(tmp_path: Path) -> None:
     """It stays within twice what is needed, or the smallest size that is worth it."""
     file = open_file(tmp_path / "ada")
     sizes = []
@@ -266,7 +266,7 @@ def live(path: Path) -> list[int]:
     return done
 
 
-def test_a_crash_at_any_step_leaves_what_was_written_before_or_with_it(tmp_path: Path) -> None:
+def test_a_crash_at_any_step_leaves_the_old_or_the_new_state(tmp_path: Path) -> None:
     """The crash hits each write, sync and rename in turn, including partial writes."""
     with pytest.MonkeyPatch.context() as patch:
         disk = Disk(patch, 0, Crash())

@@ -38,14 +38,14 @@ def test_invariants_hold_and_all_features_are_exercised():
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(1):
         assert [] == run(seed, seconds=15.0).violations
 
 
 @pytest.mark.long
-def test_a_seed_is_one_run():
+def test_a_seed_determines_its_run():
     """A repeated seed gives the same entries and steps."""
     one, two = run(7, seconds=10.0), run(7, seconds=10.0)
 
@@ -53,7 +53,7 @@ def test_a_seed_is_one_run():
 
 
 @pytest.mark.long
-def test_the_command_counts_what_happened(capsys):
+def test_the_cli_reports_event_counts(capsys):
     """The output is one JSON object, and the exit code is 0 without violations."""
     assert 0 == main(["--seeds", "1", "--first", "3", "--length", "5", "--json"])
 

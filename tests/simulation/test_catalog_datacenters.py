@@ -35,14 +35,14 @@ def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: 
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(1):
         assert [] == run(seed, datacenters=2, seconds=10.0).violations
 
 
 @pytest.mark.long
-def test_client_agents_say_nothing_to_other_data_centres() -> None:
+def test_client_agents_cause_no_wan_traffic() -> None:
     """An idle server's WAN traffic is the same with and without client agents."""
     alone, crowded = (measure(2, 1, clients, seconds=600.0) for clients in (0, 4))
 
@@ -50,7 +50,7 @@ def test_client_agents_say_nothing_to_other_data_centres() -> None:
     assert alone.bytes == pytest.approx(crowded.bytes, rel=0.1)
 
 
-def test_a_living_server_that_is_called_failed_is_noticed() -> None:
+def test_a_false_server_failure_is_detected() -> None:
     """Only an unreachable server may be reported as failed, and only once."""
     federation = Federation.of(Random(0), 2)
     world, borders = federation.world, federation.borders

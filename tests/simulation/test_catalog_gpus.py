@@ -85,7 +85,7 @@ def test_the_example_survives_the_faults_of_the_registry_simulator(seed):
             world.kill(sites["c3"])
             world.run(30.0)
             tables = {
-                site.agent.node.server.replica._ask(Gpus.listed, (), {})
+                site.agent.node.server.replica._run_query(Gpus.listed, (), {})
                 for site in sites.values()
                 if site.is_server
             }

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from tests.mutation.registry import ROWS
-from tests.mutation.rows import rows_of_this_run
+from tests.mutation.framework import select_shard
+from tests.mutation.registry import MUTATIONS
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", rows_of_this_run(ROWS))
-def test_the_simulator_notices(name: str) -> None:
-    """A broken rule violates an invariant that depends on it."""
-    assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
+@pytest.mark.parametrize("name", select_shard(MUTATIONS))
+def test_the_simulator_catches_the_mutation(name: str) -> None:
+    """Each mutation violates an invariant that depends on the mutated rule."""
+    assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]
 
 
-def test_enough_rules_are_broken() -> None:
-    """The table has at least 25 rows, each with a description."""
-    assert len(ROWS) >= 25
-    assert all(row.pitfall for row in ROWS.values())
+def test_there_are_enough_mutations() -> None:
+    """There are at least 25, each with a description."""
+    assert len(MUTATIONS) >= 25
+    assert all(mutation.description for mutation in MUTATIONS.values())

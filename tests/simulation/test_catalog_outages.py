@@ -30,11 +30,11 @@ async def _nothing_written(*_: object) -> int:
     [
         ("NotKnown", CheckedCaller, "disclose", lambda _: None),
         ("NoServer", lookups, "SERVERS_SECONDS", dict.fromkeys(Consistency, 5.0)),
-        ("Dead", NodeWriter, "_write_again", _nothing_written),
+        ("Dead", NodeWriter, "_retry_with_other_tokens", _nothing_written),
     ],
     ids=["hidden-silently", "waits-for-servers", "ended-token"],
 )
-def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> None:
+def test_a_mutation_is_caught(monkeypatch, promise, target, name, value) -> None:
     """Each of these was a bug."""
     monkeypatch.setattr(target, name, value)
     if promise == "NotKnown":  # a lookup has a second defence

@@ -40,7 +40,7 @@ def test_no_step_breaks_a_guarantee():
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(2):
         assert (violation := run(seed).violation) is None, f"seed {seed}: {violation}"

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from tests.simulation.raft.crash_points import FOUNDERS, crash_points, play
+from tests.simulation.raft.crash_points import INITIAL_VOTERS, crash_points, play
 from tests.simulation.raft.crashes import Crash
 from tests.simulation.raft.world.invariants import Violation
 
-SERVERS = (*FOUNDERS, "d")
+SERVERS = (*INITIAL_VOTERS, "d")
 
 
-def test_the_script_has_one_of_everything():
+def test_the_crash_point_script_covers_every_operation():
     """A quiet run elects, compacts, sends snapshots, changes members and hands over leadership."""
     rig = play()
 
@@ -60,7 +60,7 @@ def test_a_recovery_that_is_interrupted_is_repeated(server):
     assert twice == len(points) > 30
 
 
-def test_a_crash_point_is_the_same_history_every_time():
+def test_a_crash_point_is_deterministic():
     """The rig has no randomness and no real clock, so a failure can be repeated."""
     one, two = (play(Crash("b", 77)) for _ in range(2))
 

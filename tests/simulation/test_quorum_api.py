@@ -20,7 +20,7 @@ from tests.simulation.api.world import World
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(4):
         assert (violation := run(seed).violation) is None, f"seed {seed}: {violation}"
@@ -51,7 +51,7 @@ def test_no_guarantee_is_broken():
 
 
 @pytest.mark.long
-async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_snapshot(
+async def test_a_snapshot_is_resent_if_the_follower_loses_power_before_its_ack(
     nursery, autojump_clock, monkeypatch, request
 ):
     """Nothing closes the transfer's connection then. The simulation has found this."""

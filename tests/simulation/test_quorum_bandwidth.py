@@ -9,7 +9,7 @@ import pytest
 from quorum import Config
 from quorum.core import Proposed
 from quorum.lowlevel import Members
-from quorum.testing._link_cluster import Lines
+from quorum.testing._link_cluster import CommandSet
 from tests.mutation.mixes import NARROW_LINKS
 from tests.simulation.raft.world import Faults, run
 from tests.simulation.raft.world.faults import Pace
@@ -35,7 +35,7 @@ def test_catching_up_at_two_megabits_sends_the_missed_bytes_once(config, missed)
         config=config,
         faults=Faults(bandwidth=250_000),
         pace=Pace(network=0.04, disk=0.02, apply=0.001, turn=0.0, think=0.0),
-        workload=Workload(Lines, lambda _: b""),
+        workload=Workload(CommandSet, lambda _: b""),
         trace=Trace(keep=False),
     )
     pass_time(world, 8 * config.election_timeout)
@@ -56,7 +56,7 @@ def test_catching_up_at_two_megabits_sends_the_missed_bytes_once(config, missed)
 
 
 @pytest.mark.parametrize("seed", range(1, 11))
-def test_a_cluster_on_narrow_links_survives_faults(seed):
+def test_a_cluster_on_low_bandwidth_links_survives_faults(seed):
     """The simulator also checks that no entries are sent while a copy of them is on its way."""
     report = run(seed, steps=1000, **NARROW_LINKS)
 

@@ -152,7 +152,7 @@ def test_a_queue_gives_each_item_once_and_in_order():
 
 
 @pytest.mark.long
-def test_a_dict_is_a_dict():
+def test_the_replicated_dict_matches_a_plain_dict():
     """Its results are those that one in a single process would give."""
 
     def draw(history, random):
@@ -182,7 +182,7 @@ def test_a_dict_is_a_dict():
 
 
 @pytest.mark.long
-def test_a_set_knows_what_is_new():
+def test_the_replicated_set_reports_prior_membership():
     """`add` and `discard` report whether the item was present."""
 
     def draw(history, random):

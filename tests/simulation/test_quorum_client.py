@@ -17,14 +17,14 @@ from tests.simulation.client.world import NAMES, TIMEOUT, World
 
 
 @pytest.mark.long
-def test_no_promise_is_broken():
-    """The faults really strike: calls end in each possible way."""
+def test_no_client_guarantee_is_violated():
+    """The faults take effect: every possible call outcome occurs."""
     outcomes = sum(map(run, range(40)), Counter[str]())
     assert outcomes.keys() == {"success", "Unavailable", "Indeterminate"}
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(5):
         run(seed)
@@ -71,7 +71,7 @@ def test_a_busy_client_moves_to_the_leader_if_it_can_and_no_call_waits_for_that(
 
 
 @pytest.mark.parametrize("fault", ["frozen", "leaderless"])
-def test_a_write_goes_on_at_another_server_within_three_seconds(fault):
+def test_a_write_fails_over_within_three_seconds(fault):
     """Its server keeps the connection open, and never answers."""
     world = connected()
     getattr(world, fault).add(world.server)
@@ -115,8 +115,8 @@ def test_a_stale_read_that_has_to_connect_skips_one_server_without_a_leader(lead
         assert world.server not in leaderless or leaderless == NAMES
 
 
-def test_a_slow_query_is_not_begun_again_while_its_server_lives():
-    """A write beside it moves on."""
+def test_a_slow_query_is_not_retried_while_its_server_is_alive():
+    """A concurrent write fails over."""
     world = connected()
     first = world.server
     world.leaderless.add(first)
@@ -124,7 +124,7 @@ def test_a_slow_query_is_not_begun_again_while_its_server_lives():
     world.seconds_for()
     world.run_for(2)
     assert world.server != first
-    assert not read.is_over
+    assert not read.is_done
 
 
 def test_a_slow_upload_that_makes_progress_stays_with_its_server():
@@ -136,7 +136,7 @@ def test_a_slow_upload_that_makes_progress_stays_with_its_server():
     for _ in range(11):
         world.run_for(0.5)
         wire.reply(frame(RECEIVING))
-    assert (list(world.wires), call.is_over) == ([connection], False)
+    assert (list(world.wires), call.is_done) == ([connection], False)
 
 
 def test_only_a_write_that_was_sent_is_in_doubt():
@@ -157,7 +157,7 @@ def test_an_outage_is_logged_once_and_its_dials_back_off(caplog):
     world = World(0)
     world.down.update(NAMES)
     call = world.call()
-    call.is_patient = True
+    call.has_no_timeout = True
     world.run_for(60)
     pauses = [later - earlier for earlier, later in pairwise(world.dial_times[10:])]
     assert 0.5 <= min(pauses) < 0.9 * max(pauses)

@@ -32,7 +32,7 @@ def searched(nodes, depth, **budget):
     ],
     ids=["heartbeat", "repeat", "read", "change", "protected"],
 )
-def test_two_servers_keep_all_invariants_in_every_order_to_the_end(budget, depth):
+def test_two_servers_keep_all_invariants_in_every_interleaving(budget, depth):
     """The search exhausts a small budget, and its longest history is not trivial."""
     search = searched(2, 100, **budget)
 
@@ -74,7 +74,7 @@ def test_equal_searches_visit_equal_states():
     assert (one.states, one.transitions) == (two.states, two.transitions)
 
 
-def test_a_fork_shares_nothing_that_changes():
+def test_a_forked_state_shares_nothing_mutable():
     """Stepping the copy leaves the original as it was."""
     servers = Servers(("a", "b"))
     before = servers.boot("a")
@@ -95,7 +95,7 @@ def test_the_command_reports_a_search(capsys):
     assert 0 < report["states"] < report["transitions"]
 
 
-def test_the_command_fails_and_tells_the_history(capsys, monkeypatch):
+def test_the_cli_fails_and_prints_the_counterexample(capsys, monkeypatch):
     """The exit status fails CI, and the output shows the history of the violation."""
     monkeypatch.setattr(election, "won", lambda members, votes: sum(votes.values()) >= 1)
 

@@ -41,13 +41,13 @@ from quorumkit._simulation.scheduling import seeded
 
 SCALE = 480
 LIMITS = {
-    lock: "PLACE_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS EXPIRY_MARGIN",
-    clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX ROUTINE_SECONDS",
+    lock: "TICKET_SECONDS_MAX RETRY_SECONDS RELEASE_SECONDS EXPIRY_MARGIN",
+    clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX PERIODIC_VOTE_SECONDS",
     job_records: "TOLERANCE_SECONDS",
     job_scheduler: "CATCH_UP_SECONDS HEAD_START_SECONDS STAGGER_SECONDS RETRY_SECONDS "
     "RELEASE_SECONDS",
     job_worker: "CHECK_IN_SECONDS POLL_SECONDS JUMP_SECONDS RETRY_SECONDS VOTE_SECONDS "
-    "ROUTINE_SECONDS",
+    "PERIODIC_VOTE_SECONDS",
     jobs: "SHUTDOWN_GAP_SECONDS",
 }
 HOUR, DAY = 3600, 24 * 3600
@@ -88,9 +88,9 @@ class Copy:
     def __init__(self, name: str, model: Model) -> None:
         self.server, self.model = SimpleNamespace(id=name), model
         self.cut_off_until = self.frozen_until = 0.0
-        self.may_stop, self.has_stopped, self.life = trio.Event(), trio.Event(), trio.CancelScope()
+        self.may_stop, self.has_stopped, self.scope = trio.Event(), trio.Event(), trio.CancelScope()
 
-    async def _travel(self):
+    async def _network_delay(self):
         await trio.sleep(self.model.random.uniform(0, 20))
         while trio.current_time() < (until := max(self.cut_off_until, self.model.down_until)):  # noqa: ASYNC110 - faults may follow each other
             await trio.sleep_until(until)
@@ -115,9 +115,9 @@ class Copy:
         raise Indeterminate("there is no answer")
 
     async def _command(self, command, *arguments):
-        await self._travel()
+        await self._network_delay()
         result = self.model.apply(command, arguments)
-        await self._travel()
+        await self._network_delay()
         return result
 
     async def do(self, command, *arguments):
@@ -128,7 +128,7 @@ class Copy:
         return await self._in_background(partial(act, patient), partial(undo, patient))
 
     async def read(self, query, *arguments):
-        await self._travel()
+        await self._network_delay()
         return deepcopy(query(self.model.state, *arguments))
 
     def watch(self, query, *arguments):
@@ -145,7 +145,7 @@ class Watch:
     async def __anext__(self):
         while self._ask() == self._seen:
             await self._copy.model.changed.wait()
-        await self._copy._travel()
+        await self._copy._network_delay()
         self._seen = self._ask()
         return self._seen
 
@@ -197,7 +197,7 @@ class World:
                 await copy.may_stop.wait()
 
         current_copy.set(copy)
-        with copy.life:
+        with copy.scope:
             async with trio.open_nursery() as nursery:
                 for name in JOBS:
                     nursery.start_soon(run, name)
@@ -226,7 +226,7 @@ class World:
         if not self.broken and self.random.random() < 0.05:
             raise KeyError("the job has a bug")
 
-    async def harm(self) -> None:
+    async def inject_faults(self) -> None:
         faults = [self.kill, self.freeze, self.cut_off, self.outage, self.rollout, self.step_clock]
         faults += [self.break_machine, self.fatal_run, self.hung_run]
         while trio.current_time() < MONTH - 3 * DAY:
@@ -242,7 +242,7 @@ class World:
 
     async def kill(self, copy: Copy) -> None:
         copy.cut_off_until = inf
-        copy.life.cancel()
+        copy.scope.cancel()
         await self._disrupt(self.random.uniform(0, 5))
         self.start_copy(copy.server.id)
 
@@ -278,7 +278,7 @@ class World:
         self.broken = ""
 
     async def fatal_run(self, _copy: Copy) -> None:
-        self.clock_errors = {}  # the one copy that is left could not be outvoted
+        self.clock_errors = {}  # no other copy is left to correct a wrong clock
         self.next_fate = "fatal"
         await self._disrupt(20)
 
@@ -336,7 +336,7 @@ async def run_month(start: datetime, seed: int, patch: pytest.MonkeyPatch) -> Wo
     async with trio.open_nursery() as nursery:
         world = World(start, nursery, Random(seed))
         patch.setattr(job_worker, "time", SimpleNamespace(time=world.wall_clock))
-        nursery.start_soon(world.harm)
+        nursery.start_soon(world.inject_faults)
         await trio.sleep_until(MONTH)
         nursery.cancel_scope.cancel()
     return world
@@ -344,8 +344,8 @@ async def run_month(start: datetime, seed: int, patch: pytest.MonkeyPatch) -> Wo
 
 @pytest.mark.long
 @pytest.mark.parametrize(("month", "seed"), [(3, 1), (10, 2)], ids=["spring", "autumn"])
-def test_each_due_time_of_a_month_is_run_to_its_end_once(month, seed, monkeypatch):
-    """Summer time begins or ends in that month."""
+def test_each_scheduled_run_of_a_month_completes_once(month, seed, monkeypatch):
+    """Daylight saving time begins or ends in that month."""
     for module, names in LIMITS.items():
         for name in names.split():
             monkeypatch.setattr(module, name, getattr(module, name) * SCALE)
@@ -360,7 +360,7 @@ def test_each_due_time_of_a_month_is_run_to_its_end_once(month, seed, monkeypatc
 
 
 @pytest.mark.long
-async def test_real_servers_outlast_a_broken_machine_a_fatal_run_and_a_hung_run(
+async def test_jobs_survive_a_broken_machine_a_fatal_run_and_a_hung_run(
     autojump_clock, monkeypatch
 ):
     """The job is due every ten seconds. The fatal run takes the server of its machine with it."""

@@ -29,14 +29,14 @@ def test_no_lease_permits_a_stale_read_while_clocks_keep_to_the_bound():
         assert events[f"{what} within a lease"] >= 10, events
 
 
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(5):
         report = run(seed, steps=800, faults=WITHIN_LEASES, config=LEASES)
         assert report.violations == [], str(report.violations[0])
 
 
-def test_no_clock_loses_a_commit(monkeypatch):
+def test_clock_drift_never_loses_a_commit(monkeypatch):
     """Far beyond the bound reads may be stale, so they are not checked. All else still holds."""
     monkeypatch.setattr(World, "_check_leases", lambda _: None)
     monkeypatch.setattr(

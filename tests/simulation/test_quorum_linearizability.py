@@ -32,7 +32,7 @@ def test_a_read_must_see_what_was_acknowledged_before_it():
     assert linearizable([append(1, 0, 1, 1), read(2, 3, 1)])
 
 
-def test_a_read_may_or_may_not_see_what_happens_meanwhile():
+def test_a_read_may_or_may_not_see_a_concurrent_write():
     """Both orders explain it."""
     assert linearizable([append(1, 0, 5, 1), read(1, 2)])
     assert linearizable([append(1, 0, 5, 1), read(1, 2, 1)])
@@ -57,7 +57,7 @@ def test_a_value_that_failed_for_certain_must_never_be_seen():
     assert not linearizable([read(0, 1, 7)])
 
 
-def test_different_lists_are_judged_apart():
+def test_each_key_is_checked_independently():
     """The result names the list that is not linearizable."""
     history = [append(1, 0, 1, 1, key="fine"), append(2, 0, 1, 2, key="broken")]
 

@@ -51,12 +51,12 @@ def judge(every, seed=1):
 
 
 @pytest.mark.parametrize(("size", "count"), [(2, 2), (3, 4), (4, 11), (5, 34)])
-def test_every_graph_is_there_once(size, count):
+def test_each_undirected_topology_is_enumerated_once(size, count):
     """The count equals the number of graphs on that many unlabelled vertices."""
     assert count == len(two_way(size)) == len(set(two_way(size)))
 
 
-def test_every_directed_graph_of_three_is_there_once():
+def test_each_directed_topology_of_three_is_enumerated_once():
     """There are sixteen, including the symmetric ones."""
     assert 16 == len(any_way(3))
     assert {topology.arcs for topology in two_way(3)} <= {t.arcs for t in any_way(3)} | {
@@ -93,7 +93,7 @@ def test_topologies_without_progress_are_as_documented():
     )
 
 
-def test_the_guarantees_name_every_exception():
+def test_the_docs_list_every_topology_without_progress():
     """The page lists the links of each, up to the order of the letters."""
     text = (Path(__file__).parents[2] / "docs" / "contributing" / "verification.md").read_text()
 
@@ -104,14 +104,14 @@ def test_the_guarantees_name_every_exception():
 
 
 @pytest.mark.long
-def test_three_servers_do_what_can_be_done_in_every_topology():
+def test_three_servers_make_progress_wherever_the_topology_allows():
     """Progress is as predicted, the leader is stable, and the cluster recovers in time."""
     assert [] == judge(each for topology in two_way(3) for each in situations(topology))
     assert [] == judge(each for topology in any_way(3) for each in situations(topology))
 
 
 @pytest.mark.long
-def test_five_servers_do_what_can_be_done_in_every_topology():
+def test_five_servers_make_progress_wherever_the_topology_allows():
     """With equal logs, one server with links to a majority is enough."""
     every = [
         Situation(topology, each.leader, ALL_SERVERS)
@@ -142,7 +142,7 @@ def test_five_servers_wait_where_none_is_electable():
 
 
 @pytest.mark.long
-def test_five_servers_bear_links_that_work_one_way():
+def test_five_servers_tolerate_one_way_links():
     """Known one-way topologies are played with equal logs."""
     assert [] == judge(
         each
@@ -163,7 +163,7 @@ def test_plain_raft_flaps_where_ours_does_not():
 
 
 @pytest.mark.long
-def test_an_idle_cluster_is_as_quiet(monkeypatch):
+def test_an_idle_cluster_starts_no_elections_either(monkeypatch):
     """No election or new term occurs, although the candidates' logs stay up to date."""
     monkeypatch.setattr("tests.simulation.raft.links.WRITES", 0.001)
     every = [each for topology in any_way(3) for each in situations(topology)]
@@ -173,7 +173,7 @@ def test_an_idle_cluster_is_as_quiet(monkeypatch):
     assert 0 == sum(outcome.elections + outcome.terms for outcome in outcomes)
 
 
-def test_without_check_quorum_a_deaf_leader_stops_all(monkeypatch):
+def test_without_check_quorum_a_leader_that_cannot_receive_blocks_progress(monkeypatch):
     """Its heartbeats prevent elections, but it receives no replies and commits nothing."""
     situation = Situation(links(3, "a>b a>c bc"), 0, frozenset(range(3)))
     config = tuned(CONFIG, check_quorum=False)
@@ -215,8 +215,8 @@ def test_the_command_prints_the_table(capsys):
     assert "4 topologies, 14 situations, violations none" in capsys.readouterr().out
 
 
-def test_links_that_hold_too_short_are_refused(capsys):
-    """There would be nothing to look at."""
+def test_too_short_a_fault_duration_is_rejected(capsys):
+    """The run would have nothing to measure."""
     with pytest.raises(SystemExit):
         main(["--links", "3", "--hold", "2"])
     assert "must be at least 13" in capsys.readouterr().err
@@ -224,7 +224,7 @@ def test_links_that_hold_too_short_are_refused(capsys):
         play(Situation(links(2, "ab"), 0, frozenset((0, 1))), hold=2)
 
 
-def test_names_stand_for_topologies_that_are_played():
+def test_topology_names_are_unique_and_simulated():
     """Two names for one topology, or one that is not in the table, would mislead."""
     topologies = list(named(5))
 

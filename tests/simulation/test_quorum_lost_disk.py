@@ -44,13 +44,13 @@ class DiskLoss(Nemesis):
         if not self.active:
             return
         if self.lost is None:
-            self._steal()
+            self._lose_disk()
         else:
             self._replace(self.lost)
         pause = self.world.config.election_timeout
         self.world.after(pause * self.world.random.random(), self._watch)
 
-    def _steal(self) -> None:
+    def _lose_disk(self) -> None:
         world = self.world
         names = self._active().voters
         node = world.nodes[world.random.choice(names)]
@@ -106,16 +106,16 @@ def trial(seed: int, *, steps: int) -> tuple[Trial, DiskLoss]:
         workload=ListsWorkload.draw(random),
         trace=Trace(keep=False),
     )
-    thief = DiskLoss(world)
-    return Trial(seed, steps, len(VOTERS), world, thief), thief
+    disk_loss = DiskLoss(world)
+    return Trial(seed, steps, len(VOTERS), world, disk_loss), disk_loss
 
 
 def test_a_new_server_in_place_of_one_that_lost_its_disk_loses_nothing():
     """Several disks are lost in turn, during crashes and partitions."""
     replaced = 0
     for seed in range(1, 9):
-        one, thief = trial(seed, steps=4000)
+        one, disk_loss = trial(seed, steps=4000)
         report = one.report()
         assert [] == report.violations, str(report.violations[0])
-        replaced += thief.replaced
+        replaced += disk_loss.replaced
     assert replaced > 8

@@ -15,7 +15,7 @@ def test_a_rollout_ends_with_equal_and_ready_servers(seed):
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(1):
         test_a_rollout_ends_with_equal_and_ready_servers(seed)

@@ -23,7 +23,7 @@ from tests.simulation.raft.world.nemesis import Nemesis
 
 
 @pytest.mark.long
-def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
+def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
     """A sweep in which a kind of fault never happened would prove nothing about it."""
     total = Report()
     for seed in range(1, 131):
@@ -46,7 +46,7 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
 
 
 @pytest.mark.long
-def test_fresh_seeds_find_nothing(fresh_seeds):
+def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(20):
         assert [] == [str(one) for one in run(seed, steps=400).violations]
@@ -116,7 +116,7 @@ def words(chance):
 
 
 @pytest.mark.long
-def test_a_machine_of_ones_own_runs_under_the_same_faults():
+def test_a_custom_state_machine_runs_under_the_same_faults():
     """One line for the user; commands that fail do so everywhere alike."""
     for seed in range(1, 9):
         report = run(seed, steps=300, machine=Tally, command=words)
@@ -145,7 +145,7 @@ def test_a_machine_that_forgets_something_in_its_snapshot_is_found():
 
 @pytest.mark.long
 @pytest.mark.parametrize("copies", [True, False])
-def test_a_snapshot_in_chunks_must_not_see_what_comes_later(copies):
+def test_a_chunked_snapshot_must_not_see_later_writes(copies):
     """It is made while the machine goes on; one that looks at the machine itself is found."""
 
     class Chunked(Tally):
@@ -181,8 +181,8 @@ def test_a_snapshot_in_chunks_must_not_see_what_comes_later(copies):
 
 
 @pytest.mark.long
-def test_a_machine_that_depends_on_how_runs_are_cut_is_found():
-    """Runs are cut differently on every replica."""
+def test_a_state_machine_that_depends_on_batch_boundaries_is_detected():
+    """Every replica batches the entries differently."""
 
     class Cut(Tally):
         def apply(self, entries):
@@ -210,7 +210,7 @@ def test_the_command_prints_one_json_object(capsys):
     assert {"commits", "faults", "events", "seconds"} <= report.keys()
 
 
-def test_a_violation_says_how_to_see_it_again(capsys, monkeypatch):
+def test_a_violation_prints_how_to_reproduce_it(capsys, monkeypatch):
     """The command exits with status 1, and prints how to replay the seed."""
     monkeypatch.setattr("quorum._core.election.won", lambda *_: True)
 
@@ -228,7 +228,7 @@ def test_invalid_options_are_refused(capsys):
 
 
 @pytest.mark.parametrize("seed", [400776, 404941, 409602])
-def test_a_repaired_majority_is_one_in_every_configuration_that_may_come(seed):
+def test_the_healed_majority_is_a_quorum_of_every_possible_configuration(seed):
     """Learners that caught up before the repair may be made voters after it, some or all."""
     assert run(seed, steps=600).violations == []
 
@@ -243,12 +243,12 @@ def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
         soak(1, 60)
 
 
-def test_a_forwarded_change_does_not_outlive_the_repair():
+def test_a_forwarded_membership_change_is_dropped_when_faults_heal():
     """It made two servers that stay down necessary for a majority, which looked like a deadlock."""
     assert run(2007260, steps=600).violations == []
 
 
-def test_the_rejection_of_an_old_term_answers_no_round_of_the_new_one():
+def test_a_rejection_from_an_old_term_acks_no_round_of_the_new_term():
     """The same server led both terms, and used the round's number twice."""
     assert run(2015119, steps=600, nodes=5).violations == []
 

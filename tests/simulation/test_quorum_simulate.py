@@ -56,7 +56,7 @@ def found_in(machine, workload=count, **options):
     return str(caught.value)
 
 
-def test_a_sound_machine_passes_and_much_was_tried():
+def test_a_correct_state_machine_passes_and_reports_its_coverage():
     """The report tells what happened, so that an empty run shows."""
     report = simulate(Counter, workload=count, seeds=range(6))
 
@@ -167,7 +167,7 @@ async def work(client):
 
 
 @pytest.mark.long
-def test_an_object_in_two_places_survives_snapshots():
+def test_an_aliased_object_survives_snapshots():
     """Restored servers stay equal to the others."""
     simulate(Jobs, workload=work, seeds=range(2))
 
@@ -182,7 +182,7 @@ class LuckyJobs(Jobs):
         self.all[0] = [f"runs {random.random()}"]
 
 
-def test_states_that_differ_are_reported_with_command_field_and_causes():
+def test_divergence_is_reported_with_command_field_and_causes():
     """All results are alike, so there is nothing else to see."""
 
     async def claim(client):
@@ -252,7 +252,7 @@ def test_a_lock_that_forgets_its_fencing_token_is_found():
 
 
 @pytest.mark.long
-def test_invariants_are_put_to_every_replica_after_every_run():
+def test_invariants_are_checked_on_every_replica_after_every_batch():
     """They also run after each restored snapshot."""
     seen = []
 
@@ -339,7 +339,7 @@ def test_a_failing_run_says_what_happened_and_how_to_repeat_it(monkeypatch):
 
 
 @pytest.mark.long
-def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
+def test_a_nondeterministic_run_is_reported():
     """The command that should repeat it may not fail."""
 
     async def raising(client):
@@ -350,7 +350,7 @@ def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
     assert "the repetition was different" in found_in(Counter, raising)
 
 
-def test_a_workload_that_never_gets_anywhere_has_tried_nothing():
+def test_a_workload_that_never_completes_fails_the_run():
     """It must not look like one in which nothing went wrong."""
 
     async def stuck(client):
@@ -360,7 +360,7 @@ def test_a_workload_that_never_gets_anywhere_has_tried_nothing():
         simulate(Counter, workload=stuck, seeds=[1])
 
 
-async def test_there_is_no_loop_within_a_loop():
+async def test_simulate_refuses_to_run_inside_trio():
     """The error says what to do."""
     with pytest.raises(RuntimeError, match="call it from `def`"):
         simulate(Counter, workload=count)
@@ -413,7 +413,7 @@ def storing(write, **reading):
 
 
 @pytest.mark.long
-def test_a_store_that_is_used_well_is_linearizable():
+def test_a_correctly_used_store_is_linearizable():
     """This holds under any faults of servers and messages."""
     simulate(Store, workload=storing(once), seeds=range(5))
 
@@ -428,7 +428,7 @@ def test_a_put_that_happens_twice_is_found():
 
 
 @pytest.mark.long
-def test_reads_of_an_old_state_are_found():
+def test_stale_reads_are_detected():
     """Reads with `max_age` are not linearizable."""
     assert "Linearizability" in found_in(Store, storing(once, max_age=5.0), seeds=range(100))
 
@@ -511,8 +511,8 @@ async def hold_briefly(client):
 
 
 @pytest.mark.long
-def test_an_object_with_commands_is_tried_by_the_code_that_uses_it():
-    """`client.replica` is what `open_replica` gives, in a world that breaks."""
+def test_a_replicated_object_is_simulated_through_its_client_code():
+    """`client.replica` behaves like the result of `open_replica`, under injected faults."""
     report = simulate(Tickets, workload=buy, seeds=range(5))
 
     assert report["completed"] > 20
@@ -520,8 +520,8 @@ def test_an_object_with_commands_is_tried_by_the_code_that_uses_it():
 
 
 @pytest.mark.long
-def test_objects_with_commands_that_are_not_deterministic_are_found():
-    """Chance within a command gives each replica a state of its own."""
+def test_nondeterministic_commands_are_detected():
+    """Randomness in a command makes the replicas diverge."""
 
     @define
     class Lottery(Tickets):
@@ -556,7 +556,7 @@ def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
     """Another client acquires the lock while the holder is partitioned."""
     simulate(Lease, workload=work_alone, seconds=6.0, seeds=range(5))
 
-    monkeypatch.setattr("quorum.batteries._lock.TRUSTED", 5.0)
+    monkeypatch.setattr("quorum.batteries._lock.TRUSTED_FRACTION", 5.0)
     assert "two at a time" in found_in(Lease, work_alone, seconds=6.0)
 
 
@@ -577,7 +577,7 @@ def test_a_crash_cancels_the_workload_in_the_process_of_its_server():
     assert 0 < len(cancelled) <= report["interrupted"]
 
 
-def test_a_machine_in_a_thread_runs_repeatably_without_one():
+def test_a_threaded_state_machine_is_simulated_without_a_thread():
     """A real thread would race with the virtual clock."""
     threads = set()
 

@@ -28,7 +28,7 @@ RECORDS: list[Record] = [
 ]
 
 
-def test_text_has_a_line_for_all_that_happened_in_order():
+def test_the_trace_lists_every_step_in_order():
     """Each step lists its events and effects. Only lost messages get their own lines."""
     expected = """\
     0.0000  n1  starts
@@ -51,7 +51,7 @@ def test_text_has_a_line_for_all_that_happened_in_order():
 
 
 @pytest.mark.parametrize("seed", [4, 7])
-def test_equal_runs_give_equal_texts(seed):
+def test_equal_runs_give_equal_traces(seed):
     """Tracing does not change the run."""
     first, second = (run(seed, steps=200, trace=True) for _ in range(2))
 
@@ -59,7 +59,7 @@ def test_equal_runs_give_equal_texts(seed):
     assert run(seed, steps=200).digests == first.digests
 
 
-def test_messages_of_a_run_end_as_the_network_decides():
+def test_the_trace_records_the_outcome_of_each_message():
     """Some arrive, some are lost, and what is under way at the end has not arrived yet."""
     report = run(4, steps=400, trace=True)
     flights = [record for record in report.timeline if isinstance(record, Flight)]

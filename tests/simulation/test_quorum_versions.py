@@ -91,8 +91,8 @@ def rolled(seed: int) -> tuple[World, list[int]]:
 
 
 @pytest.mark.long
-def test_replicas_switch_together_while_servers_come_and_go():
-    """The observer compares every result; the rules only ever go up, and they do go up."""
+def test_replicas_switch_versions_together_during_restarts():
+    """The observer compares every result; the version increases, and never decreases."""
     reached = []
     for seed in range(1, 13):
         _, rules = rolled(seed)
@@ -103,7 +103,7 @@ def test_replicas_switch_together_while_servers_come_and_go():
 
 def test_an_upgrade_without_the_version_check_stops_a_server(monkeypatch: pytest.MonkeyPatch):
     """Without the check a server receives a version that it does not support."""
-    monkeypatch.setattr(versions, "_too_old", lambda *_: "")
+    monkeypatch.setattr(versions, "_describe_outdated_members", lambda *_: "")
     with pytest.raises(MachineTooOld):
         [rolled(seed) for seed in range(1, 13)]
 

@@ -39,8 +39,8 @@ def test_invariants_hold_by_fresh_seeds(fresh_seeds) -> None:
 
 
 @pytest.mark.long
-def test_the_sweep_is_not_an_idle_one(sweep: Report) -> None:
-    """Every kind of fault struck, and everything that can be reported of a member was."""
+def test_the_sweep_covers_every_fault_and_notification(sweep: Report) -> None:
+    """A fault that is never injected would go untested."""
     assert set(TIMED) == set(sweep.faults)
     for happening in (
         "joined",
@@ -92,7 +92,7 @@ def test_the_command_reports_what_it_did(capsys: pytest.CaptureFixture[str]) -> 
     assert told["steps"] > 0
 
 
-def test_a_finding_says_how_to_see_it_again(
+def test_a_violation_prints_how_to_reproduce_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command fails, and what it prints can be typed to get the same finding."""

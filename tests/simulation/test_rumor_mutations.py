@@ -1,7 +1,7 @@
 """The gossip simulator must detect each deliberately broken rule.
 
 A sweep without violations means as much as the sweep can see. `python -m tests.mutation.gossip`
-prints the table that is run here row by row.
+prints the table that is run here one mutation at a time.
 """
 
 from __future__ import annotations
@@ -11,25 +11,25 @@ import json
 import pytest
 
 from tests.mutation.__main__ import main
-from tests.mutation.gossip import ROWS
+from tests.mutation.gossip import MUTATIONS
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ROWS)
-def test_the_simulator_notices(name: str) -> None:
-    """A broken rule violates an invariant that depends on it."""
-    assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_the_simulator_catches_the_mutation(name: str) -> None:
+    """Each mutation violates an invariant that depends on the mutated rule."""
+    assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]
 
 
-def test_enough_rules_are_broken() -> None:
-    """The table has at least 25 rows, each with a description."""
-    assert len(ROWS) >= 25
-    assert all(row.pitfall for row in ROWS.values())
+def test_there_are_enough_mutations() -> None:
+    """There are at least 25, each with a description."""
+    assert len(MUTATIONS) >= 25
+    assert all(mutation.description for mutation in MUTATIONS.values())
 
 
-def test_the_table_is_an_object_too(capsys: pytest.CaptureFixture[str]) -> None:
-    """The command says of each row its name, the mistake, who noticed, and after how many seeds."""
-    assert 0 == main(["deadline_in_the_past", "--json"], rows=ROWS)
+def test_the_mutation_table_is_available_as_json(capsys: pytest.CaptureFixture[str]) -> None:
+    """Each mutation has its name, its description, what caught it, and the number of seeds."""
+    assert 0 == main(["deadline_in_the_past", "--json"], mutations=MUTATIONS)
     (told,) = json.loads(capsys.readouterr().out)
 
     assert {"name", "pitfall", "caught_by", "seeds", "caught"} == set(told)

@@ -53,7 +53,7 @@ def test_all_members_notice_a_restart_that_is_faster_than_a_probe() -> None:
 def test_the_health_score_of_the_last_member_recovers() -> None:
     """It has no member left whose answers could lower the score."""
     bench = Bench("a", "b", "c")
-    bench.hear(Suspect("me", 0, "a"))
+    bench.receive_gossip(Suspect("me", 0, "a"))
     bench.run(10)
     assert bench.swim.statistics().health_score > 0
     bench.run(200)
@@ -63,7 +63,7 @@ def test_the_health_score_of_the_last_member_recovers() -> None:
 def test_departed_members_are_not_sent_to_a_new_member() -> None:
     """The new member would discard them."""
     bench = Bench(*NAMES)
-    bench.hear(*(Leave(name, 0) for name in NAMES[1:]))
+    bench.receive_gossip(*(Leave(name, 0) for name in NAMES[1:]))
     (answer,) = only(SendReply, bench.step(RequestReceived(1, Push((), wanted=None))))
 
     assert isinstance(answer.reply, Push)

@@ -39,7 +39,7 @@ def test_new_members_are_known_within_seconds() -> None:
 
 
 @pytest.mark.long
-def test_events_reach_all_sooner_than_serfs_model_says() -> None:
+def test_events_spread_faster_than_serfs_model_predicts() -> None:
     """Fifty members; at half of all datagrams lost the last ones may have to wait."""
     result = SCENARIOS["events"](nodes=50, seeds=1)
 
@@ -56,7 +56,7 @@ def test_crashes_and_mass_failures_are_known_in_time() -> None:
     assert [51, 30, 30, 200] == [row["members"] for row in result.rows]
 
 
-def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cpu_cost_per_member_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     """Three group sizes are measured with a fake clock."""
     monkeypatch.setattr(sys.modules["tests.simulation.gossip.scenarios.scale"], "SIZES", (10, 20))
     result = SCENARIOS["scale"](nodes=40, clock=count().__next__)
@@ -70,7 +70,7 @@ def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.long
-def test_coordinates_are_measured_on_all_nets() -> None:
+def test_coordinates_are_measured_on_all_topologies() -> None:
     """The result has five topologies with Serf's bounds, and the drift."""
     result = SCENARIOS["coordinates"](seeds=1)
 
@@ -108,7 +108,7 @@ def test_slow_members_accuse_the_healthy_under_plain_swim_only() -> None:
     assert ["SWIM", "LHA-Probe", "LHA-Suspicion", "Buddy", "Lifeguard"] == list(ARMS)
 
 
-def test_each_seed_takes_a_balanced_part_of_the_papers_grid() -> None:
+def test_each_seed_samples_the_lifeguard_parameter_grid_evenly() -> None:
     """Each C twice, each D three times, each I twice or more; 24 seeds take every cell once."""
     for seed in range(24):
         each_c, each_d, each_i = map(Counter, zip(*cells(seed), strict=True))
@@ -120,7 +120,7 @@ def test_each_seed_takes_a_balanced_part_of_the_papers_grid() -> None:
     assert sorted(product(BLOCKED, DURATIONS, INTERVALS)) == sorted(whole)
 
 
-def test_all_arms_run_the_same_cells() -> None:
+def test_all_variants_run_the_same_parameter_combinations() -> None:
     """The executor receives all runs, and the table sums their results."""
     given: list[Run] = []
 
@@ -159,7 +159,7 @@ def test_runs_can_be_shared_by_processes(capsys: pytest.CaptureFixture[str]) -> 
     assert tables[0] == tables[1]
 
 
-def test_a_measurement_goes_on_where_it_was_stopped(tmp_path: Path) -> None:
+def test_an_interrupted_measurement_resumes(tmp_path: Path) -> None:
     """Runs in the file are not repeated, and their results keep their order."""
     asked: list[tuple[int, float]] = []
 
@@ -174,8 +174,8 @@ def test_a_measurement_goes_on_where_it_was_stopped(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_result_is_a_table_and_an_object(capsys: pytest.CaptureFixture[str]) -> None:
-    """The command prints either; gates that fail make it fail."""
+def test_a_result_prints_as_a_table_or_json(capsys: pytest.CaptureFixture[str]) -> None:
+    """The command fails if a threshold is missed."""
     assert main(["--scenario", "join", "--nodes", "20", "--seeds", "1", "--json"]) == 0
     told = json.loads(capsys.readouterr().out)
 

@@ -32,17 +32,17 @@ class Cluster:
     """Members a0, a1, … that have joined and converged, with their notifications."""
 
     def __init__(self, size: int, *, seed: int = 1, config: Config | None = None) -> None:
-        self.told: Counter[tuple[type, str]] = Counter()
+        self.notifications: Counter[tuple[type, str]] = Counter()
         self.world = World(Random(seed), config=config, listen=self._listen)
         self.names = [f"a{number}" for number in range(size)]
         for name in self.names:
             self.world.start(name, meta=name.encode(), seeds=["a0"] if name != "a0" else [])
         assert self.world.run_until(self.agree, within=30) < inf
         self.world.run(5)
-        self.told.clear()
+        self.notifications.clear()
 
-    def _listen(self, _now: float, _host: Host, told: Notification) -> None:
-        self.told[type(told), told.member.name] += 1
+    def _listen(self, _now: float, _host: Host, notification: Notification) -> None:
+        self.notifications[type(notification), notification.member.name] += 1
 
     def held(self, observer: str, name: str) -> Health | None:
         """Return the health that one member records for another."""
@@ -79,7 +79,7 @@ def test_no_member_is_suspected_without_a_fault(size: int) -> None:
     cluster.world.run(600)
     sent = sum(host.packets for host in cluster.world.up()) - before
 
-    assert not cluster.told
+    assert not cluster.notifications
     assert 1.9 < sent / size / 600 < 2.2
 
 
@@ -90,7 +90,7 @@ def test_loss_alone_causes_no_false_failures() -> None:
     cluster.world.network.loss = 0.05
     cluster.world.run(600)
 
-    assert 0 == sum(count for (kind, _), count in cluster.told.items() if kind is Failed)
+    assert 0 == sum(count for (kind, _), count in cluster.notifications.items() if kind is Failed)
     assert cluster.agree()
 
 
@@ -109,7 +109,7 @@ def test_a_crash_is_known_to_all_in_time(size: int, loss: float) -> None:
 
 
 @pytest.mark.long
-def test_a_short_pause_is_forgiven() -> None:
+def test_a_short_pause_causes_no_failure() -> None:
     """A member that was paused for three seconds handles its messages before its timers."""
     for seed in range(5):
         cluster = Cluster(8, seed=seed)
@@ -118,9 +118,9 @@ def test_a_short_pause_is_forgiven() -> None:
         cluster.world.release("a3")
         cluster.world.run(60)
 
-        accused = {name for kind, name in cluster.told if kind in (Suspected, Failed)}
+        accused = {name for kind, name in cluster.notifications if kind in (Suspected, Failed)}
         assert accused <= {"a3"}
-        assert 0 == cluster.told[Failed, "a3"]
+        assert 0 == cluster.notifications[Failed, "a3"]
         assert cluster.agree()
 
 
@@ -134,8 +134,8 @@ def test_a_leaving_member_is_not_reported_as_failed() -> None:
         cluster.world.run(60)
 
         assert not cluster.world.hosts["a7"].up
-        assert 0 == cluster.told[Failed, "a7"]
-        assert 30 == cluster.told[Left, "a7"]
+        assert 0 == cluster.notifications[Failed, "a7"]
+        assert 30 == cluster.notifications[Left, "a7"]
 
 
 @pytest.mark.long
@@ -162,8 +162,8 @@ def test_churn_delays_no_event_and_leaves_nothing_behind() -> None:
         world.run(1)
     world.run(10)
 
-    assert {0} == {cluster.told[Failed, guest] for guest in guests}
-    assert {31} == {cluster.told[Left, guest] for guest in guests}
+    assert {0} == {cluster.notifications[Failed, guest] for guest in guests}
+    assert {31} == {cluster.notifications[Left, guest] for guest in guests}
     assert {0} == {host.core.statistics().backlog for host in world.up() if host.core}
 
 
@@ -183,8 +183,8 @@ def test_a_member_that_cannot_send_disturbs_no_other() -> None:
     world.run(300)
 
     assert sent() - start - quiet <= 1.5 * quiet
-    assert 11 == cluster.told[Failed, "a3"]
-    assert {1} == {cluster.told[Failed, name] for name in cluster.names if name != "a3"}
+    assert 11 == cluster.notifications[Failed, "a3"]
+    assert {1} == {cluster.notifications[Failed, name] for name in cluster.names if name != "a3"}
 
 
 def test_a_crash_does_not_lower_the_local_health_of_others() -> None:
@@ -219,7 +219,7 @@ def test_a_partition_longer_than_tombstones_heals_by_seeds() -> None:
     cluster.world.network.sides = {"a4": 1, "a5": 1}
     cluster.world.run(300)
     assert cluster.held("a0", "a5") is None
-    assert cluster.told[Reaped, "a5"] == 4
+    assert cluster.notifications[Reaped, "a5"] == 4
 
     cluster.world.network.heal()
     assert cluster.world.run_until(cluster.agree, within=60) < inf
@@ -232,7 +232,7 @@ def test_members_that_are_reachable_only_indirectly_stay_alive() -> None:
     cluster.world.network.cuts |= {("a1", "a2"), ("a2", "a1")}
     cluster.world.run(900)
 
-    assert 0 == sum(count for (kind, _), count in cluster.told.items() if kind is Failed)
+    assert 0 == sum(count for (kind, _), count in cluster.notifications.items() if kind is Failed)
 
 
 def test_a_restart_under_the_same_name_is_the_same_member() -> None:
@@ -262,8 +262,8 @@ def test_a_member_blocked_for_long_is_declared_dead_and_returns() -> None:
     assert cluster.world.run_until(cluster.agree, within=90) < inf
 
 
-def test_what_members_read_is_what_was_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The short cut of the simulator's codec leads where the wire format does."""
+def test_the_simulated_codec_matches_the_wire_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulator's shortcut decodes to the same messages."""
     read, kinds = Codec.read, Counter[type]()
 
     def checked(codec: Codec, order: Send) -> Any:

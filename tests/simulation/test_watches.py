@@ -141,7 +141,7 @@ def child_answers(monkeypatch):
 def test_a_watch_equals_a_fresh_read_that_is_encoded_in_a_child_process(monkeypatch, child_answers):
     """That happens only in real time."""
     # A watch rests for a multiple of its last run, so a busy machine would add 10 s to each step.
-    monkeypatch.setattr(watches, "REST_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(watches, "THROTTLE_SECONDS_MAX", 0.05)
     large = st.sampled_from(["mapping", "dict", "pairs"])
     cheap = st.sampled_from([one for one in LEAVES if one.annotation in (int, str, Stamped)])
     designs = st.builds(replace, DESIGNS, row=cheap, source=st.just("table"), shape=large)

@@ -15,23 +15,23 @@ from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from pathlib import Path
 from tempfile import mkdtemp
 
-from tests.soak.soak import KINDS, Life, random_steps
-from tests.soak.steps import BEGINNINGS, LATER_STEPS, STEPS
-from tests.soak.waiting import PATIENCE, Failure
+from tests.soak.soak import KINDS, SoakTest, random_steps
+from tests.soak.steps import FIRST_STEPS, LATER_STEPS, STEPS
+from tests.soak.waiting import TIMEOUT, Failure
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one life, and return the exit status."""
+    """Run one soak test, and return the exit status."""
     parser = _parser()
     options = parser.parse_args(arguments)
     steps = _steps(options.steps, options.seed)
     if wrong := [name for name in steps[1:] if name not in LATER_STEPS]:
         parser.error(f"{wrong[0]!r} is no step, or can only be the first one; --help lists them")
 
-    home = Path(mkdtemp(prefix=f"life-{options.kind}-"))
+    home = Path(mkdtemp(prefix=f"soak-{options.kind}-"))
     print(f"The logs are in {home}, and are deleted if all goes well.")
     try:
-        Life(options.kind, steps, options.seed).live(home, options.patience)
+        SoakTest(options.kind, steps, options.seed).run(home, options.patience)
     except Failure as failure:
         print("\nFAILED", failure, *failure.__notes__, sep="\n")
         return 1
@@ -43,7 +43,7 @@ def _steps(text: str, seed: int) -> list[str]:
     if text.isdigit():
         return random_steps(seed, int(text))
     names = text.split(",")
-    return names if names[0] in BEGINNINGS else ["found", *names]
+    return names if names[0] in FIRST_STEPS else ["bootstrap", *names]
 
 
 def _parser() -> ArgumentParser:
@@ -51,14 +51,14 @@ def _parser() -> ArgumentParser:
     parser = ArgumentParser(
         prog="python -m tests.soak",
         description=__doc__,
-        epilog=f"steps (a life begins with {' or '.join(BEGINNINGS)}):\n{steps}",
+        epilog=f"steps (a soak test begins with {' or '.join(FIRST_STEPS)}):\n{steps}",
         formatter_class=RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     add("kind", choices=KINDS)
     add("--seed", type=int, default=1, help="selects the steps and the servers they affect")
     add("--steps", default=str(len(LATER_STEPS)), help="a count, or comma-separated step names")
-    add("--patience", type=float, default=PATIENCE, help="seconds to wait for each condition")
+    add("--patience", type=float, default=TIMEOUT, help="seconds to wait for each condition")
     return parser
 
 

@@ -21,12 +21,12 @@ def all_machines_serve(site: Site) -> None:
 
 
 def tokens_are_enforced(site: Site) -> None:
-    """With tokens: every agent denies strangers and the bootstrap, and serves the application."""
+    """With tokens: every agent serves the application, but no anonymous or bootstrap call."""
     for machine in site.machines:
         site.wait_until(f"{machine} checks tokens", partial(site.kind.expect_protection, machine))
 
 
-def all_copies_agree(site: Site) -> None:
+def all_replicas_agree(site: Site) -> None:
     """Every server has the same data, nothing acknowledged is lost, and every worker is current."""
 
     def compare() -> None:
@@ -89,7 +89,7 @@ def _collect_summaries(site: Site, machine: Machine, found: dict[int, dict[str, 
 CHECKS: tuple[Callable[[Site], None], ...] = (
     tokens_are_enforced,  # This is the first one, so that it sees servers that have just started.
     all_machines_serve,
-    all_copies_agree,
+    all_replicas_agree,
     backup_succeeds,
     any_server_can_be_lost,  # This is the last one, because an election hides faults.
 )

@@ -16,7 +16,7 @@ import psutil
 from attrs import Factory, define, field, frozen
 
 from quorumkit._tls.secret import new_secret
-from tests.soak.waiting import PATIENCE, Failure, NotYet, wait_until
+from tests.soak.waiting import TIMEOUT, Failure, NotYet, wait_until
 
 SECRET = new_secret()
 """All servers, workers and commands have this secret."""
@@ -58,7 +58,7 @@ class Shell:
         append_line(log, f"$ {line}")
         with self.start(line, subprocess.PIPE) as process:
             try:
-                output, _ = process.communicate(timeout=PATIENCE)
+                output, _ = process.communicate(timeout=TIMEOUT)
             except subprocess.TimeoutExpired:
                 raise Failure(f"`{line}` does not end.") from None
             finally:
@@ -100,7 +100,7 @@ class Service:
         append_line(self.log, "SIGTERM")
         self._process.terminate()
         try:
-            status = self._process.wait(PATIENCE)
+            status = self._process.wait(TIMEOUT)
         except subprocess.TimeoutExpired:
             raise Failure(f"The process of {self.log} does not end at SIGTERM.") from None
         if status != 0:

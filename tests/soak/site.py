@@ -27,12 +27,12 @@ ORDERS_AS_PROOF = 3
 class Site:
     """Three machines under load. At first nothing runs on them, and `close` ends all that does."""
 
-    def __init__(self, kind: Kind, home: Path, patience: float) -> None:
-        self.kind, self.home, self.patience = kind, home, patience
+    def __init__(self, kind: Kind, home: Path, timeout: float) -> None:
+        self.kind, self.home, self.timeout = kind, home, timeout
         self.release = 1
         self.load = Load()
-        self._began = time.monotonic()
-        # The network does not depend on the seed, so that one life can run twice at a time.
+        self._started_at = time.monotonic()
+        # The network does not depend on the seed, so that two runs can use the same seed at once.
         self._network = f"127.{SystemRandom().randrange(1, 255)}.{SystemRandom().randrange(256)}"
         self._host_numbers = count(1)
 
@@ -63,9 +63,9 @@ class Site:
     def others(self, machine: Machine) -> list[Machine]:
         return [each for each in self.machines if each is not machine]
 
-    def say(self, text: str, indent: int = 4) -> None:
+    def report(self, text: str, indent: int = 4) -> None:
         """Report the progress."""
-        print(f"{time.monotonic() - self._began:5.0f} s  {' ' * indent}{text}", flush=True)
+        print(f"{time.monotonic() - self._started_at:5.0f} s  {' ' * indent}{text}", flush=True)
         append_line(self.home / "operator.log", text)
 
     # What the operator does
@@ -95,7 +95,7 @@ class Site:
         """Save a backup over the previous one, as a nightly job does. It has one attempt."""
         file = self.home / "backup"
         servers = ",".join(self.addresses.values())
-        options = f"--timeout {self.patience} {self.kind.token_option(self.machines[0])}"
+        options = f"--timeout {self.timeout} {self.kind.token_option(self.machines[0])}"
         self.run(self.machines[0], f"quorum backup save {servers} {file} {options}")
         return file
 
@@ -120,7 +120,7 @@ class Site:
                     service.check_alive()
             return attempt()
 
-        return wait_until(goal, watchful_attempt, self.patience)
+        return wait_until(goal, watchful_attempt, self.timeout)
 
     def wait_ready(self) -> Machine:
         """Wait until `quorum status` is content with all started servers. Return the leader."""

@@ -13,37 +13,37 @@ from random import Random
 
 from attrs import frozen
 
-from tests.soak.checks import CHECKS, all_copies_agree
+from tests.soak.checks import CHECKS, all_replicas_agree
 from tests.soak.kinds.registry import Registry
 from tests.soak.kinds.replicated_class import ReplicatedClass
 from tests.soak.kinds.sqlite import Sqlite
 from tests.soak.site import Site
-from tests.soak.steps import BEGINNINGS, LATER_STEPS, STEPS
-from tests.soak.waiting import PATIENCE
+from tests.soak.steps import FIRST_STEPS, LATER_STEPS, STEPS
+from tests.soak.waiting import TIMEOUT
 
 KINDS = {"class": ReplicatedClass(), "sqlite": Sqlite(), "registry": Registry()}
 
 
 def random_steps(seed: int, count: int) -> list[str]:
-    """Return a beginning and `count` later steps. None is repeated before all have been taken."""
+    """Return a first step and `count` later steps. None is repeated before all have been taken."""
     random = Random(seed)
-    steps = [random.choice(list(BEGINNINGS))]
+    steps = [random.choice(list(FIRST_STEPS))]
     while len(steps) <= count:
         steps += random.sample(list(LATER_STEPS), len(LATER_STEPS))
     return steps[: count + 1]
 
 
 @frozen
-class Life:
+class SoakTest:
     """A plan. The seed decides the choices within the steps, but not the timing of processes."""
 
     kind: str
     steps: list[str]
     seed: int = 1
 
-    def live(self, home: Path, patience: float = PATIENCE) -> None:
+    def run(self, home: Path, timeout: float = TIMEOUT) -> None:
         """Run in a folder, and delete it unless there is a `Failure`, whose notes say more."""
-        with closing(Site(KINDS[self.kind], home, patience)) as site:
+        with closing(Site(KINDS[self.kind], home, timeout)) as site:
             for number, name in enumerate(self.steps, 1):
                 try:
                     self._take_step(site, number, name)
@@ -57,11 +57,11 @@ class Life:
 
     def _take_step(self, site: Site, number: int, name: str) -> None:
         step = STEPS[name]
-        site.say(f"Step {number} of {len(self.steps)}, {name}: {step.__doc__}", indent=0)
+        site.report(f"Step {number} of {len(self.steps)}, {name}: {step.__doc__}", indent=0)
         # A step keeps its choices when steps of other names are left out to shorten a failure.
         step(site, Random(f"{self.seed} {name} {self.steps[:number].count(name)}"))
         # The last check kills a server. At the end, no further step would notice a loss by that.
         is_last = number == len(self.steps)
-        for check in (*CHECKS, all_copies_agree) if is_last else CHECKS:
-            site.say(f"Check: {check.__doc__}")
+        for check in (*CHECKS, all_replicas_agree) if is_last else CHECKS:
+            site.report(f"Check: {check.__doc__}")
             check(site)

@@ -1,4 +1,4 @@
-"""What happens in a life: incidents, and the procedures that the documents teach for them.
+"""The steps of a soak test: incidents, and their documented runbooks.
 
 A step gets a healthy site, and ends when the operator has typed the last command of its runbook.
 It gives no further help. To add one, write a function, and list it at the end of this file.
@@ -31,10 +31,10 @@ OUTAGE_SECONDS = (3, 20)
 """One outage is shorter than all leases and timeouts of calls, and the other outlasts most."""
 
 
-def found(site: Site, random: Random) -> None:
-    """Three machines found a cluster."""
+def bootstrap(site: Site, random: Random) -> None:
+    """Three machines bootstrap a cluster."""
     _edit_members(site)
-    _open_shop(site, *site.machines)
+    _start_and_populate(site, *site.machines)
 
 
 def grow(site: Site, random: Random) -> None:
@@ -42,7 +42,7 @@ def grow(site: Site, random: Random) -> None:
     first, *others = site.machines
     first.join = first.address  # The others get the same.
     site.kind.init(first, site.run)
-    _open_shop(site, first)
+    _start_and_populate(site, first)
     for machine in others:
         machine.members = {first.name: first.address}
         _add(site, machine, first)
@@ -53,7 +53,7 @@ def kill(site: Site, random: Random) -> None:
     """A machine crashes, and starts again."""
     victim = _choose_victim(site, random)
     victim.kill()
-    _go_on_without(site, victim)
+    _write_without(site, victim)
     site.start(victim)
 
 
@@ -65,12 +65,12 @@ def kill_worker(site: Site, random: Random) -> None:
 
 
 def freeze(site: Site, random: Random) -> None:
-    """A machine stands still, and continues."""
+    """A machine is paused, and resumes."""
     victim = _choose_victim(site, random)
     for service in victim.services:
         service.freeze()
-    _go_on_without(site, victim)
-    _let_outage_last(site, random)
+    _write_without(site, victim)
+    _prolong_outage(site, random)
     for service in victim.services:
         service.thaw()
 
@@ -81,7 +81,7 @@ def lose_majority(site: Site, random: Random) -> None:
     lost = victim, random.choice(site.others(victim))
     for machine in lost:
         machine.server.kill()
-    _let_outage_last(site, random)
+    _prolong_outage(site, random)
     site.start(*lost)
 
 
@@ -90,7 +90,7 @@ def lose_disk(site: Site, random: Random) -> None:
     victim = _choose_victim(site, random)
     victim.server.kill()
     site.discard_data(victim)
-    _go_on_without(site, victim)
+    _write_without(site, victim)
     site.start(victim)
 
 
@@ -99,7 +99,7 @@ def replace_machine(site: Site, random: Random) -> None:
     victim = _choose_victim(site, random)
     victim.kill()
     site.discard_data(victim)
-    _go_on_without(site, victim)
+    _write_without(site, victim)
     former_addresses = site.addresses
     victim.host = site.new_host()
     # The new address is either the server's own entry of `members`, or only its `listen`.
@@ -112,7 +112,7 @@ def shut_down(site: Site, random: Random) -> None:
     victim = _choose_victim(site, random)
     others = site.others(victim)
     victim.server.stop()
-    _go_on_without(site, victim)
+    _write_without(site, victim)
     for machine in others:
         machine.server.stop()
     site.start(*others)
@@ -173,7 +173,7 @@ def roll_back(site: Site, random: Random) -> None:
 
 
 def _deploy(site: Site, machine: Machine, *, kill: bool = False) -> None:
-    site.say(f"{machine} gets release {site.release}.")
+    site.report(f"{machine} gets release {site.release}.")
     if kill:
         machine.server.kill()
     else:
@@ -189,14 +189,14 @@ def fix_bug(site: Site, random: Random) -> None:
     site.kind.change_effect(site.code)
     machines = crashed, _, last = random.sample(site.machines, len(site.machines))
     for machine in machines:
-        site.say(f"{machine} gets release {site.release}.")
+        site.report(f"{machine} gets release {site.release}.")
         if machine is crashed:
             machine.server.kill()
         else:
             machine.server.stop()
         machine.code = site.code
         site.start(machine)
-        site.wait_until(f"{machine} is compared", partial(_expect_verdict, site, machine))
+        site.wait_until(f"{machine} is compared", partial(_expect_ready_or_diverged, site, machine))
         site.wait_for_orders(last)
 
 
@@ -243,7 +243,7 @@ def strain(site: Site, random: Random) -> None:
         list(pool.map(strain_from, site.machines))
 
 
-def _expect_verdict(site: Site, machine: Machine) -> None:
+def _expect_ready_or_diverged(site: Site, machine: Machine) -> None:
     """Raise `NotYet` until a server has run its new code, and is ready or known to differ."""
     try:
         status = site.run(machine, f"quorum status {machine.address}")
@@ -251,7 +251,7 @@ def _expect_verdict(site: Site, machine: Machine) -> None:
         status = str(failure)
     if not (row := re.search(rf"^{machine} .*(  ready$|differs)", status, re.MULTILINE)):
         raise NotYet(status)
-    site.say(row[0])
+    site.report(row[0])
 
 
 def _begin_release(site: Site) -> None:
@@ -264,11 +264,11 @@ def _choose_victim(site: Site, random: Random) -> Machine:
     """Choose the leader half of the time. The seed decides the role, and not the name."""
     leader = site.wait_ready()
     victim = random.choice([leader, leader, *site.others(leader)])
-    site.say(f"It hits {victim}, {'the leader' if victim is leader else 'a follower'}.")
+    site.report(f"It hits {victim}, {'the leader' if victim is leader else 'a follower'}.")
     return victim
 
 
-def _go_on_without(site: Site, absent: Machine) -> None:
+def _write_without(site: Site, absent: Machine) -> None:
     """Let the others write so much that it does not reach the absent server in one piece."""
     others = site.others(absent)
     for batch in site.kind.missed_batches:
@@ -276,9 +276,9 @@ def _go_on_without(site: Site, absent: Machine) -> None:
     site.wait_for_orders(*others)
 
 
-def _let_outage_last(site: Site, random: Random) -> None:
+def _prolong_outage(site: Site, random: Random) -> None:
     seconds = random.choice(OUTAGE_SECONDS)
-    site.say(f"The outage lasts another {seconds} s.")
+    site.report(f"The outage lasts another {seconds} s.")
     time.sleep(seconds)
 
 
@@ -288,19 +288,19 @@ def _edit_members(site: Site) -> None:
         machine.members = site.addresses
 
 
-def _open_shop(site: Site, *founders: Machine) -> None:
+def _start_and_populate(site: Site, *initial_voters: Machine) -> None:
     """Start the first machines, and give the application its full size."""
-    site.start_servers(*founders)
+    site.start_servers(*initial_voters)
     site.wait_ready()
-    site.kind.install(founders[0], site.run)
-    site.start(*founders)
+    site.kind.install(initial_voters[0], site.run)
+    site.start(*initial_voters)
     for batch in site.kind.first_batches:
-        site.place(founders[0], batch)
-    site.say(f"The application has {len(site.load.ledger.required()):,} orders.")
+        site.place(initial_voters[0], batch)
+    site.report(f"The application has {len(site.load.ledger.required()):,} orders.")
 
 
 def _add(site: Site, new: Machine, member: Machine) -> None:
-    site.say(f"{new} joins {member} with an empty directory.")
+    site.report(f"{new} joins {member} with an empty directory.")
     new.join = member.address
     site.start(new)
     site.wait_ready()
@@ -318,7 +318,7 @@ def _by_name(*steps: Step) -> dict[str, Step]:
     return {step.__name__: step for step in steps}
 
 
-BEGINNINGS = _by_name(found, grow)
+FIRST_STEPS = _by_name(bootstrap, grow)
 LATER_STEPS = _by_name(
     kill,
     kill_worker,
@@ -336,4 +336,4 @@ LATER_STEPS = _by_name(
     recover,
     strain,
 )
-STEPS = BEGINNINGS | LATER_STEPS
+STEPS = FIRST_STEPS | LATER_STEPS

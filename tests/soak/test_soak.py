@@ -1,4 +1,4 @@
-"""Short lives, and the parts that judge them. Those of SQLite and the registry are in `apps/`."""
+"""Short soak tests, and tests of their checks. See `apps/` for SQLite and the registry."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.soak.load import ONE_ORDER, Ledger
-from tests.soak.soak import Life, random_steps
-from tests.soak.steps import BEGINNINGS, LATER_STEPS, STEPS
+from tests.soak.soak import SoakTest, random_steps
+from tests.soak.steps import FIRST_STEPS, LATER_STEPS, STEPS
 from tests.soak.waiting import Failure
 
 needs_linux = pytest.mark.skipif(
@@ -18,16 +18,16 @@ needs_linux = pytest.mark.skipif(
 
 @pytest.mark.long
 @needs_linux
-def test_a_class_heals(tmp_path):
+def test_a_replicated_class_recovers_in_a_soak_test(tmp_path):
     """The leader's machine is lost with its workers, and is replaced at a new address."""
-    Life("class", ["found", "replace_machine", "kill_worker"]).live(tmp_path)
+    SoakTest("class", ["bootstrap", "replace_machine", "kill_worker"]).run(tmp_path)
 
 
-def test_a_random_life_takes_each_step_before_it_repeats_one():
-    """A longer life of the same seed begins like the shorter one."""
+def test_a_random_soak_test_takes_each_step_before_it_repeats_one():
+    """A longer soak test of the same seed begins like the shorter one."""
     first, *later = random_steps(7, len(LATER_STEPS))
 
-    assert first in BEGINNINGS
+    assert first in FIRST_STEPS
     assert sorted(later) == sorted(LATER_STEPS)
     assert random_steps(7, 30)[: len(later) + 1] == [first, *later]
 
@@ -40,7 +40,7 @@ def test_a_failure_says_how_to_repeat_it_and_where_the_logs_are(tmp_path, monkey
 
     monkeypatch.setitem(STEPS, "grow", fail)
     with pytest.raises(Failure) as caught:
-        Life("class", ["grow", "kill"], seed=7).live(tmp_path)
+        SoakTest("class", ["grow", "kill"], seed=7).run(tmp_path)
 
     repetition, logs = caught.value.__notes__
     assert repetition.endswith("python -m tests.soak class --seed 7 --steps grow")
@@ -60,7 +60,7 @@ def test_the_ledger_notices_lost_changed_and_invented_orders():
             ledger.audit(stored)
 
 
-def test_a_restore_excuses_only_the_orders_between_the_backup_and_itself():
+def test_a_restore_may_lose_only_the_orders_after_the_backup():
     """The order that it is meant to undo must be gone."""
     ledger = Ledger()
     saved, unsaved, undone = (ledger.new_orders(ONE_ORDER) for _ in range(3))

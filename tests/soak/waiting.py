@@ -1,4 +1,4 @@
-"""How a life fails, and how it waits: for conditions, so that a loaded computer is only slower."""
+"""Failures, and waiting. Soak tests wait for conditions, so load only slows them down."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PATIENCE = 300.0
+TIMEOUT = 300.0
 """Seconds after which a condition counts as one that will never hold.
 
 The longest wait is for a restarted server. It is ready only after the next comparison of the
@@ -27,7 +27,7 @@ class NotYet(Failure):
     """A condition does not hold now. `wait_until` tries again; anywhere else it is a failure."""
 
 
-def wait_until(goal: str, attempt: Callable[[], T], patience: float = PATIENCE) -> T:
+def wait_until(goal: str, attempt: Callable[[], T], timeout: float = TIMEOUT) -> T:
     """Repeat an attempt until it no longer raises `NotYet`, and return its result."""
     began = time.monotonic()
     while True:
@@ -35,7 +35,7 @@ def wait_until(goal: str, attempt: Callable[[], T], patience: float = PATIENCE) 
             return attempt()
         except NotYet as reason:
             waited = time.monotonic() - began
-            if waited > patience:
+            if waited > timeout:
                 raise Failure(f"Waited {waited:.0f} s until {goal}, in vain. {reason}") from None
         # The pauses grow, because attempts take the processor from those that we wait for.
         time.sleep(min(PAUSE_MIN + waited / 5, PAUSE_MAX))

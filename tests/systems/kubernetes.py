@@ -30,7 +30,7 @@ MANIFESTS = {
     "catalog": ROOT / "apps/agent/deploy/kubernetes.yaml",
 }
 URLS = {"notes": "http://notes:8000/notes", "catalog": "http://catalog:8500/v1/kv"}
-PATIENCE = 300
+TEST_TIMEOUT = 300
 """Seconds for anything that the script waits for."""
 LARGE_STATE_KEYS = 5000
 """With this many keys, a server forks for its snapshots."""
@@ -42,13 +42,13 @@ class KubectlFailed(Exception):
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
     """Poll a condition. kubectl may fail meanwhile, for example because a pod does not exist."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TEST_TIMEOUT
     while time.monotonic() < deadline:
         with suppress(KubectlFailed):
             if condition():
                 return
         time.sleep(1)
-    assert condition(), f"waited {PATIENCE} s until {what}"
+    assert condition(), f"waited {TEST_TIMEOUT} s until {what}"
 
 
 class Cluster:
@@ -64,7 +64,12 @@ class Cluster:
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
         line = [*self._kubectl, *arguments]
         done = subprocess.run(
-            line, input=stdin, capture_output=True, errors="replace", timeout=PATIENCE, check=False
+            line,
+            input=stdin,
+            capture_output=True,
+            errors="replace",
+            timeout=TEST_TIMEOUT,
+            check=False,
         )
         if done.returncode:
             raise KubectlFailed(done.stderr)
@@ -146,7 +151,7 @@ class Cluster:
         with self.in_background(*client_command("write", self.url)) as writer:
             assert writer.stdout.readline(), "the writer has not started"
             step(self)
-            result = json.loads(writer.communicate(timeout=PATIENCE)[0])
+            result = json.loads(writer.communicate(timeout=TEST_TIMEOUT)[0])
         assert result["keys"], "no write was acknowledged"
         self.acknowledged += result["keys"]
         print(

@@ -32,7 +32,7 @@ def http_check() -> object:
 
 
 def srv_records() -> object:
-    return trio.run(import_module("rumor._seeds")._look_up_service, "_gossip._tcp.example.org")
+    return trio.run(import_module("rumor._seeds")._look_up_srv, "_gossip._tcp.example.org")
 
 
 USES: list[tuple[str, Callable[[], object]]] = [
@@ -48,7 +48,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
 ]
 
 
-def complaint(use: Callable[[], object]) -> str:
+def error_output(use: Callable[[], object]) -> str:
     """Return what a function raises, returns or writes to standard error."""
     with redirect_stderr(StringIO()) as written:
         try:
@@ -66,7 +66,7 @@ def main() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert {extra for extra, _ in USES} == project["optional-dependencies"].keys()
     for extra, use in USES:
-        said = complaint(use)
+        said = error_output(use)
         assert f"pip install 'quorumkit[{extra}]'" in said, f"{extra}: {said}"
 
 

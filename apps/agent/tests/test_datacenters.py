@@ -210,7 +210,7 @@ async def test_an_unreachable_data_centre_differs_from_an_unknown_one(ask, agent
 
 
 @pytest.mark.long
-async def test_the_command_asks_any_data_centre(run, home):
+async def test_the_cli_can_query_any_data_centre(run, home):
     """Keys, services, sessions, members; and lists the data centres with their servers."""
     assert 0 == (await run("kv put a 1 --dc away"))[0]
     assert (0, "1", "") == await run("kv get a --dc away")

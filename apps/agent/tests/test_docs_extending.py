@@ -71,7 +71,7 @@ def edits() -> list[tuple[str, str, str]]:
     ]
 
 
-def test_each_addition_works_as_described(tmp_path):
+def test_each_documented_extension_works(tmp_path):
     """All additions of the page work together, in one copy of the packages."""
     source = tmp_path / "src"
     ignore = shutil.ignore_patterns("__pycache__")

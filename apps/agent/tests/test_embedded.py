@@ -20,7 +20,7 @@ from catalog.operator import Membership, Operator
 from catalog_agent.features.events import UserEvents
 from catalog_agent.features.history import History, Overviews
 from catalog_agent.features.queries import PreparedQuery, Queries, QueryExecution, QueryService
-from tests.catalog.conftest import PATIENCE, Agents
+from tests.catalog.conftest import TEST_TIMEOUT, Agents
 
 pytestmark = pytest.mark.long
 
@@ -99,14 +99,14 @@ async def test_an_embedded_server_is_not_admitted(agents, embedded, eventually, 
     await server.put("color", b"green")
 
 
-async def test_an_embedded_founder_lets_the_agents_features_wait(agents, embedded):
+async def test_an_embedded_initial_voter_keeps_the_agents_features_inactive(agents, embedded):
     """The cluster forms with what all its servers have, as in a rolling upgrade."""
     first = await agents.start_server("s1", bootstrap_expect=3)
     settings = {"bootstrap_expect": 3, "join": [first.address]}
     await agents.start_server("s2", **settings)
     other = await embedded.start_server("app", **settings)
 
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await first.wait_leader()
         await first.put("color", b"green")
     with pytest.raises((TypeError, ValueError), match=r"has no command|release"):
@@ -114,14 +114,14 @@ async def test_an_embedded_founder_lets_the_agents_features_wait(agents, embedde
     assert b"green" == (await other.get("color")).value
 
 
-async def test_the_agents_features_wait_in_a_cluster_of_embedded_servers(
+async def test_the_agents_features_stay_inactive_in_a_cluster_of_embedded_servers(
     agents, embedded, eventually
 ):
     """Its server is admitted, as in a rolling upgrade, and writes nothing that the others lack."""
     server = await embedded.start_server("s1", bootstrap_expect=1)
     await server.put("color", b"green")
     late = await agents.start_server("s2", join=[server.address])
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await late.wait_leader()
 
     with pytest.raises((TypeError, ValueError), match=r"has no command|new in this release"):

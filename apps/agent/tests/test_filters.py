@@ -173,7 +173,7 @@ def test_no_pattern_takes_long() -> None:
 
 
 @given(st.text(st.sampled_from('ab"`.[]()=! notinandoris\\'), max_size=40))
-def test_every_text_is_a_filter_or_a_filter_error(text: str) -> None:
+def test_every_string_is_a_filter_or_a_filter_error(text: str) -> None:
     """No other exception leaves the parser."""
     with suppress(FilterError):
         assert parse_filter(text)(THING) in (True, False)

@@ -33,7 +33,9 @@ async def rcode(catalog, name: str) -> Rcode:
     return dns.message.from_wire(response or b"").rcode()
 
 
-async def test_a_former_gossip_service_is_a_failure_without_servers(cluster, pair, autojump_clock):
+async def test_looking_up_a_former_gossip_service_fails_without_servers(
+    cluster, pair, autojump_clock
+):
     """The agent does not know its instances, so it does not report that there are none."""
     provider, consumer = pair
     for service in (WEB, Service("web")):
@@ -44,7 +46,7 @@ async def test_a_former_gossip_service_is_a_failure_without_servers(cluster, pai
     assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
 
 
-async def test_a_selection_from_a_partial_result_is_a_failure(cluster, pair, autojump_clock):
+async def test_filtering_a_partial_result_to_nothing_is_an_error(cluster, pair, autojump_clock):
     """The agent has never heard of the Raft instance, which is the only one that matches."""
     provider, consumer = pair
     await provider.register(Service("web", "stored", tags=["a"]))
@@ -56,7 +58,7 @@ async def test_a_selection_from_a_partial_result_is_a_failure(cluster, pair, aut
     assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
 
 
-async def test_dns_fails_while_an_agent_misses_the_others(agents, unused_address):
+async def test_dns_fails_while_an_agent_cannot_reach_its_peers(agents, unused_address):
     """In a cluster without servers, the agent cannot know what the others provide."""
     agent = await agents.start("a", serverless=True, join=[unused_address], retry_join=60.0)
     assert Rcode.SERVFAIL == await rcode(agent, "web.service")

@@ -11,7 +11,7 @@ import httpx
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from tests.catalog.conftest import PATIENCE
+from tests.catalog.conftest import TEST_TIMEOUT
 from tests.catalog.node.gossip_services.test_gossip_services import finds, pair
 
 __all__ = ["pair"]  # fixtures
@@ -32,5 +32,5 @@ async def test_http_and_dns_work_without_servers(pair, nursery):
     await finds(bob, "web")
     host, port = await nursery.start(partial(serve_dns, bob, "127.0.0.1:0", datacenter="dc1"))
     query = dns.message.make_query("web.service.consul", "SRV")
-    response = await dns.asyncquery.udp(query, host, PATIENCE, port)
+    response = await dns.asyncquery.udp(query, host, TEST_TIMEOUT, port)
     assert [81] == [record.port for record in response.answer[0]]

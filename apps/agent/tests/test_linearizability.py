@@ -28,9 +28,9 @@ NAMES = ("s1", "s2", "s3")
 CLIENTS = 4
 SECONDS = 8.0
 """The duration of the faults."""
-KEY_LIFE = 40
+OPERATIONS_PER_KEY = 40
 """Appends to a list before the next one takes its place, so that histories stay short."""
-PATIENCE = 60.0
+TEST_TIMEOUT = 60.0
 
 
 @define
@@ -57,7 +57,7 @@ class Load:
 
     async def once(self, catalog: Catalog) -> None:
         """Read a list, and mostly append to what was read."""
-        key = f"list/{self.number // KEY_LIFE}"
+        key = f"list/{self.number // OPERATIONS_PER_KEY}"
         begun = trio.current_time()
         entry = await catalog.get(key)
         seen = values_of(entry)
@@ -152,7 +152,7 @@ async def test_the_history_is_linearizable_while_servers_are_killed_and_paused(s
     """Some order explains every answer; in the end all servers answer the same."""
     random = Random(run_seed)
     load = Load(random)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         for name in NAMES:
             servers.start(name)
         for name in NAMES:

@@ -32,7 +32,7 @@ def pack() -> bytes:
     return backup_of(store)
 
 
-def test_a_file_is_described_without_its_class():
+def test_a_snapshot_file_is_described_without_its_class():
     """This is what `catalog snapshot inspect` shows."""
     found = describe(pack())
 
@@ -83,7 +83,7 @@ def test_an_invalid_snapshot_is_refused(spoil, says):
 
 
 @given(st.integers(0, 999), st.integers(1, 255))
-def test_no_flipped_byte_changes_the_image(at, flip):
+def test_a_snapshot_with_a_flipped_byte_is_never_misread(at, flip):
     """The file is refused."""
     data = bytearray(pack())
     data[at] ^= flip
@@ -91,7 +91,7 @@ def test_no_flipped_byte_changes_the_image(at, flip):
         unpack(bytes(data))
 
 
-async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
+async def test_a_custom_registry_is_saved_to_a_file_and_restored():
     """The client does not have its class. A damaged file changes nothing."""
     config = AgentConfig.dev(bind="127.0.0.1:0")
     async with (
@@ -103,7 +103,7 @@ async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
         await agent.do(Leasing.grant, "b")
 
         async def names() -> list[str]:
-            return await agent.node.server.replica.look(lambda it: [*it.leases])
+            return await agent.node.server.replica.read_stale(lambda it: [*it.leases])
 
         with pytest.raises(ProtocolError, match="not an intact backup"):
             await restore(client, data[:-1])
@@ -112,7 +112,7 @@ async def test_a_registry_of_ones_own_is_saved_to_a_file_and_restored():
         assert ["a"] == await names()
 
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 
 
 async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(agents, eventually):
@@ -131,7 +131,7 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
     await client.register(Service("web"))
     async with servers["s3"].subscribe("web") as web:
         await anext(web)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             at = await restore(client, data)
             assert at < index
 

@@ -29,11 +29,11 @@ ERRORS = (
     requests.RequestException,
     aiohttp.ClientError,
 )
-PATIENCE = 60.0
+TEST_TIMEOUT = 60.0
 
 
 def wait_until(holds):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TEST_TIMEOUT
     while not holds():
         assert time.monotonic() < deadline
         time.sleep(0.02)
@@ -157,7 +157,7 @@ def no_proxies(monkeypatch):
 
 @pytest.fixture(params=ADAPTERS, ids=lambda one: one.__name__)
 def adapter(request):
-    return partial(request.param, timeout=PATIENCE)
+    return partial(request.param, timeout=TEST_TIMEOUT)
 
 
 @pytest.fixture

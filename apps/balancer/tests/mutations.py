@@ -1,4 +1,4 @@
-"""Broken rules of the load balancer: `python -m apps.balancer.tests.mutations`."""
+"""Mutations of the load balancer: `python -m apps.balancer.tests.mutations`."""
 
 from __future__ import annotations
 
@@ -8,34 +8,38 @@ from math import inf
 from catalog_balancer import outliers, pool
 from catalog_balancer.outliers import OutlierDetector
 from tests.mutation.__main__ import main
-from tests.mutation.rows import Named, Row, broken
+from tests.mutation.framework import Mutation, NamedTest, caught_by
 
 
-def named(test: str) -> Named:
-    """Return a watcher that runs one of the tests of the pool."""
-    return Named(f"apps/balancer/tests/test_pool.py::{test}", rows="apps.balancer.tests.mutations")
+def named(test: str) -> NamedTest:
+    """Return a detector that runs one of the tests of the pool."""
+    return NamedTest(
+        f"apps/balancer/tests/test_pool.py::{test}", table="apps.balancer.tests.mutations"
+    )
 
 
-@broken(named("test_quick_refusals_attract_no_requests"))
+@caught_by(named("test_quick_refusals_attract_no_requests"))
 def quick_errors_attract(patch):
     """An instance that fails at once looks idle, and gets the requests of the others."""
     patch.setattr(pool, "ERROR_WEIGHT", 0.0)
 
 
-@broken(named("test_answers_eject_at_most_half_of_the_instances"))
+@caught_by(named("test_error_responses_eject_at_most_half_of_the_instances"))
 def ejections_unlimited(patch):
     """Error responses eject most instances, and the rest is overloaded."""
-    patch.setattr(OutlierDetector, "_room", lambda _: 100)
+    patch.setattr(OutlierDetector, "_ejection_budget", lambda _: 100)
 
 
-@broken(named("test_an_error_that_all_instances_give_ejects_none[0.5-least_loaded]"))
+@caught_by(named("test_an_error_that_all_instances_give_ejects_none[0.5-least_loaded]"))
 def ejection_by_chance(patch):
     """An instance is ejected for errors that the others give just as often."""
     patch.setattr(outliers, "SIGNIFICANCE", -inf)
-    patch.setattr(OutlierDetector, "_restore_useless", lambda _: None)
+    patch.setattr(OutlierDetector, "_undo_ineffective_ejections", lambda _: None)
 
 
-ROWS = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}
+MUTATIONS = {
+    mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
+}
 
 if __name__ == "__main__":
-    sys.exit(main(rows=ROWS))
+    sys.exit(main(mutations=MUTATIONS))

@@ -29,7 +29,7 @@ from urllib3 import Retry
 from apps.balancer.tests.conftest import (
     ADAPTERS,
     ERRORS,
-    PATIENCE,
+    TEST_TIMEOUT,
     by_aiohttp,
     by_async_httpx,
     by_async_httpx2,
@@ -194,12 +194,12 @@ FAILURES = {
 @pytest.mark.parametrize(
     "kind", ["PUT", "POST", pytest.param("POST with a key", marks=pytest.mark.long)]
 )
-def test_the_table_of_failures(adapter, balancers, provide, fault, kind):
-    """Of two requests one goes to the faulty instance first. Only a safe one is repeated."""
+def test_a_failed_request_is_retried_only_if_that_is_safe(adapter, balancers, provide, fault, kind):
+    """Of two requests one goes to the faulty instance first. Only a safe one is retried."""
     a, b = provide("a", fault), provide("b")
     method, headers = kind.split()[0], {"Idempotency-Key": "1"} if "key" in kind else {}
     expected, ejects = FAILURES[fault][kind == "POST"], FAILURES[fault][2]
-    with adapter(balancers, timeout=1.0 if fault == "frozen" else PATIENCE) as send:
+    with adapter(balancers, timeout=1.0 if fault == "frozen" else TEST_TIMEOUT) as send:
         found = [outcome(send, method, "http://web/", b"text", headers) for _ in range(2)]
 
     assert {200, expected} == set(found)
@@ -211,11 +211,13 @@ def test_the_table_of_failures(adapter, balancers, provide, fault, kind):
 
 @pytest.mark.parametrize("adapter", [*ADAPTERS, by_streaming_requests], ids=lambda a: a.__name__)
 @pytest.mark.parametrize("fault", ["half of a stream", "half of a large body", "stream"])
-def test_an_instance_is_judged_when_the_body_has_ended(adapter, balancers, provide, fault):
-    """The caller has the response by then, so the request is not repeated."""
+def test_the_outcome_of_a_request_is_recorded_when_its_body_ends(
+    adapter, balancers, provide, fault
+):
+    """The caller has the response by then, so the request is not retried."""
     provide("a", fault)
     provide("b")
-    with adapter(balancers, PATIENCE) as send:
+    with adapter(balancers, TEST_TIMEOUT) as send:
         found = {outcome(send, "POST", "http://web/") for _ in range(2)}
 
     assert (({200}, "") if fault == "stream" else ({200, "error"}, "a")) == (
@@ -312,7 +314,7 @@ def test_aiohttp_sends_the_body_after_another_instance_has_refused_it(balancers,
     """With `Expect: 100-continue` each attempt waits for a permission of its own."""
     provide("a", 503)
     b = provide("b")
-    with by_aiohttp(balancers, PATIENCE) as send:
+    with by_aiohttp(balancers, TEST_TIMEOUT) as send:
         for _ in range(2):
             send("PUT", "http://web/", b"text", {"Expect": "100-continue"})
 
@@ -341,7 +343,7 @@ def test_a_stream_that_urllib3_could_not_send_goes_to_another_instance(balancers
     b = provide("b")
     with session_with_retries(balancers, 1) as session:
         for _ in range(2):
-            session.post("http://web/", data=io.BytesIO(b"text"), timeout=PATIENCE)
+            session.post("http://web/", data=io.BytesIO(b"text"), timeout=TEST_TIMEOUT)
 
     assert 2 * [("POST", "web", "/", b"text")] == b.seen
 
@@ -362,12 +364,12 @@ def test_a_stream_that_urllib3_has_used_up_goes_to_no_other_instance(agent, bala
             session_with_retries(balancers, 1) as session,
             pytest.raises(requests.ConnectionError, match="may have been carried out"),
         ):
-            session.put("http://web/", data=upload(), timeout=PATIENCE)
+            session.put("http://web/", data=upload(), timeout=TEST_TIMEOUT)
 
     assert [] == others[0].seen
 
 
-def test_a_stream_whose_source_refuses_a_connection_is_not_repeated(balancers, provide):
+def test_a_stream_whose_source_refuses_a_connection_is_not_retried(balancers, provide):
     """That error is of another request, and this one has been sent."""
     provide("a")
     provide("b")
@@ -377,7 +379,7 @@ def test_a_stream_whose_source_refuses_a_connection_is_not_repeated(balancers, p
         yield session.get(f"http://127.0.0.1:{free_ports(1)[0]}/").content
 
     with session_with_retries(balancers, 0) as session, pytest.raises(ERRORS, match="carried out"):
-        session.post("http://web/", data=upload(), timeout=PATIENCE)
+        session.post("http://web/", data=upload(), timeout=TEST_TIMEOUT)
 
 
 async def test_a_probe_succeeds_if_the_caller_cancels_its_stream(balancers, provide):
@@ -385,7 +387,7 @@ async def test_a_probe_succeeds_if_the_caller_cancels_its_stream(balancers, prov
     provide("a", "stream")
     with suppress(OSError), balancers["web"].pick():
         raise ConnectionResetError
-    async with httpx.AsyncClient(transport=AsyncTransport(balancers), timeout=PATIENCE) as http:
+    async with httpx.AsyncClient(transport=AsyncTransport(balancers), timeout=TEST_TIMEOUT) as http:
         with trio.CancelScope() as scope:
             async with http.stream("GET", "http://web/") as response:
                 scope.cancel()
@@ -403,16 +405,16 @@ def test_a_request_that_crashes_every_instance_has_three_attempts(adapter, balan
     assert (3, "") == (sum(len(one.seen) for one in servers), ejected(balancers))
 
 
-def test_aiohttp_still_repeats_a_request_whose_idle_connection_was_closed(balancers, provide):
+def test_aiohttp_still_retries_a_request_whose_idle_connection_was_closed(balancers, provide):
     """It does so without the middleware, and no other instance could take the request."""
     provide("a", "closes idle")
-    with by_aiohttp(balancers, PATIENCE) as send:
+    with by_aiohttp(balancers, TEST_TIMEOUT) as send:
         assert [200, 200, "error"] == [
             outcome(send, method, "http://web/") for method in ("GET", "GET", "POST")
         ]
 
 
-def test_an_error_says_why_the_request_is_not_repeated(adapter, balancers, provide):
+def test_an_error_says_why_the_request_is_not_retried(adapter, balancers, provide):
     """It names the service, the reason, and what happened at the instance."""
     provide("a", "silence")
     with adapter(balancers) as send, pytest.raises(ERRORS) as raised:
@@ -452,7 +454,9 @@ def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, p
     assert [("GET", "web", f"http://127.0.0.1:{a.server_port}/x?q=1", b"")] == proxy.seen
 
 
-def test_a_request_without_a_tunnel_goes_to_another_instance(adapter, balancers, provide, serve):
+def test_a_request_whose_proxy_tunnel_fails_goes_to_another_instance(
+    adapter, balancers, provide, serve
+):
     """So a proxy reports an instance that refuses the connection."""
     servers, proxy = [provide("a"), provide("b")], serve("proxy", 502)
     with (
@@ -464,7 +468,7 @@ def test_a_request_without_a_tunnel_goes_to_another_instance(adapter, balancers,
     assert {f"127.0.0.1:{one.server_port}" for one in servers} == {one[2] for one in proxy.seen}
 
 
-def test_a_request_that_a_proxy_has_got_is_not_repeated(adapter, balancers, provide, serve):
+def test_a_request_that_a_proxy_has_got_is_not_retried(adapter, balancers, provide, serve):
     """The connection to the proxy may come from a request for another host."""
     provide("a")
     provide("b")
@@ -509,7 +513,7 @@ def test_threads_do_not_close_each_others_connections(adapter, balancers, provid
     a = provide("a")
     a.name *= 300_000  # so that the socket stays readable for a while
     with (
-        adapter(balancers, PATIENCE) as send,
+        adapter(balancers, TEST_TIMEOUT) as send,
         ThreadPoolExecutor(4, initializer=preempt_often) as threads,
     ):
         statuses = set(threads.map(lambda _: send("POST", "http://web/")[0], range(40)))
@@ -530,7 +534,7 @@ def test_httpx_closes_the_spare_connections_after_a_burst(balancers, provide, li
     """Its limits on idle connections apply to each instance."""
     a = provide("a")
     a.name *= 2_000_000  # too long to be buffered
-    with httpx.Client(transport=Transport(balancers, limits=limits), timeout=PATIENCE) as http:
+    with httpx.Client(transport=Transport(balancers, limits=limits), timeout=TEST_TIMEOUT) as http:
         burst = [http.send(http.build_request("GET", "http://web/"), stream=True) for _ in range(5)]
         for response in burst:
             response.read()
@@ -543,7 +547,7 @@ def test_httpx_closes_expired_connections_before_a_long_stream(balancers, provid
     a = provide("a")
     a.name *= 2_000_000
     transport = Transport(balancers, limits=httpx.Limits(keepalive_expiry=0.1))
-    with httpx.Client(transport=transport, timeout=PATIENCE) as http:
+    with httpx.Client(transport=transport, timeout=TEST_TIMEOUT) as http:
         with http.stream("GET", "http://web/") as outer:
             http.get("http://web/")
             outer.read()
@@ -558,7 +562,7 @@ def test_a_mocked_httpx_response_keeps_no_connection(balancers, provide, monkeyp
     provide("a")
     monkeypatch.setattr(httpx.HTTPTransport, "handle_request", lambda *_: httpx.Response(204))
     transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
-    with httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0)) as http:
+    with httpx.Client(transport=transport, timeout=httpx.Timeout(TEST_TIMEOUT, pool=0)) as http:
         assert [204, 204] == [http.get("http://web/").status_code for _ in range(2)]
 
 
@@ -566,14 +570,14 @@ def test_closing_httpx_also_closes_the_connections_in_use(balancers, provide):
     """The caller has forgotten to close a response."""
     a = provide("a")
     a.name *= 2_000_000
-    with httpx.Client(transport=Transport(balancers), timeout=PATIENCE) as http:
+    with httpx.Client(transport=Transport(balancers), timeout=TEST_TIMEOUT) as http:
         response = http.send(http.build_request("GET", "http://web/"), stream=True)
 
     wait_until(lambda: a.closed)
     response.close()
 
 
-def test_a_response_outlasts_its_instance(agent, balancers, provide):
+def test_a_response_survives_its_instance(agent, balancers, provide):
     """The connection is closed only after the body."""
     a = provide("a" * 10)
     a.name *= 200_000
@@ -585,7 +589,7 @@ def test_a_response_outlasts_its_instance(agent, balancers, provide):
         wait_until(lambda: a.closed)
 
 
-def test_a_websocket_outlasts_the_draining_of_its_instance(agent, balancers):
+def test_a_websocket_survives_the_draining_of_its_instance(agent, balancers):
     """Its connection belongs to the caller, and is not idle."""
 
     async def echo(request):
@@ -614,17 +618,17 @@ def test_a_connection_stays_open_after_an_upgrade_that_names_a_length(balancers,
     """Some servers add `Content-Length: 0` to the handshake of a WebSocket."""
     provide("a", "upgrade")
     with (
-        httpx.Client(transport=Transport(balancers), timeout=PATIENCE) as http,
+        httpx.Client(transport=Transport(balancers), timeout=TEST_TIMEOUT) as http,
         http.stream("GET", "http://web/", headers={"Upgrade": "chat"}) as response,
     ):
-        assert b"" == response.extensions["network_stream"].read(1, PATIENCE)
+        assert b"" == response.extensions["network_stream"].read(1, TEST_TIMEOUT)
 
 
 def test_a_streamed_response_can_be_copied(balancers, provide):
     """A cache pickles it in the same way."""
     provide("a")
     with session_with_retries(balancers, 0) as session:
-        response = session.get("http://web/", stream=True, timeout=PATIENCE)
+        response = session.get("http://web/", stream=True, timeout=TEST_TIMEOUT)
         with copy.deepcopy(response) as copied:
             assert [b"a"] == list(copied.iter_lines())
 
@@ -633,7 +637,7 @@ def test_a_request_that_waits_for_an_instance_holds_up_no_other_service(agent, b
     """It takes none of the connections that the limit of httpx permits."""
     a = provide("a")
     transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
-    http = httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0))
+    http = httpx.Client(transport=transport, timeout=httpx.Timeout(TEST_TIMEOUT, pool=0))
     with http, ThreadPoolExecutor() as threads:
         waiting = threads.submit(http.get, "http://late/")
         try:
@@ -648,7 +652,7 @@ async def test_a_task_that_waits_for_an_instance_holds_up_no_other_service(balan
     """A free connection is taken even if the timeout for the pool is 0."""
     provide("a")
     transport = AsyncTransport(balancers, limits=httpx.Limits(max_connections=1))
-    http = httpx.AsyncClient(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0))
+    http = httpx.AsyncClient(transport=transport, timeout=httpx.Timeout(TEST_TIMEOUT, pool=0))
     async with http, trio.open_nursery() as nursery:
         nursery.start_soon(http.get, "http://late/")
         await trio.testing.wait_all_tasks_blocked()
@@ -661,7 +665,7 @@ def test_the_limit_of_httpx_is_for_all_instances_together(balancers, provide):
     provide("a", "stream")
     provide("b", "stream")
     transport = Transport(balancers, limits=httpx.Limits(max_connections=1))
-    with httpx.Client(transport=transport, timeout=httpx.Timeout(PATIENCE, pool=0.01)) as http:
+    with httpx.Client(transport=transport, timeout=httpx.Timeout(TEST_TIMEOUT, pool=0.01)) as http:
         with http.stream("GET", "http://web/"), pytest.raises(httpx.PoolTimeout):
             http.get("http://web/")
         assert http.get("http://web/").is_success
@@ -672,7 +676,7 @@ async def test_the_limit_of_httpx_holds_with_trio(balancers, provide):
     provide("a", "stream")
     provide("b", "stream")
     transport = AsyncTransport(balancers, limits=httpx.Limits(max_connections=1))
-    timeout = httpx.Timeout(PATIENCE, pool=0.01)
+    timeout = httpx.Timeout(TEST_TIMEOUT, pool=0.01)
     async with httpx.AsyncClient(transport=transport, timeout=timeout) as http:
         async with http.stream("GET", "http://web/"):
             with pytest.raises(httpx.PoolTimeout):
@@ -681,7 +685,7 @@ async def test_the_limit_of_httpx_holds_with_trio(balancers, provide):
     assert not ejected(balancers)
 
 
-def test_a_transport_for_the_other_httpx_names_the_right_one(balancers):
+def test_a_transport_for_the_wrong_httpx_package_names_the_right_one(balancers):
     """Their classes look alike."""
     with (
         httpx2.Client(transport=Transport(balancers)) as http,  # type: ignore[arg-type]
@@ -724,7 +728,7 @@ def test_https_verifies_the_name_of_the_service(adapter, balancers, provide, tmp
     assert [] == servers["a"].seen
 
 
-def test_an_error_of_tls_after_the_handshake_ejects(adapter, balancers, provide, tmp_path):
+def test_a_tls_error_after_the_handshake_ejects_the_instance(adapter, balancers, provide, tmp_path):
     """With TLS 1.3, that is also when an instance refuses the certificate of the client."""
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

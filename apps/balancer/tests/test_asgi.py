@@ -71,7 +71,7 @@ def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
 
 @pytest.mark.long
 def test_an_application_without_a_shutdown_stays_registered(agent, port):
-    """Its lifespan ends after the startup, and servers go on with it."""
+    """Its lifespan ends after the startup, and servers continue with it."""
 
     async def only_startup(_scope, receive, send):
         await receive()
@@ -84,7 +84,7 @@ def test_an_application_without_a_shutdown_stays_registered(agent, port):
 
 
 def test_an_exception_in_the_startup_is_logged(agent, port, caplog):
-    """By the specification the server goes on, but it does not see the exception."""
+    """By the specification the server continues, but it does not see the exception."""
 
     async def failing(_scope, receive, _send):
         await receive()
@@ -94,7 +94,7 @@ def test_an_exception_in_the_startup_is_logged(agent, port, caplog):
         wait_until(lambda: "OSError: no database" in caplog.text)
 
 
-def test_a_wrong_time_for_draining_is_refused():
+def test_an_invalid_drain_time_is_refused():
     """It would show only at SIGTERM, which the server would then never get."""
     with pytest.raises(ValueError, match="drain must be 0 or more seconds"):
         Registered(nothing, Service("web", port=80), drain=-1)
@@ -185,7 +185,7 @@ def test_a_new_token_takes_over_the_registration_without_a_gap(agent, port, monk
         assert agent.lookup("web").instances
 
 
-def test_a_provider_without_permission_says_so(port, caplog):
+def test_a_provider_without_permission_reports_it(port, caplog):
     """It keeps trying, because its policy may still be on its way."""
     acl = AccessConfig(enabled=True, default_policy="deny")
     with (

@@ -17,7 +17,7 @@ SOLE: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
 
 
 @pytest.mark.long
-async def test_the_next_client_of_a_balancer_keeps_a_cluster_that_was_learned_late(agents, nursery):
+async def test_a_reconnecting_balancer_stays_pinned_to_a_cluster_id_learned_late(agents, nursery):
     """The first run connects before there is one, and ends with an error."""
     first = await agents.start("s1", server=True, bootstrap_expect=2)
     send, reports = trio.open_memory_channel[str](inf)
@@ -48,7 +48,7 @@ def test_the_default_address_has_the_default_port_of_an_agent():
 
 @pytest.mark.parametrize("address", ["http://localhost:8300", ("localhost", 8300), [8300]])
 def test_a_wrong_address_is_refused_at_once(address):
-    """The thread would otherwise try it for ever."""
+    """The thread would otherwise try it forever."""
     with pytest.raises(ConfigError, match=r"address must be .*host:port"):
         Balancers(address)
 
@@ -57,7 +57,7 @@ def test_a_wrong_address_is_refused_at_once(address):
     ("module", "question"),
     [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
 )
-def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, module, question):
+def test_green_threads_cause_an_error_that_names_the_remedy(monkeypatch, module, question):
     """Trio itself would fail with an `AttributeError` about `epoll`."""
     monkey = SimpleNamespace(**{question: lambda name: name == "select"})
     monkeypatch.setitem(sys.modules, module, monkey)

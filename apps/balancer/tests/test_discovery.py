@@ -12,7 +12,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from apps.balancer.tests.conftest import PATIENCE, wait_until
+from apps.balancer.tests.conftest import TEST_TIMEOUT, wait_until
 from catalog import (
     AccessConfig,
     AgentConfig,
@@ -31,7 +31,7 @@ from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoIn
 from catalog_balancer.connection import AgentAccess
 from catalog_balancer.discovery import follow_service
 
-PATIENT = BalancerConfig(wait=PATIENCE)
+PATIENT = BalancerConfig(wait=TEST_TIMEOUT)
 
 
 def port_of(balancer):
@@ -50,7 +50,7 @@ def test_a_request_waits_for_an_agent_and_for_the_first_instance(unused_address)
         assert 81 == port_of(balancers["web"]), "the cache outlives the agent"
 
 
-def test_an_error_tells_an_outage_from_a_service_without_instances(unused_address):
+def test_an_error_distinguishes_an_outage_from_a_service_without_instances(unused_address):
     """Only the registry can say that there is none."""
     with Balancers(unused_address, config=BalancerConfig(wait=0)) as balancers:
         wait_until(lambda: "cannot be read" in balancers["web"].outage)
@@ -93,7 +93,7 @@ async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(au
         assert [81, 82] == [one.port for one in web.endpoints]
 
 
-async def test_a_balancer_that_starts_again_in_an_outage_follows_the_agents_own(autojump_clock):
+async def test_a_balancer_restarted_in_an_outage_follows_the_agents_local_instances(autojump_clock):
     """It knew only those before its new token, and one has moved since."""
     web = Balancer("web")
     web.update([Endpoint("c1/web", "10.0.0.1", 81)])
@@ -162,7 +162,7 @@ def datacenter(name, *join):
     return blocking.open_catalog(evolve(config, **places))
 
 
-def test_another_data_centre_stands_in():
+def test_requests_fail_over_to_another_data_centre():
     """Its instances are known before they are needed, and are left when one returns here."""
     with datacenter("home") as home, datacenter("away", home.address_wan) as away:
         away.register(Service("web", port=82))
@@ -218,12 +218,12 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
 
 
 def has_copy_of_a_service(agent):
-    copies = list(agent.inner.node.servers.copies._copies.values())
+    copies = list(agent.inner.node.servers.copies._entries.values())
     return any(one.reply and isinstance(one.reply.value, View) for one in copies)
 
 
 @pytest.mark.long
-def test_a_worker_that_starts_during_an_outage_gets_the_copy_of_its_agent():
+def test_a_worker_that_starts_during_an_outage_gets_its_agents_cached_instances():
     """Another worker has followed the service. Of other services the agent knows its own part."""
     with ExitStack() as servers:
         server = servers.enter_context(blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")))
@@ -334,11 +334,11 @@ def test_a_request_waits_for_a_reload_as_long_as_its_caller_would(monkeypatch, a
     balancer.update([instance])
     balancer.update(evolve(instance, problem=problem) for problem in after)
 
-    with nullcontext() if waits else pytest.raises(NoInstance), balancer.pick(timeout=PATIENCE):
+    with nullcontext() if waits else pytest.raises(NoInstance), balancer.pick(timeout=TEST_TIMEOUT):
         pass
 
 
-def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agent, monkeypatch):
+def test_an_unused_service_is_evicted_until_it_is_used_again(agent, monkeypatch):
     """At the limit the least recently used service is no longer followed; its balancer stays."""
     monkeypatch.setattr("catalog_balancer.discovery.SERVICES_MAX", 2)
     followed = set()
@@ -360,7 +360,7 @@ def test_a_service_that_is_no_longer_used_makes_room_until_it_is_used_again(agen
 
 
 @pytest.mark.long
-def test_the_end_of_the_asyncio_loop_is_no_error_of_follow(agent, caplog):
+def test_the_end_of_the_asyncio_loop_is_not_an_error_of_follow(agent, caplog):
     """`asyncio.run` cancels all tasks at its end. A program that lives on still gets updates."""
     starts = []
 

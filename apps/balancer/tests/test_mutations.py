@@ -1,12 +1,12 @@
-"""The tests notice each rule that `mutation.py` breaks."""
+"""The tests catch each mutation in `mutations.py`."""
 
 import pytest
 
-from apps.balancer.tests.mutations import ROWS
+from apps.balancer.tests.mutations import MUTATIONS
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ROWS)
-def test_a_broken_rule_is_noticed(name):
-    """Every watcher of the row detects it."""
-    assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_a_mutation_is_caught(name):
+    """Each of its detectors catches it."""
+    assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]

@@ -77,7 +77,7 @@ def test_quick_refusals_attract_no_requests():
     assert (None, False) == (pool.statistics()[0].latency, pool.statistics()[0].ejected)
 
 
-def test_answers_eject_at_most_half_of_the_instances():
+def test_error_responses_eject_at_most_half_of_the_instances():
     """That also holds when instances leave. Those that stay in use get no more than their share."""
     pool = pool_of(*"abcdef", ejection=600, ejection_max=600)
 
@@ -108,8 +108,8 @@ def test_an_ejection_ends_when_the_others_give_the_same_error():
     assert "" == ejected(pool)
 
 
-def test_errors_of_the_only_near_instance_bring_the_reserve_into_use():
-    """The reserve has no results with which they could be compared."""
+def test_errors_of_the_only_near_instance_activate_the_fallback_instances():
+    """The fallback instances have no results to compare the errors with."""
     pool = pool_of("near", endpoint("far", priority=1))
 
     assert {"near": 5, "far": 45} == answer(pool, 50, {"near": 1})
@@ -164,15 +164,15 @@ def test_round_robin_follows_the_weights_exactly(weights):
 @pytest.mark.long
 @settings(max_examples=15)
 @given(WEIGHTS)
-def test_equally_fast_instances_share_by_weight(weights):
-    """The better of two choices keeps the weights while neither is better."""
+def test_equally_fast_instances_share_load_by_weight(weights):
+    """Power-of-two-choices keeps the weights while neither is better."""
     counts = send(weighted(weights), 1500)
 
     for n, weight in enumerate(weights):
         assert weight / sum(weights) == pytest.approx(counts[str(n)] / 1500, abs=0.06)
 
 
-def test_keys_share_by_weight_and_only_those_of_a_lost_instance_move():
+def test_hash_keys_are_spread_by_weight_and_only_those_of_a_lost_instance_move():
     """That is consistent hashing."""
     pool = weighted([1, 1, 2])
     before = {key: next(iter(send(pool, 1, key=str(key)))) for key in range(2000)}
@@ -183,7 +183,7 @@ def test_keys_share_by_weight_and_only_those_of_a_lost_instance_move():
     assert {"1"} == {before[key] for key in before if before[key] != after[key]}
 
 
-def test_the_only_key_leaves_an_instance_that_answers_with_errors():
+def test_a_single_hash_key_moves_off_an_instance_that_returns_errors():
     """The others have no results with which its errors could be compared."""
     pool = pool_of(*"abc")
     (chosen,) = send(pool, 1, key="tenant")
@@ -191,7 +191,7 @@ def test_the_only_key_leaves_an_instance_that_answers_with_errors():
     assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
 
 
-def test_the_only_key_leaves_a_failing_instance_after_a_common_error_has_ended():
+def test_a_single_hash_key_moves_off_a_failing_instance_after_a_shared_error_ends():
     """The instance that was tried then has had no request since, and so no success."""
     pool = pool_of(*"abc")
     (chosen,) = send(pool, 1, key="tenant")
@@ -201,7 +201,7 @@ def test_the_only_key_leaves_a_failing_instance_after_a_common_error_has_ended()
     assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 20
 
 
-def test_the_only_key_leaves_an_instance_that_alone_does_not_recover_from_a_common_error():
+def test_a_single_hash_key_moves_off_the_only_instance_that_does_not_recover():
     """No request has succeeded in between, so only another trial can show it."""
     pool = pool_of(*"abc", ejection_max=2)
     (chosen,) = send(pool, 1, key="tenant")
@@ -210,7 +210,7 @@ def test_the_only_key_leaves_an_instance_that_alone_does_not_recover_from_a_comm
     assert answer(pool, 1000, {chosen: 1}, key="tenant")[chosen] < 350
 
 
-def test_the_only_key_leaves_a_failing_instance_while_another_is_dead():
+def test_a_single_hash_key_moves_off_a_failing_instance_while_another_is_dead():
     """The dead one does not show that the error is common."""
     pool = pool_of(*"abc")
     (dead,) = send(pool, 1, key="tenant")
@@ -221,7 +221,7 @@ def test_the_only_key_leaves_a_failing_instance_while_another_is_dead():
 
 
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcdef"])
-def test_a_key_that_fails_everywhere_stays_with_its_instance(names):
+def test_a_hash_key_that_fails_everywhere_stays_with_its_instance(names):
     """One other instance is tried, which shows that the error is common."""
     pool = pool_of(*names)
     (chosen,) = send(pool, 1, key="tenant")
@@ -404,7 +404,7 @@ class Traffic(RuleBasedStateMachine):
 TestTraffic = pytest.mark.long(Traffic.TestCase)
 
 
-def test_an_outage_causes_only_the_retries_of_the_budget():
+def test_retries_in_an_outage_stay_within_the_retry_budget():
     """Without it each request would be sent three times."""
     pool, retries = pool_of(*"abc", retry_burst=10), 0
     for _ in range(1000):

@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from apps.balancer.tests.conftest import ADAPTERS, ERRORS, PATIENCE, wait_until
+from apps.balancer.tests.conftest import ADAPTERS, ERRORS, TEST_TIMEOUT, wait_until
 from catalog import AgentConfig, blocking
 from catalog_balancer import BalancerConfig, Balancers
 from quorumkit import free_ports
@@ -29,7 +29,8 @@ PATIENT = {
     "hypercorn": ["--keep-alive=600", "--graceful-timeout=600"],
 }
 """With their defaults, servers on a loaded machine kill workers, and close connections in use.
-uvicorn may also wait for the whole health check of a worker that ends, so that is below `PATIENCE`.
+uvicorn may also wait for the whole health check of a worker that ends, so that is below
+`TEST_TIMEOUT`.
 """
 
 
@@ -77,7 +78,7 @@ class Load:
         self.stop.clear()
         with ExitStack() as stack:
             for adapter in ADAPTERS:
-                config = BalancerConfig(policy="round_robin", wait=PATIENCE)
+                config = BalancerConfig(policy="round_robin", wait=TEST_TIMEOUT)
                 balancers = stack.enter_context(Balancers(agent, config=config))
                 send = stack.enter_context(adapter(balancers, timeout))
                 for method in self.errors:
@@ -109,7 +110,7 @@ def test_no_idempotent_request_fails_and_no_other_is_sent_twice(start, tmp_path)
         config = AgentConfig.dev(bind="127.0.0.1:0")
         agent = registry.enter_context(blocking.open_catalog(config))
         providers = [start(agent.address) for _ in range(3)]
-        with load.running(agent.address, PATIENCE):
+        with load.running(agent.address, TEST_TIMEOUT):
             load.wait_answers(*(port for _, port in providers))
             for _ in range(3):
                 old, _ = providers.pop(0)
@@ -143,7 +144,7 @@ def test_no_idempotent_request_fails_and_no_other_is_sent_twice(start, tmp_path)
 def workers_at(port):
     """Return the process IDs of the workers that answer a few new connections."""
     found = set()
-    with httpx.Client(headers={"Connection": "close"}, timeout=PATIENCE, verify=False) as http:
+    with httpx.Client(headers={"Connection": "close"}, timeout=TEST_TIMEOUT, verify=False) as http:
         for _ in range(10):
             found.add(int(http.get(f"http://127.0.0.1:{port}/worker").text))
     return found
@@ -164,7 +165,7 @@ def test_ten_deployments_lose_no_request(start, agent, tmp_path, server):
         start(agent.address, "--workers=2", server=server),
         start(agent.address),
     )
-    with load.running(agent.address, PATIENCE):
+    with load.running(agent.address, TEST_TIMEOUT):
         load.wait_answers(port, other)
         for step in 2 * ["reload", "worker", "reload", "process", "group"]:
             old = workers_at(port)
@@ -192,7 +193,7 @@ def test_requests_wait_while_gunicorn_reloads_the_only_instance(start, agent):
     """It stops the old worker before the new one is ready."""
     load = Load()
     server, port = start(agent.address, server="gunicorn")
-    with load.running(agent.address, PATIENCE):
+    with load.running(agent.address, TEST_TIMEOUT):
         load.wait_answers(port)
         (old,) = workers_at(port)
         server.send_signal(signal.SIGHUP)
@@ -207,7 +208,7 @@ def test_a_killed_worker_is_critical_although_its_child_lives(start, agent, monk
     monkeypatch.setenv("TTL", "600")
     server, port = start(agent.address)
     wait_until(lambda: agent.lookup("web").instances)
-    httpx.get(f"http://127.0.0.1:{port}/fork", timeout=PATIENCE)
+    httpx.get(f"http://127.0.0.1:{port}/fork", timeout=TEST_TIMEOUT)
     server.kill()
 
     wait_until(lambda: not agent.lookup("web").instances)
@@ -247,7 +248,7 @@ def test_a_server_whose_event_loop_takes_the_signals_drains_too(start, agent, mo
 
     assert "close" == httpx.get(f"http://127.0.0.1:{port}/").headers["Connection"]
     os.kill(worker, signal.SIGINT)
-    server.wait(PATIENCE)
+    server.wait(TEST_TIMEOUT)
 
 
 @pytest.mark.parametrize(
@@ -265,7 +266,7 @@ def test_a_worker_answers_each_connection_that_it_accepts(
     server.terminate()
     while True:
         with socket.socket() as connection:
-            connection.settimeout(PATIENCE)
+            connection.settimeout(TEST_TIMEOUT)
             try:
                 connection.connect(("127.0.0.1", port))
                 time.sleep(0.1)
@@ -275,7 +276,7 @@ def test_a_worker_answers_each_connection_that_it_accepts(
                 # the server closes an accepted one, sending succeeds, and the answer is missing.
                 break
             assert connection.recv(100).startswith(b"HTTP/1.1 200")
-    server.wait(PATIENCE)
+    server.wait(TEST_TIMEOUT)
 
 
 def test_the_workers_of_a_server_are_one_instance(start, agent):

@@ -19,7 +19,7 @@ from quorumkit import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 NAMES = ("ann", "bob", "cem")
-PATIENCE = 120
+TEST_TIMEOUT = 120
 """Seconds after which a test gives up, also on a busy machine."""
 
 OTHER_SQLITE = "import sys, pysqlite3; sys.modules['sqlite3'] = pysqlite3\n"
@@ -27,7 +27,7 @@ OTHER_SQLITE = "import sys, pysqlite3; sys.modules['sqlite3'] = pysqlite3\n"
 
 
 def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TEST_TIMEOUT
     while not condition():
         assert time.monotonic() < deadline, "the condition was never met"
         time.sleep(0.02)
@@ -75,16 +75,16 @@ class Cluster(ExitStack):
         def connect(near: socket.socket) -> None:
             address = "127.0.0.1", self.ports[target]
             with suppress(OSError), near, socket.create_connection(address) as far:
-                others, greeting = {near: far, far: near}, b""
+                others, handshake = {near: far, far: near}, b""
                 for stream in others:
                     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 while True:
                     for stream in select.select(list(others), [], [])[0]:
                         data = stream.recv(1 << 16)
-                        greeting += data[: 100 - len(greeting)]  # it names the caller
+                        handshake += data[: 100 - len(handshake)]  # it names the caller
                         isolated = self.isolated
                         if not data or (
-                            isolated and isolated.encode() in greeting + target.encode()
+                            isolated and isolated.encode() in handshake + target.encode()
                         ):
                             return
                         others[stream].sendall(data)
@@ -127,7 +127,7 @@ class Cluster(ExitStack):
         self.processes[name].wait()
 
     def connect(self, name: str, query: str = "", **options) -> sqlite3.Connection:
-        options = {"timeout": PATIENCE, "isolation_level": None} | options
+        options = {"timeout": TEST_TIMEOUT, "isolation_level": None} | options
         db: sqlite3.Connection = sqlite3.connect(
             f"file:{self.path(name)}?{query}", uri=True, **options
         )

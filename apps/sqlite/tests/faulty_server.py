@@ -30,11 +30,11 @@ def short_waits() -> None:
     patch(session, "COMMIT_SECONDS_MAX", 2)
 
 
-def short_work() -> None:
+def short_work_timeout() -> None:
     patch(server, "WORK_SECONDS_MAX", 1)
 
 
-def patient_work() -> None:
+def long_work_timeout() -> None:
     patch(server, "WORK_SECONDS_MAX", 120)
 
 
@@ -50,7 +50,7 @@ def late_confirmations() -> None:
     patch(session.Session, "_begin", begin_and_take_back)
 
 
-def patient_stop() -> None:
+def long_stop_timeout() -> None:
     patch(server, "FINISH_SECONDS_MAX", 120)
 
 
@@ -148,7 +148,7 @@ def full_disk() -> None:
     patch(shared, "write_all", fail)
 
 
-def little_room() -> None:
+def low_free_space() -> None:
     """While the file `tight` is beside the directory, the disk seems to have 25 MB free."""
     usage = shutil.disk_usage
 
@@ -162,7 +162,7 @@ def little_room() -> None:
 
 
 def write_on_any_state() -> None:
-    patch(PageMachine, "_is_present", lambda *_: True)
+    patch(PageMachine, "_is_current_state", lambda *_: True)
     patch(PageMachine, "_has_turn", lambda *_: True)  # it also stops most late writes
 
 

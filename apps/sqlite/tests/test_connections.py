@@ -37,14 +37,14 @@ def values(db):
 
 
 @pytest.mark.skipif(not find_spec("pysqlite3"), reason="it has no wheel for this system")
-def test_a_python_whose_sqlite_cannot_be_looked_up_works(cluster, db):
+def test_a_python_that_hides_its_sqlite_symbols_works(cluster, db):
     """As in the Pythons of uv, only a loadable extension reaches that SQLite."""
     without_ctypes = "import ctypes; ctypes.CDLL = None\n"
     run_python(OTHER_SQLITE + without_ctypes + WRITE, cluster.path("bob"))
     assert len(values(db)) == 1
 
 
-def test_a_python_in_which_nothing_works_gets_advice():
+def test_an_unsupported_python_build_gets_advice():
     """It can neither load extensions, nor does it show the functions of its SQLite."""
     code = "import sys, _sqlite3, _ctypes; _sqlite3.__file__ = _ctypes.__file__\n"
     code += "import sqlite3; sqlite3.connect = lambda _: open('/dev/null')\n"
@@ -91,7 +91,7 @@ def test_threads_can_share_a_connection(cluster, db):
     assert sorted(values(db)) == list(range(40))
 
 
-def test_a_reader_keeps_its_state_and_cannot_write_on_it(cluster, db):
+def test_a_reader_keeps_its_snapshot_and_cannot_write_once_it_is_stale(cluster, db):
     """It delays nobody, even if the database shrinks. Its write would lose an update."""
     db.execute("INSERT INTO t VALUES (zeroblob(3000000))")
     reader = cluster.connect("bob")
@@ -123,7 +123,7 @@ def test_a_statement_that_only_seems_to_write_blocks_no_writer(cluster, db, stat
 
 
 def test_a_read_only_connection_does_not_wait_for_a_writer(cluster, db):
-    """It never asks for the turn, not even to fill a temporary table."""
+    """It never asks for the write lock, not even to fill a temporary table."""
     db.executescript("INSERT INTO t VALUES (1); BEGIN; INSERT INTO t VALUES (2)")
     report = cluster.connect("bob", "mode=ro")
     report.execute("CREATE TEMP TABLE copy AS SELECT * FROM t")
@@ -131,7 +131,7 @@ def test_a_read_only_connection_does_not_wait_for_a_writer(cluster, db):
     db.commit()
 
 
-def test_a_writer_that_was_taken_for_a_reader_gets_the_turn_again(tmp_path):
+def test_a_writer_mistaken_for_a_reader_reacquires_the_write_lock(tmp_path):
     """Its process was paused. Another writer may come first, but no statement fails."""
 
     def add(db):
@@ -154,7 +154,7 @@ def test_an_open_cursor_survives_the_commits_of_its_connection(db):
     assert db.execute("SELECT sum(length(a)) FROM u").fetchone() == (600_000,)
 
 
-def test_a_writer_waits_for_its_timeout_and_a_dead_one_for_nothing(cluster, db):
+def test_a_writer_waits_until_its_timeout_but_not_for_a_dead_lock_holder(cluster, db):
     """The dead one has forked a child, which lives on."""
     code = "import sqlite3, sys, quorum_sqlite\ndb = sqlite3.connect(sys.argv[1], timeout=120)\n"
     code += "db.execute('INSERT INTO t VALUES (1)')\n"
@@ -171,7 +171,7 @@ def test_a_writer_waits_for_its_timeout_and_a_dead_one_for_nothing(cluster, db):
     assert values(db) == [3]
 
 
-def test_a_transaction_goes_on_after_its_first_write_has_met_a_lock(cluster, db):
+def test_a_transaction_continues_after_its_first_write_found_the_database_locked(cluster, db):
     """It holds nobody up meanwhile."""
     impatient = cluster.connect("bob", timeout=0.5)
     impatient.executescript("BEGIN; SELECT * FROM sqlite_master")
@@ -188,7 +188,7 @@ def test_a_transaction_goes_on_after_its_first_write_has_met_a_lock(cluster, db)
 
 @pytest.mark.parametrize("journal", ["WAL", "OFF", "MEMORY", "PERSIST"])
 @pytest.mark.parametrize("locking", ["NORMAL", "EXCLUSIVE"])
-def test_no_pragma_keeps_a_commit_from_the_cluster(cluster, db, locking, journal):
+def test_no_pragma_bypasses_replication(cluster, db, locking, journal):
     """Pragmas of the main database also change an attached one, whose VFS does not see them."""
     confirmed = []
     with closing(sqlite3.connect(":memory:", isolation_level=None, timeout=120)) as other:
@@ -276,7 +276,7 @@ def test_a_read_only_root_is_enough(cluster, db):
 
 
 @pytest.mark.parametrize("page_size", [1024, 4096, 16384])
-def test_an_ordinary_file_moves_in_and_out(cluster, tmp_path, page_size, capsys):
+def test_an_ordinary_file_is_imported_and_exported(cluster, tmp_path, page_size, capsys):
     """It may be in WAL mode, with any size of pages. Neither command overwrites data unasked."""
     original, exported = tmp_path / "in.sqlite", tmp_path / "out.sqlite"
     with closing(sqlite3.connect(original)) as plain:

@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 import quorum_sqlite
-from apps.sqlite.tests.cluster import PATIENCE, wait_until
+from apps.sqlite.tests.cluster import TEST_TIMEOUT, wait_until
 from quorum._cli.app import main as quorum_command
 from quorum_sqlite import cli
 
@@ -23,7 +23,7 @@ WITHOUT_SOCKETS = shutil.ignore_patterns("*.socket")
 def count_orders(directory) -> int:
     with (
         quorum_sqlite.serve(directory=directory),
-        closing(sqlite3.connect(directory, timeout=PATIENCE)) as db,
+        closing(sqlite3.connect(directory, timeout=TEST_TIMEOUT)) as db,
     ):
         assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
         return int(db.execute("SELECT count(*) FROM orders").fetchone()[0])
@@ -35,7 +35,7 @@ def moments(tmp_path_factory):
     top = tmp_path_factory.mktemp("moments")
     with (
         quorum_sqlite.serve(directory=top / "live"),
-        closing(sqlite3.connect(top / "live", timeout=PATIENCE, isolation_level=None)) as db,
+        closing(sqlite3.connect(top / "live", timeout=TEST_TIMEOUT, isolation_level=None)) as db,
     ):
         db.execute("CREATE TABLE orders (item)")
         for count in (1, 2):

@@ -23,8 +23,8 @@ from apps.sqlite.tests.bank import SCHEMA
 from apps.sqlite.tests.cluster import (
     NAMES,
     OTHER_SQLITE,
-    PATIENCE,
     ROOT,
+    TEST_TIMEOUT,
     Cluster,
     reason,
     wait_until,
@@ -93,7 +93,7 @@ class Bank:
 
 
 def leader_of(cluster: Cluster) -> str:
-    with blocking.connect(",".join(map(cluster.address, NAMES)), timeout=PATIENCE) as client:
+    with blocking.connect(",".join(map(cluster.address, NAMES)), timeout=TEST_TIMEOUT) as client:
         while (leader := client.status().leader) is None:
             time.sleep(0.05)
         return leader
@@ -123,7 +123,7 @@ def partition(cluster, name):
 @contextmanager
 def power_cut(cluster, name):
     cluster.path(name).with_name("power-cut").touch()
-    assert cluster.processes[name].wait(PATIENCE) == 9
+    assert cluster.processes[name].wait(TEST_TIMEOUT) == 9
     yield
     cluster.start(name)
 
@@ -145,7 +145,7 @@ def cut_all_power(cluster):
     cluster.start(*NAMES)
 
 
-def test_nothing_is_lost_doubled_or_stale(tmp_path):
+def test_faults_cause_no_lost_or_duplicate_commit_and_no_stale_read(tmp_path):
     """Each fault hits the leader, while all three machines write, and old entries arrive late."""
     faults = "late_entries power_cuts volatile_log short_waits"
     with Cluster(tmp_path, faults=faults, relays=True) as cluster:
@@ -164,7 +164,7 @@ def test_nothing_is_lost_doubled_or_stale(tmp_path):
 
 
 @pytest.mark.parametrize("rule", ["write_on_any_state", "read_without_barrier"])
-def test_a_broken_rule_is_detected(tmp_path, rule):
+def test_an_injected_safety_bug_is_detected(tmp_path, rule):
     """The checks of the test above can fail."""
 
     def is_detected(bank: Bank) -> bool:
@@ -180,7 +180,7 @@ def test_a_broken_rule_is_detected(tmp_path, rule):
 
 
 def test_a_log_that_is_not_synced_is_detected(tmp_path):
-    """The power cut of all servers in the first test can lose commits."""
+    """The power failure of all servers in the first test can lose commits."""
     with Cluster(tmp_path, faults="volatile_log commit_without_sync") as cluster:
         bank = Bank(cluster)
         for name in NAMES:
@@ -198,20 +198,20 @@ def test_a_log_that_is_not_synced_is_detected(tmp_path):
 
 def test_a_server_that_is_told_to_stop_lets_open_transactions_end(tmp_path):
     """New ones wait for its next start. So a planned restart fails no transaction."""
-    with Cluster(tmp_path, ("ann",), faults="patient_stop") as cluster:
+    with Cluster(tmp_path, ("ann",), faults="long_stop_timeout") as cluster:
         db, impatient = cluster.connect("ann"), cluster.connect("ann", timeout=0)
         db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)")
         cluster.processes["ann"].terminate()
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             wait_until(lambda: impatient.execute("SELECT * FROM t").fetchall())
         db.commit()
-        assert cluster.processes["ann"].wait(PATIENCE) == 0
+        assert cluster.processes["ann"].wait(TEST_TIMEOUT) == 0
         cluster.start("ann")
         assert db.execute("SELECT * FROM t").fetchall() == [(1,)]
 
 
-def test_an_unknown_outcome_can_be_told_from_a_failure(tmp_path):
-    """Without a majority, a commit is unknown and a new statement fails. Local reads go on."""
+def test_an_unknown_outcome_can_be_distinguished_from_a_failure(tmp_path):
+    """Without a majority, a commit is unknown and a new statement fails. Local reads continue."""
     with Cluster(tmp_path, faults="short_waits", relays=True) as cluster:
         db, impatient = cluster.connect("ann"), cluster.connect("ann", timeout=0)
         db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)")
@@ -231,7 +231,7 @@ def test_an_unknown_outcome_can_be_told_from_a_failure(tmp_path):
         wait_until(lambda: db.execute("SELECT * FROM t").fetchall() == [(1,)])
 
 
-def test_a_writer_keeps_its_turn_through_an_election(tmp_path):
+def test_a_writer_keeps_the_write_lock_through_an_election(tmp_path):
     """The leader freezes, while a writer at the other follower waits."""
     with Cluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
         cluster.connect("ann").execute("CREATE TABLE t (a)")
@@ -249,7 +249,7 @@ def test_a_writer_keeps_its_turn_through_an_election(tmp_path):
         cluster.assert_equal()
 
 
-def test_a_stalled_server_and_a_dead_one_lose_their_turn(tmp_path):
+def test_a_stalled_server_and_a_dead_one_lose_the_write_lock(tmp_path):
     """The commit reports no lock, because a program would repeat it, and believe in its success."""
     with Cluster(tmp_path) as cluster:
         db = cluster.connect("ann")
@@ -271,14 +271,14 @@ def test_a_stalled_server_and_a_dead_one_lose_their_turn(tmp_path):
         assert db.execute("SELECT * FROM t").fetchall() == [("bob",), ("cem",)]
 
 
-@pytest.mark.parametrize("patience", ["patient_work", "short_work"])
-def test_a_server_keeps_its_turn_through_its_own_work_unless_that_never_ends(tmp_path, patience):
+@pytest.mark.parametrize("patience", ["long_work_timeout", "short_work_timeout"])
+def test_a_busy_server_keeps_the_write_lock_unless_it_hangs(tmp_path, patience):
     """Its machine's thread is busy, as in a checkpoint, while another server waits."""
     with Cluster(tmp_path, faults=f"stalled_apply {patience}") as cluster:
         db, other = cluster.connect("ann"), cluster.connect("bob", timeout=3)
         db.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES ('ann')")
         (stalled := cluster.path("ann").with_name("stalled")).touch()
-        if patience == "short_work":
+        if patience == "short_work_timeout":
             cluster.connect("bob").execute("INSERT INTO t VALUES ('bob')")
         else:
             with pytest.raises(sqlite3.OperationalError, match="locked"):
@@ -286,11 +286,11 @@ def test_a_server_keeps_its_turn_through_its_own_work_unless_that_never_ends(tmp
         stalled.unlink()
         with suppress(sqlite3.OperationalError):
             db.commit()
-        survivor = "bob" if patience == "short_work" else "ann"
+        survivor = "bob" if patience == "short_work_timeout" else "ann"
         assert db.execute("SELECT * FROM t").fetchall() == [(survivor,)]
 
 
-def test_a_server_that_is_catching_up_does_not_blame_the_majority(tmp_path):
+def test_a_server_that_is_catching_up_does_not_report_quorum_loss(tmp_path):
     """That would send its operator to the network, or to a recovery."""
     with Cluster(tmp_path, faults="stalled_apply") as cluster:
         db, behind = cluster.connect("ann"), cluster.connect("cem", timeout=0)
@@ -344,7 +344,7 @@ def test_a_full_disk_loses_nothing(tmp_path):
         db.execute("INSERT INTO t VALUES ('small')")
 
         cluster.connect("bob").execute(large)
-        assert cluster.processes["ann"].wait(PATIENCE) == 1
+        assert cluster.processes["ann"].wait(TEST_TIMEOUT) == 1
         full.unlink()
         cluster.start("ann")
 
@@ -355,7 +355,7 @@ def test_a_full_disk_loses_nothing(tmp_path):
 def test_a_large_database_is_copied_to_a_new_server_under_writes(tmp_path, monkeypatch):
     """It was written in one transaction. The servers' memory does not grow with it."""
     monkeypatch.setenv("QUORUM_RAFT_TAIL_ENTRIES", "10")
-    patience, stop = PATIENCE + MEGABYTES, Event()
+    patience, stop = TEST_TIMEOUT + MEGABYTES, Event()
     fill = (
         f"WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {10 * MEGABYTES}) "
         "INSERT INTO large SELECT randomblob(100000) FROM n"
@@ -406,7 +406,7 @@ def test_a_machine_is_replaced_at_a_new_address(tmp_path):
 
 
 @pytest.mark.parametrize("way", ["restore", "import", "new cluster"])
-def test_an_open_connection_notices_another_schema_after_the_state_went_back(tmp_path, way):
+def test_an_open_connection_notices_another_schema_after_a_restore(tmp_path, way):
     """The corrected migration has as many steps as the wrong one, whose index the worker knows."""
     backup, export = str(tmp_path / "backup"), str(tmp_path / "export")
     with Cluster(tmp_path, ("ann",)) as cluster:

@@ -55,7 +55,7 @@ def content(view) -> list[bytes]:
 
 
 @given(st.lists(st.tuples(st.integers(0, PAGE - 1), st.integers(0, 255))), st.booleans())
-def test_the_differences_of_two_pages_turn_one_into_the_other(changes, is_new):
+def test_a_page_delta_turns_one_page_into_the_other(changes, is_new):
     """That holds at the borders of blocks and of the page, too."""
     old = ZEROS if is_new else bytes(range(256)) * 16
     new = bytearray(old)
@@ -76,8 +76,8 @@ def test_a_write_is_applied_only_to_the_state_on_which_it_was_made(tmp_path):
 
 
 @pytest.mark.parametrize("way", ["restart", "snapshot"])
-def test_a_write_in_parts_is_atomic(tmp_path, way):
-    """Its first parts are invisible, but are in checkpoints and snapshots."""
+def test_a_chunked_write_is_atomic(tmp_path, way):
+    """Its first chunks are invisible, but are in checkpoints and snapshots."""
     first = opened(tmp_path / "a")
     for part in (0, 2, 1, 0, 1):  # some are early, and some are repeated
         write(first, b"", b"1", {part: b"part"}, part=part, parts=3)
@@ -90,8 +90,8 @@ def test_a_write_in_parts_is_atomic(tmp_path, way):
     assert content(second.view()) == [b"part"] * 3
 
 
-def test_a_view_keeps_its_pages(tmp_path):
-    """The file is changed, cut, grown and replaced under it."""
+def test_a_read_view_keeps_its_pages(tmp_path):
+    """The file is changed, truncated, grown and replaced under it."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {0: b"a", 2: b"c"})
     checkpoint(machine)
@@ -105,8 +105,8 @@ def test_a_view_keeps_its_pages(tmp_path):
     assert (content(view), content(machine.view())) == ([b"a", b"", b"c"], [b"x", b"", b""])
 
 
-def test_a_view_does_not_return_what_it_has_read_ahead_of_its_own_commit(tmp_path):
-    """A cursor may go on with its scan after a commit of its connection."""
+def test_a_read_view_discards_its_read_ahead_after_its_own_commit(tmp_path):
+    """A cursor may continue with its scan after a commit of its connection."""
     machine, written = opened(tmp_path), PageMap(tmp_path)
     write(machine, b"", b"1", {1: b"old"})
     view = machine.view()
@@ -188,7 +188,7 @@ def test_a_redo_log_from_before_the_checkpoint_is_ignored(tmp_path):
 
 
 def test_a_server_knows_whether_it_may_have_lost_applied_entries(tmp_path, monkeypatch):
-    """A new disk or a power cut can lose them, but not a crash or an orderly reboot."""
+    """A new disk or a power failure can lose them, but not a crash or an orderly reboot."""
     monkeypatch.setattr(redo_log, "BOOT_ID", boot := tmp_path / "boot")
     boot.write_text("first")
     machine = opened(tmp_path)

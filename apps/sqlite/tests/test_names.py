@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import quorum_sqlite
-from apps.sqlite.tests.cluster import PATIENCE, Cluster, reason, rows_of, run_python
+from apps.sqlite.tests.cluster import TEST_TIMEOUT, Cluster, reason, rows_of, run_python
 from quorumkit import free_ports
 
 pytestmark = pytest.mark.long
@@ -33,13 +33,13 @@ def run(*command: object, **options) -> str:
     return str(subprocess.check_output([*RUN, "--", *map(str, command)], text=True, **options))
 
 
-def test_the_name_is_a_file_that_plain_sqlite_refuses(cluster):
+def test_the_database_path_is_a_file_that_plain_sqlite_refuses(cluster):
     """A program that sets up its tables if there is no such file would delete its data."""
     assert cluster.path("ann").is_file()
     assert "not a database" in run_python(CREATE, cluster.path("ann"))
 
 
-def test_a_link_leads_to_the_database_and_a_copy_does_not(cluster, tmp_path):
+def test_a_file_link_leads_to_the_database_and_a_copy_does_not(cluster, tmp_path):
     """That holds for a copy of the whole folder too. It says how to make a real backup."""
     for file in cluster.path("ann").parent.glob("cache.db*"):
         shutil.copy(file, tmp_path)
@@ -50,7 +50,7 @@ def test_a_link_leads_to_the_database_and_a_copy_does_not(cluster, tmp_path):
     assert rows_of(cluster.connect("bob")) == {"t": ["(1,)"]}
 
 
-def test_a_name_that_is_overwritten_or_deleted_fails(tmp_path):
+def test_a_database_path_that_is_overwritten_or_deleted_fails(tmp_path):
     """That holds for a new process, and for a running one after all files have vanished."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         path = cluster.path("ann")
@@ -92,7 +92,7 @@ def test_a_program_that_starts_before_its_server_on_a_new_disk_waits(tmp_path):
     with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
         assert program.stdout.readline() == b"True\n"
         with Cluster(tmp_path, ("ann",)) as cluster:
-            assert program.wait(PATIENCE) == 0
+            assert program.wait(TEST_TIMEOUT) == 0
             assert rows_of(cluster.connect("ann")) == {"t": ["(1,)"]}
 
 

@@ -18,7 +18,7 @@ from quorum_sqlite.extension import LIBRARY
 pytestmark = pytest.mark.long
 
 SELECTIONS = {
-    "test_beside_plain_file.py": "",
+    "test_against_plain_file.py": "",
     "test_connections.py": "",
     "test_names.py": "",
     "test_shared_reads.py": "not (lease or stale_read or busy or snapshot)",

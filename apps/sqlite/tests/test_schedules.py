@@ -10,7 +10,7 @@ from contextlib import closing
 import cbor2
 import pytest
 
-from apps.sqlite.tests.cluster import PATIENCE, Cluster
+from apps.sqlite.tests.cluster import TEST_TIMEOUT, Cluster
 from quorum._cli.app import main as quorum_command
 from quorum._machine.session_requests import open_request
 from quorum.batteries import Schedules, every, hold
@@ -20,7 +20,7 @@ from quorum_sqlite.machine import Step
 from quorum_sqlite.schedules import is_call
 
 
-def test_sessions_and_activations_are_calls():
+def test_session_and_activation_entries_are_classified_as_calls():
     """A client's commands, alone or in a batch, have the prefix of a session too."""
     schedules = Replicated(Schedules())
 
@@ -44,14 +44,14 @@ def run_job(cluster: Cluster) -> int:
     name, runs = cluster.names[0], queue.Queue[None]()
 
     def job(run):
-        with closing(sqlite3.connect(cluster.path(name), timeout=PATIENCE)) as db, db:
+        with closing(sqlite3.connect(cluster.path(name), timeout=TEST_TIMEOUT)) as db, db:
             db.execute("CREATE TABLE IF NOT EXISTS runs (due UNIQUE, token)")
             db.execute("INSERT INTO runs VALUES (?, ?)", (str(run.due), run.token))
         runs.put(None)
 
-    with connect(map(cluster.address, cluster.names), timeout=PATIENCE) as schedules:
-        with every(schedules, 0.5, job, name="job", grace=PATIENCE):
-            runs.get(timeout=PATIENCE)
+    with connect(map(cluster.address, cluster.names), timeout=TEST_TIMEOUT) as schedules:
+        with every(schedules, 0.5, job, name="job", grace=TEST_TIMEOUT):
+            runs.get(timeout=TEST_TIMEOUT)
         status = schedules.read(Schedules.jobs)["job"]
         with hold(schedules, name="audit") as token, closing(cluster.connect(name)) as db:
             tokens = [each for (each,) in db.execute("SELECT token FROM runs ORDER BY due")]

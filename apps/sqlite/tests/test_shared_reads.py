@@ -16,7 +16,15 @@ from functools import partial
 
 import pytest
 
-from apps.sqlite.tests.cluster import NAMES, PATIENCE, ROOT, Cluster, reason, run_python, wait_until
+from apps.sqlite.tests.cluster import (
+    NAMES,
+    ROOT,
+    TEST_TIMEOUT,
+    Cluster,
+    reason,
+    run_python,
+    wait_until,
+)
 from apps.sqlite.tests.test_faults import Bank, freeze, kill, leader_of, partition, wipe
 from quorum._cli.app import main as quorum_command
 from quorum_sqlite.redo_log import BOOT_ID
@@ -127,7 +135,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_reader_continues_through_the_server_on_the_same_state(single, change):
+def test_a_reader_falls_back_to_the_server_on_the_same_read_view(single, change):
     """It delays no commit, and may not write afterwards."""
     single.connect("ann").execute("UPDATE t SET version = 5 WHERE rowid = 5")
     with local_reader(single) as reader:
@@ -140,7 +148,7 @@ def test_a_reader_continues_through_the_server_on_the_same_state(single, change)
 
 
 @pytest.mark.parametrize("then", ["", CHECKPOINT], ids=["shared", "sealed"])
-def test_readers_keep_their_states_while_the_database_shrinks_and_grows(single, then):
+def test_readers_keep_their_read_views_while_the_database_shrinks_and_grows(single, then):
     """The same page numbers get other content. Commits without changes come in between."""
     db, readers = single.connect("ann"), []
     db.executescript("DELETE FROM filler; VACUUM")
@@ -165,7 +173,7 @@ def test_a_reader_can_begin_to_write(single):
     assert versions(single.connect("ann")) == {1}
 
 
-def test_a_writer_is_not_taken_for_the_reader_before_it(single):
+def test_a_writer_is_not_mistaken_for_the_reader_before_it(single):
     """The connection's last transaction has made no request, but this one has."""
     (db := local_reader(single)).rollback()
     db.executescript(f"{UPDATE}; PRAGMA cache_size = 1; BEGIN IMMEDIATE; {UPDATE}")
@@ -189,7 +197,7 @@ def test_long_readers_pin_a_limited_number_of_files(single):
 
 
 def test_a_full_disk_stops_neither_readers_nor_small_commits(single):
-    """Their frames wait in memory, and are written when there is room."""
+    """Their frames wait in memory, and are written when there is free space."""
     db, full = single.connect("ann"), single.path("ann").with_name("full")
     with local_reader(single) as reader:
         full.touch()
@@ -202,7 +210,7 @@ def test_a_full_disk_stops_neither_readers_nor_small_commits(single):
 
 
 def test_a_damaged_frame_is_not_read(tmp_path):
-    """Another server supplies the page, and the transaction goes on."""
+    """Another server supplies the page, and the transaction continues."""
     with Cluster(tmp_path) as cluster:
         fill(cluster.connect("ann")).execute("UPDATE t SET version = '100 pears' WHERE rowid = 5")
         with local_reader(cluster) as reader:
@@ -233,13 +241,15 @@ def test_a_flipped_bit_in_the_index_undoes_no_commit(tmp_path):
             for offset in (4 * place + byte for place in used for byte in range(4)):
                 for bit in (1, 2, 4, 128):
                     flip(file, offset, bit)
-                    with closing(sqlite3.connect(cluster.path("ann"), timeout=PATIENCE)) as other:
+                    with closing(
+                        sqlite3.connect(cluster.path("ann"), timeout=TEST_TIMEOUT)
+                    ) as other:
                         assert versions(other) == {4}, (offset, bit)
                     if offset >= 16:  # the server rewrites the ends of the leases meanwhile
                         flip(file, offset, bit)
 
 
-def test_a_later_frame_does_not_hide_a_damaged_bucket(tmp_path):
+def test_a_later_frame_does_not_hide_a_damaged_hash_bucket(tmp_path):
     """The server links that frame to the bucket, which an older transaction then follows."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         db = fill(cluster.connect("ann"))
@@ -261,7 +271,7 @@ def test_a_later_frame_does_not_hide_a_damaged_bucket(tmp_path):
 
 @pytest.mark.parametrize("query", ["", "stale=1"])
 def test_a_flipped_bit_extends_no_lease(tmp_path, query):
-    """Otherwise the readers of a dead server would go on with its last state."""
+    """Otherwise the readers of a dead server would continue with its last state."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         fill(cluster.connect("ann"))
         local_reader(cluster, query=query).close()
@@ -273,7 +283,7 @@ def test_a_flipped_bit_extends_no_lease(tmp_path, query):
             versions(cluster.connect("ann", query, timeout=0))
 
 
-def test_a_forked_child_leaves_the_pin_of_its_parent_alone(single):
+def test_a_forked_child_does_not_drop_its_parents_read_lock(single):
     """A lock of `flock` belongs to both, until the child closes its file."""
     code = PROGRAM + (
         "begin_locally(db, file)\n"
@@ -286,7 +296,7 @@ def test_a_forked_child_leaves_the_pin_of_its_parent_alone(single):
 FEW_FILES = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))\n"
 
 
-def test_a_process_has_room_for_as_many_connections_as_with_a_plain_file(single):
+def test_a_process_can_open_as_many_connections_as_with_a_plain_file(single):
     """In WAL mode each of those needs two files. With four each, only 31 would fit."""
     code = (
         "crowd = []\n"
@@ -300,7 +310,7 @@ def test_a_process_has_room_for_as_many_connections_as_with_a_plain_file(single)
     run_python(PROGRAM + FEW_FILES + code, single.path("ann"), shared_file(single))
 
 
-def test_readers_leave_half_of_the_files_to_the_application(single):
+def test_readers_leave_half_of_the_file_descriptors_to_the_application(single):
     """One free descriptor in the lower half does not entitle a reader to three in the upper."""
     code = (
         "crowd = [sqlite3.connect(sys.argv[1]) for _ in range(40)]\n"
@@ -313,7 +323,7 @@ def test_readers_leave_half_of_the_files_to_the_application(single):
 
 
 @pytest.mark.parametrize("before", ["", UPDATE], ids=["new", "connected"])
-def test_a_process_without_free_files_is_told_so(single, before):
+def test_a_process_without_free_file_descriptors_gets_a_clear_error(single, before):
     """The reason does not blame the server or the database, and the connection works afterwards."""
     code = (
         f"import pytest; db.execute({before!r}); db.execute('PRAGMA busy_timeout = 5000')\n"
@@ -328,9 +338,9 @@ def test_a_process_without_free_files_is_told_so(single, before):
     assert "ulimit -n" in output
 
 
-def test_a_stopping_server_waits_for_a_reader_that_has_not_asked(tmp_path):
+def test_a_stopping_server_waits_for_a_shared_memory_reader(tmp_path):
     """So a planned restart still fails no transaction."""
-    with Cluster(tmp_path, ("ann",), faults="patient_stop") as cluster:
+    with Cluster(tmp_path, ("ann",), faults="long_stop_timeout") as cluster:
         fill(cluster.connect("ann"))
         with local_reader(cluster) as reader:
             cluster.processes["ann"].terminate()
@@ -338,7 +348,7 @@ def test_a_stopping_server_waits_for_a_reader_that_has_not_asked(tmp_path):
             with pytest.raises(subprocess.TimeoutExpired):
                 cluster.processes["ann"].wait(1)
             assert versions(reader) == {0}
-        assert cluster.processes["ann"].wait(PATIENCE) == 0
+        assert cluster.processes["ann"].wait(TEST_TIMEOUT) == 0
 
 
 def test_a_restarted_server_stops_the_readers_of_the_killed_one(single):
@@ -366,7 +376,7 @@ def with_right_check(index: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("size", [0, None], ids=["empty", "whole"])
-def test_a_shared_file_that_a_power_cut_has_left_is_not_used(single, size):
+def test_a_shared_file_that_a_power_failure_has_left_is_not_used(single, size):
     """Its lease never ends, but is not of this boot's clock."""
     local_reader(single).close()
     with kill(single, "ann"):
@@ -382,7 +392,7 @@ def test_a_shared_file_that_a_power_cut_has_left_is_not_used(single, size):
 
 
 @pytest.mark.parametrize("rule", ["checkpoint_without_seal", "start_without_seal"])
-def test_a_missing_seal_is_detected(tmp_path, rule):
+def test_a_failure_to_invalidate_the_shared_index_is_detected(tmp_path, rule):
     """The tests above would see a torn read."""
     with Cluster(tmp_path, ("ann",), faults=f"frequent_checkpoints {rule}") as cluster:
         db, reader = fill(cluster.connect("ann")), local_reader(cluster)
@@ -394,7 +404,7 @@ def test_a_missing_seal_is_detected(tmp_path, rule):
         assert versions(reader) == {0, 1}
 
 
-def test_readers_live_through_a_snapshot(tmp_path, monkeypatch):
+def test_readers_survive_a_snapshot(tmp_path, monkeypatch):
     """An open transaction keeps the old database file, and the next one reads the new file."""
     monkeypatch.setenv("QUORUM_RAFT_TAIL_ENTRIES", "2")
     monkeypatch.setenv("QUORUM_RAFT_SNAPSHOT_BYTES", "10000")
@@ -413,7 +423,7 @@ def test_readers_live_through_a_snapshot(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("query", ["", "stale=1"])
-def test_readers_live_through_a_restore(single, tmp_path, query):
+def test_readers_survive_a_restore(single, tmp_path, query):
     """The old directory is deleted, so no server can seal the file that they have open."""
     backup, place = str(tmp_path / "backup"), single.directory("ann")
     assert quorum_command(["backup", "save", single.address("ann"), backup]) == 0
@@ -466,7 +476,7 @@ def test_a_process_that_cannot_open_the_shared_file_asks_the_server(single):
     assert versions(single.connect("ann")) == {1}
 
 
-def test_without_leases_each_transaction_asks(tmp_path, monkeypatch):
+def test_without_leases_each_transaction_asks_the_server(tmp_path, monkeypatch):
     """This is the switch of the guide. It also works for a cluster that has had leases."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         db = begin_locally(fill(cluster.connect("ann")), shared_file(cluster))
@@ -512,7 +522,7 @@ def test_a_server_that_fails_during_its_lease_gives_no_stale_read(tmp_path, faul
     ("rule", "fault", "at_leader"),
     [("commit_without_holders", freeze, False), ("commit_during_older_leases", kill, True)],
 )
-def test_a_broken_rule_of_the_lease_is_detected(tmp_path, rule, fault, at_leader):
+def test_an_injected_lease_bug_is_detected(tmp_path, rule, fault, at_leader):
     """The test above can fail."""
     with Cluster(tmp_path, faults=rule) as cluster:
         fill(cluster.connect("ann"))

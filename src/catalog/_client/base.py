@@ -22,6 +22,7 @@ from catalog._registry.calls import Reply
 from catalog._rpc.offers import AgentCall, Method, call_of
 from catalog._servers.options import ReadOptions
 from catalog._servers.servers import Results, Servers
+from quorumkit._renamed import renamed_attributes
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,6 +46,7 @@ class AgentAccess(Protocol):
         """Return the agent's result."""
 
 
+@renamed_attributes(look="read_stale")
 class BaseCatalog:
     """Calls methods of a registry's replicated class, and methods offered by its agent.
 
@@ -95,11 +97,11 @@ class BaseCatalog:
         """Run a query and return its result. The read is linearizable."""
         return await self._servers.read(query, *args, **kwargs)
 
-    async def look(
+    async def read_stale(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a query as a stale read: any server answers immediately, even without a leader."""
-        result, _age = await self._servers.look_with_age(query, *args, **kwargs)
+        result, _age = await self._servers.read_stale_with_age(query, *args, **kwargs)
         return result
 
     def watch(

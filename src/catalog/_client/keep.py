@@ -42,9 +42,9 @@ Row = TypeVar("Row")
 KeepCommand: TypeAlias = Callable[[Any, Row, Holder], object]
 """A command that passes a row and a holder to `KeptTable.hold`."""
 
-RENEW_SHARE: Final = 0.25
+RENEW_FRACTION: Final = 0.25
 """The part of its time to live after which a row is renewed."""
-SAFE_SHARE: Final = 0.9
+SAFE_FRACTION: Final = 0.9
 """The part of the time to live for which a holder relies on a renewal. The rest allows for clocks
 that run at different speeds, and for the block to end."""
 REMOVED: Final = "it has expired, or a command has removed it"
@@ -59,7 +59,7 @@ class KeptRow(Generic[Row]):
         self._name = f"a row of {command.__qualname__}"
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
-        self._start_lease(ttl=0.0, sent=-inf)
+        self._start_lease(ttl=0.0, sent_at=-inf)
         self._block_ended = trio.Event()
 
     def seconds_left(self) -> float:
@@ -71,7 +71,9 @@ class KeptRow(Generic[Row]):
         """Why the row may currently be missing, or an empty string while it is held."""
         if self.seconds_left():
             return ""
-        reason = self._reason or f"it was not renewed in time: {self._renewal.problem or PAUSED}"
+        reason = (
+            self._loss_reason or f"it was not renewed in time: {self._renewal.problem or PAUSED}"
+        )
         return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
 
     def check(self) -> None:
@@ -97,7 +99,7 @@ class KeptRow(Generic[Row]):
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            self._lose(REMOVED)
+            self._mark_lost(REMOVED)
             raise RowLost(self.lost) from None
         self._row = row
 
@@ -105,29 +107,31 @@ class KeptRow(Generic[Row]):
     async def block(self, nursery: trio.Nursery, random: Random) -> AsyncIterator[KeptRow[Row]]:
         """Hold the row until the block exits; see `BaseCatalog.keep`."""
         try:
-            await self._take(random)
-            async with background_task(nursery, partial(self._keep, random)):
+            await self._acquire(random)
+            async with background_task(nursery, partial(self._keep_alive, random)):
                 with self._renewal.guard(self) if isinstance(self, Leased) else nullcontext():
                     yield self
                 if self._holder.exclusive:
                     self.check()
         finally:
             is_lost = self._holder.exclusive and bool(self.lost)
-            self._lose(ENDED)
+            self._mark_lost(ENDED)
             self._block_ended.set()
             # An exclusive block in another thread may still run, and nobody else must get the row
             # before its time is over.
             if not (isinstance(self, Leased) and self.is_used_elsewhere):
                 await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
-    def _start_lease(self, ttl: float, sent: float) -> None:
+    def _start_lease(self, ttl: float, sent_at: float) -> None:
         renew = partial(self._change_hold, Holders.renew)
-        self._renewal = holder_for(self._name, renew, sent, ttl, RENEW_SHARE, safe_share=SAFE_SHARE)
-        self._ttl, self._reason = ttl, ""
+        self._renewal = holder_for(
+            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_share=SAFE_FRACTION
+        )
+        self._ttl, self._loss_reason = ttl, ""
 
-    def _lose(self, reason: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         if self.seconds_left() or not self._holder.exclusive:  # a final loss keeps its first reason
-            self._reason = reason
+            self._loss_reason = reason
         self._renewal.lose()
 
     async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
@@ -143,7 +147,7 @@ class KeptRow(Generic[Row]):
         self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
         await self._servers().do(self._command, row, self._holder)
 
-    async def _keep(self, random: Random) -> None:
+    async def _keep_alive(self, random: Random) -> None:
         """Renew the row, and write it again whenever the servers have lost it."""
         try:
             while True:
@@ -151,43 +155,43 @@ class KeptRow(Generic[Row]):
                     if self._holder.exclusive:
                         nursery.start_soon(self._watch_hold)
                     await self._renewal.run()
-                self._lose(REMOVED)
+                self._mark_lost(REMOVED)
                 if self._holder.exclusive:
                     return
-                await self._take_again(random)
+                await self._reacquire(random)
         finally:
-            self._lose(ENDED)
+            self._mark_lost(ENDED)
 
     async def _watch_hold(self) -> None:
         """Learn as soon as a standby does that a restore or a command has removed the hold."""
         while True:
             with suppress(CatalogError):
-                await self._wait_for_end_of(quorum.caller_of(self._holder.id))
+                await self._wait_for_release(quorum.caller_of(self._holder.id))
                 # The watch may be on a server that has not applied the acquisition yet.
                 if await self._servers().read(Holders.find, self._holder.id) is None:
-                    self._lose(REMOVED)
+                    self._mark_lost(REMOVED)
                     return
             await trio.sleep(PAUSE_SECONDS[1])
 
-    async def _take_again(self, random: Random) -> None:
+    async def _reacquire(self, random: Random) -> None:
         outage = Outage()
         while True:
-            if outage.failed(self._reason, trio.current_time()):
+            if outage.failed(self._loss_reason, trio.current_time()):
                 text = "%(reason)s. This program writes it again"
                 log_event(WARNING, "row_lost", text, reason=self.lost)
             try:
-                return await self._take(random)
+                return await self._acquire(random)
             except (CatalogError, Refused) as error:  # a rule or a permission may change again
-                self._reason = str(error)
-                await trio.sleep(RENEW_SHARE * self._ttl)
+                self._loss_reason = str(error)
+                await trio.sleep(RENEW_FRACTION * self._ttl)
 
-    async def _take(self, random: Random) -> None:
+    async def _acquire(self, random: Random) -> None:
         """Write the row, as soon as that is possible."""
         outage, pause = Outage(), pauses(*PAUSE_SECONDS, random)
         while True:
-            sent, rival = trio.current_time(), ""
+            sent_at, rival = trio.current_time(), ""
             try:
-                if await self._begin(sent):
+                if await self._try_acquire(sent_at):
                     if outage.ended():
                         log_event(WARNING, "row_held", "row %(key)r is held now", key=self.key)
                     return
@@ -201,23 +205,23 @@ class KeptRow(Generic[Row]):
                 log_event(WARNING, "row_waits", text, row=self._name, reason=problem)
             await trio.sleep(next(pause))
             if rival:
-                await self._wait_for_end_of(rival)
+                await self._wait_for_release(rival)
 
-    async def _begin(self, sent: float) -> bool:
+    async def _try_acquire(self, sent_at: float) -> bool:
         """Write the row and hold it; return false if too little of its first period is left."""
         await self._write(self._row, begins=True)
         hold = await self._servers().read(Holders.find, self._holder.id)
-        seconds = trio.current_time() - sent
+        seconds = trio.current_time() - sent_at
         if hold is None and seconds < PAUSE_SECONDS[1]:
             name = self._command.__qualname__
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
-        if hold is None or seconds > 2 * RENEW_SHARE * hold.ttl:
+        if hold is None or seconds > 2 * RENEW_FRACTION * hold.ttl:
             return False
         self.key = hold.key
-        self._start_lease(hold.ttl, sent)
+        self._start_lease(hold.ttl, sent_at)
         return True
 
-    async def _wait_for_end_of(self, fingerprint: str) -> None:
+    async def _wait_for_release(self, fingerprint: str) -> None:
         """Wait without writing, so that the log does not fill."""
         with suppress(Unavailable):
             async for exists in self._servers().watch(Holders.exists, fingerprint):
@@ -225,7 +229,7 @@ class KeptRow(Generic[Row]):
                     return
 
     async def _release(self) -> None:
-        """Go on through an outage, after which the next block would wait for this one's hold."""
+        """Release the hold, retrying through outages so that the next holder need not wait."""
         while True:
             try:
                 await self._change_hold(Holders.release)

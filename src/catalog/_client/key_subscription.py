@@ -36,7 +36,7 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
     def _key_of(self, row: KeyValue) -> str:
         return row.key
 
-    def _present(self, changes: list[tuple[ChangeKind, KeyValue]]) -> list[KeyChange]:
+    def _to_change_events(self, changes: list[tuple[ChangeKind, KeyValue]]) -> list[KeyChange]:
         found = [
             KeyChange(self.index, row.key, None)
             if kind is ChangeKind.REMOVED

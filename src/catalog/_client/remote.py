@@ -1,8 +1,8 @@
 """Routing from a non-member client to a remote agent and its servers.
 
-Registrations and heartbeats concern one agent, the client's *home*: the first given address that
-answers. A service without an address is listed at that agent's address, so it ties the home to the
-first given host.
+Registrations and heartbeats go to one agent, the *pinned* one: the first given address that
+answers. A service without an address is listed at that agent's address, so it pins the client to
+the first given host.
 
 Calls that any agent can answer go to the given addresses in a random order, to spread the load, and
 then to the servers. Commands and queries go to a server, directly or through an agent. The client
@@ -33,15 +33,15 @@ from catalog._rpc.connections import Connections
 from catalog._rpc.identity import OtherCluster
 from catalog._rpc.network import REGISTRY
 from catalog._rpc.offers import AgentCall, call_of
-from catalog._servers.copies import Copies
+from catalog._servers.copies import QueryCache
 from catalog._servers.options import ReadOptions
-from catalog._servers.route import LEARNED_ADDRESS, DistantRoutes, Route, open_client
+from catalog._servers.route import LEARNED_ADDRESS, RemoteRoutes, Route, open_client
 from catalog._servers.servers import Servers
 from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ProtocolError, ServersNeeded
-from quorumkit._dialler.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
+from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
 from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._tasks.backoff import pauses
-from quorumkit._tasks.waiting_room import WaitingRoom
+from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 HOLD_SECONDS: Final = 7.0
 """The default of `hold`. A blocking query reports an outage after this time in any case."""
@@ -74,59 +74,63 @@ class RemoteAgent:
         random: Random | None = None,
     ) -> None:
         self.nursery, self.random, self.identity = nursery, random or Random(), connections.identity
-        self.servers = Servers(self._route_to, Copies(nursery.start_soon), registry_type)
-        self._connections, self._hold, self._token = connections, hold, token
-        self._given = self.random.sample(addresses, len(addresses))
-        self._homes = addresses
-        """The agents that may become the home, in the order of preference."""
-        self._home: Address | None = None
-        self._holds = WaitingRoom()
+        self.servers = Servers(self._route_to, QueryCache(nursery.start_soon), registry_type)
+        self._connections, self._hold_timeout, self._token = connections, hold, token
+        self._configured_addresses = self.random.sample(addresses, len(addresses))
+        self._pin_candidates = addresses
+        """The agents that may be pinned, in the order of preference."""
+        self._pinned_agent: Address | None = None
+        self._open_holds = InterruptibleWaits()
         """The open calls of `Registrar.hold`. If they fail, their services are registered again."""
         self._is_leaderless = False
         """True if the last lookup has shown that the agent in use reaches no leader."""
-        self._learned: list[Address] = []
-        self._no_servers = ""
+        self._discovered_servers: list[Address] = []
+        self._no_servers_reason = ""
         """The agent's explanation, if its cluster has no servers."""
         self._route = Route(nursery, partial(self._connect_to, ""), partial(self._diagnose, ""))
-        self._distant = DistantRoutes(nursery, self._connect_to, self._diagnose)
+        self._remote_routes = RemoteRoutes(nursery, self._connect_to, self._diagnose)
 
     async def start(self, *, wait: bool) -> None:
         """Make the first connection; see `connect`."""
-        await self._reach(self._given, self._hold if wait else 0.0)
+        await self._find_reachable(self._configured_addresses, self._hold_timeout if wait else 0.0)
         with suppress(NoServers):
-            await self._learn_servers(self._given)
+            await self._discover_servers(self._configured_addresses)
         self.nursery.start_soon(self._watch_agent)
 
     def default_token(self) -> str:
         """Return the token of `connect`."""
         return self._token
 
-    def heard_at(self) -> float:
+    def last_contact(self) -> float:
         """Return when the agent last showed a waiting call that it is alive."""
-        return self._connections.heard_at
+        return self._connections.last_contact
 
     async def answer(self, call: AgentCall) -> Any:
-        """Return the response from the home agent, or from any agent if any will do."""
-        hold = self._hold
+        """Return the response from the pinned agent, or from any agent if any will do."""
+        hold = self._hold_timeout
         if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
-            return await self._connections.send(await self._connections.reach(self._anyone()), call)
+            return await self._connections.send(
+                await self._connections.reach(self._all_addresses()), call
+            )
         if any(
             isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
         ):
             hold = min(hold, HOLD_SECONDS)
         if call.offer.method in _ABOUT_GIVEN_AGENT:
-            if self._home is None:
-                return await self._connections.send_to_any(lambda: self._given, call, hold)
+            if self._pinned_agent is None:
+                return await self._connections.send_to_any(
+                    lambda: self._configured_addresses, call, hold
+                )
         elif call.offer.any_datacenter:
-            return await self._ask_anyone(call, hold)
+            return await self._call_any_agent(call, hold)
         if call.offer.method is Registrar.register and not call.arguments["service"].address:
             self._stay_on_first_host()
-        with self._holds.waiting() if call.offer.method is Registrar.hold else nullcontext():
-            return await self._ask_home(call, hold)
+        with self._open_holds.waiting() if call.offer.method is Registrar.hold else nullcontext():
+            return await self._call_pinned_agent(call, hold)
 
-    async def _ask_anyone(self, call: AgentCall, hold: float) -> Any:
+    async def _call_any_agent(self, call: AgentCall, hold: float) -> Any:
         try:
-            result = await self._connections.send_to_any(self._anyone, call, hold)
+            result = await self._connections.send_to_any(self._all_addresses, call, hold)
         except (NoLeader, NoServers):
             self._is_leaderless |= not call.datacenter
             raise
@@ -134,68 +138,74 @@ class RemoteAgent:
             self._is_leaderless = not result.known_leader
         return result
 
-    async def _ask_home(self, call: AgentCall, hold: float) -> Any:
-        while (home := self._home) is None or home not in self._homes:
-            first = await self._find_home(hold)
-            self._home = self._home if self._home in self._homes else first
-        if len(self._homes) > 1:  # a long `hold` must not delay the move to the next one
+    async def _call_pinned_agent(self, call: AgentCall, hold: float) -> Any:
+        while (pinned := self._pinned_agent) is None or pinned not in self._pin_candidates:
+            first = await self._choose_pinned_agent(hold)
+            self._pinned_agent = (
+                self._pinned_agent if self._pinned_agent in self._pin_candidates else first
+            )
+        if len(self._pin_candidates) > 1:  # a long `hold` must not delay the move to the next one
             hold = min(hold, HOLD_SECONDS)
         try:
-            return await self._connections.send_to_any(lambda: [home], call, hold)
+            return await self._connections.send_to_any(lambda: [pinned], call, hold)
         except NoServers:
-            if self._home == home:  # it may be gone for good, so `registered` moves to the next
-                self._home = None
+            if (
+                self._pinned_agent == pinned
+            ):  # it may be gone for good, so `registered` moves to the next
+                self._pinned_agent = None
             raise
 
-    async def _find_home(self, hold: float) -> Address:
+    async def _choose_pinned_agent(self, hold: float) -> Address:
         """Try the agents in the given order, so that all processes choose the same one."""
         try:
-            return await self._reach(self._homes, hold, in_order=True)
+            return await self._find_reachable(self._pin_candidates, hold, in_order=True)
         except NoServers as error:
-            if len(self._homes) == len(self._given):
+            if len(self._pin_candidates) == len(self._configured_addresses):
                 raise
             raise NoServers(f"{error.reason}. {ONLY_FIRST_HOST}") from error
 
     def _stay_on_first_host(self) -> None:
         """Rule out agents on other hosts, which would list a service at their own address."""
-        self._homes = [one for one in self._homes if one[0] == self._homes[0][0]]
-        if self._home is not None and self._home not in self._homes:
-            self._home = None
-            self._holds.send_away(NoServers("this client has moved to its first agent"))
+        self._pin_candidates = [
+            one for one in self._pin_candidates if one[0] == self._pin_candidates[0][0]
+        ]
+        if self._pinned_agent is not None and self._pinned_agent not in self._pin_candidates:
+            self._pinned_agent = None
+            self._open_holds.interrupt_all(NoServers("this client has moved to its first agent"))
 
-    def _anyone(self) -> list[Address]:
-        return list(dict.fromkeys([*self._given, *self._learned]))
+    def _all_addresses(self) -> list[Address]:
+        return list(dict.fromkeys([*self._configured_addresses, *self._discovered_servers]))
 
     def _route_to(self, datacenter: str) -> Route:
-        if self._no_servers:
-            raise ServersNeeded(self._no_servers)
-        return self._distant.to(datacenter) if datacenter else self._route
+        if self._no_servers_reason:
+            raise ServersNeeded(self._no_servers_reason)
+        return self._remote_routes.to(datacenter) if datacenter else self._route
 
     def _connect_to(self, datacenter: str) -> AbstractAsyncContextManager[quorum.Client[Any]]:
         async def open_stream(address: str) -> trio.abc.Stream:
-            there = parse_address(address)
-            if datacenter and there not in self._anyone():
+            target = parse_address(address)
+            if datacenter and target not in self._all_addresses():
                 raise NoPath(LEARNED_ADDRESS)
-            return await self._connections.open_stream(there, REGISTRY, datacenter)
+            return await self._connections.open_stream(target, REGISTRY, datacenter)
 
         def addresses() -> list[str]:
-            return [format_address(one) for one in self._anyone()]
+            return [format_address(one) for one in self._all_addresses()]
 
         return open_client(
             addresses,
             open_stream,
             self.servers.registry_type,
-            self._hold,
+            self._hold_timeout,
             self.random,
-            is_distant=bool(datacenter),
+            is_remote_datacenter=bool(datacenter),
             idle_timeout=IDLE_SECONDS,
         )
 
     async def _diagnose(self, datacenter: str) -> None:
         call = call_of(HomeRoute.diagnose, (), {}, "", datacenter)
-        await self._connections.send_to_any(self._anyone, call, 0.0)
+        await self._connections.send_to_any(self._all_addresses, call, 0.0)
 
-    async def _reach(
+    async def _find_reachable(
         self, addresses: Sequence[Address], seconds: float, *, in_order: bool = False
     ) -> Address:
         """Return an address that answers. If all refuse the handshake, do not try again."""
@@ -213,46 +223,51 @@ class RemoteAgent:
 
     async def _watch_agent(self) -> None:
         """Learn which servers there are, from a given agent or else from them, until cancelled."""
-        warned_of = ""
+        last_warning = ""
         while True:
             with trio.move_on_after(WATCH_SECONDS), suppress(NoServers):
                 # In order, so that an agent gets its clients back after a restart.
-                agent = await self._connections.reach(self._given, in_order=True)
+                agent = await self._connections.reach(self._configured_addresses, in_order=True)
                 await self._connections.wait_end(agent)
             self._demote_leaderless_agent()
             for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self.random):
                 try:
-                    await self._learn_servers(self._given)
+                    await self._discover_servers(self._configured_addresses)
                     break
                 except CatalogError as error:
-                    warned_of = _log_absence(error, warned_of)
+                    last_warning = _log_unreachable_agent(error, last_warning)
                 with suppress(CatalogError):  # the agent may be gone for good
-                    await self._learn_servers(self._learned)
+                    await self._discover_servers(self._discovered_servers)
                 await trio.sleep(IDLE_PAUSE_FACTOR * pause)
 
     def _demote_leaderless_agent(self) -> None:
         """Prefer the next given agent if the present one has no leader: it may be isolated."""
         if self._is_leaderless:
-            self._given, self._is_leaderless = [*self._given[1:], self._given[0]], False
+            self._configured_addresses, self._is_leaderless = (
+                [*self._configured_addresses[1:], self._configured_addresses[0]],
+                False,
+            )
 
-    async def _learn_servers(self, agents: Sequence[Address]) -> None:
+    async def _discover_servers(self, agents: Sequence[Address]) -> None:
         call = call_of(AgentControl.servers, (), {})
         try:
             found = await self._connections.send_to_any(lambda: agents, call, 0.0)
         except ServersNeeded as error:
-            self._no_servers = str(error)
+            self._no_servers_reason = str(error)
         except ProtocolError:
             pass  # a server of `open_replica` does not offer this
         else:
-            addresses, self._no_servers = [parse_address(one) for one in found], ""
-            self._learned = self.random.sample(addresses, len(addresses)) or self._learned
+            addresses, self._no_servers_reason = [parse_address(one) for one in found], ""
+            self._discovered_servers = (
+                self.random.sample(addresses, len(addresses)) or self._discovered_servers
+            )
 
 
-def _log_absence(error: CatalogError, warned_of: str) -> str:
+def _log_unreachable_agent(error: CatalogError, last_warning: str) -> str:
     """Warn once of an agent that is back in another cluster; return the last such warning."""
-    if not isinstance(error.__cause__, OtherCluster) or str(error) == warned_of:
+    if not isinstance(error.__cause__, OtherCluster) or str(error) == last_warning:
         log_event(DEBUG, "agent_silent", "the agent does not respond: %(error)s", error=str(error))
-        return warned_of
+        return last_warning
     text = (
         "%(error)s. This program stays with its cluster, so its services are not registered at "
         "this agent. Let the agent join that cluster again, or restart this program to use the "

@@ -15,7 +15,7 @@ from quorumkit._tasks.leased import LeaseHolder
 
 Renew: TypeAlias = Callable[[], Awaitable[object]]
 
-RETRY_SHARE: Final = 1 / 20
+RETRY_FRACTION: Final = 1 / 20
 """The part of the time to live after which a failed renewal is repeated."""
 PAUSE_SECONDS: Final = (0.05, 2.0)
 """The first and the longest pause between two attempts to get a lock or a row."""
@@ -38,15 +38,17 @@ def holder_for(
             log_event(INFO, "not_renewed", text, lease=name, error=str(error))
             raise
 
-    period, trusted_for, retry_after = renew_share * ttl, safe_share * ttl, RETRY_SHARE * ttl
+    period, trusted_for, retry_after = renew_share * ttl, safe_share * ttl, RETRY_FRACTION * ttl
     return LeaseHolder(request, sent, period, trusted_for, retry_after, (CatalogError,))
 
 
 async def release_soon(
-    release: Callable[[], Awaitable[None]], nursery: trio.Nursery, patience: float = RELEASE_SECONDS
+    release: Callable[[], Awaitable[None]],
+    nursery: trio.Nursery,
+    wait_seconds: float = RELEASE_SECONDS,
 ) -> None:
     """Release a lock or a row at the end of its block; if that takes long, in the background."""
-    with trio.move_on_after(patience, shield=True):
+    with trio.move_on_after(wait_seconds, shield=True):
         await release()
         return
     with suppress(RuntimeError):  # the client is closing, so the lease ends anyway

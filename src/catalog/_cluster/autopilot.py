@@ -139,9 +139,11 @@ def _remove_departed(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
 ) -> tuple[quorum.lowlevel.Members, str] | None:
     left = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
-    rest = without(members, *left)
-    if left and (rest.voters == members.voters or _is_safe(rest.voters, states)):
-        return rest, "; ".join(f"{name} has left: it is removed" for name in left)
+    remaining = without(members, *left)
+    if left and (
+        remaining.voters == members.voters or _has_healthy_majority(remaining.voters, states)
+    ):
+        return remaining, "; ".join(f"{name} has left: it is removed" for name in left)
     return None
 
 
@@ -157,8 +159,8 @@ def _remove_learners(
 def _promote(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[quorum.lowlevel.Members, str] | None:
-    may_exchange = config.remove_lost and len(members.voters) >= config.voters_min
-    lost = [name for name in members.voters if may_exchange and states[name].silent]
+    may_replace = config.remove_lost and len(members.voters) >= config.voters_min
+    lost = [name for name in members.voters if may_replace and states[name].silent]
     lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
     contacts = [states[name].contact for name in members.voters if not states[name].silent]
     stable_min = max([config.stable_seconds, *contacts])
@@ -170,7 +172,7 @@ def _promote(
         why = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
         if lost:
             promoted, why = without(promoted, lost[0]), f"{why} instead of {lost[0]}, which is lost"
-        if len(promoted.voters) <= SERVERS_MAX and _is_safe(promoted.voters, states):
+        if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return promoted, why
     return None
 
@@ -182,9 +184,11 @@ def _remove_dead_voters(
     if not (config.remove_lost and config.voters_min and surplus > 0):
         return None
     dead = [name for name in members.voters if states[name].is_dead_for(config.stable_seconds)]
-    rest = without(members, *dead[:surplus])
-    if dead and _is_safe(rest.voters, states):
-        return rest, "; ".join(f"{name} is lost: the voter is removed" for name in dead[:surplus])
+    remaining = without(members, *dead[:surplus])
+    if dead and _has_healthy_majority(remaining.voters, states):
+        return remaining, "; ".join(
+            f"{name} is lost: the voter is removed" for name in dead[:surplus]
+        )
     return None
 
 
@@ -198,7 +202,7 @@ def _add_learner(
     return None
 
 
-def _is_safe(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
+def _has_healthy_majority(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
     """Return whether a majority of these voters is healthy."""
     health = [states[name].healthy for name in voters]
     return 2 * sum(health) > len(health)

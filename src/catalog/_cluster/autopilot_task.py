@@ -44,7 +44,7 @@ CHANGE_SECONDS_MAX = 10.0
 TRANSFER_SECONDS_MAX = 5.0
 READY_SECONDS_MAX = 2.0
 """Limit for a server's answer to a question."""
-OBSTACLES_SECONDS = 5.0
+QUORUM_LOSS_CHECK_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
 NO_RESPONSE = "does not respond"
 
@@ -56,45 +56,45 @@ class Autopilot:
     _server: quorum.Server
     _agents: KnownAgents
     _connections: Connections
-    _own: AgentStatus
+    _own_status: AgentStatus
     active: Callable[[], Awaitable[ActiveAutopilotConfig]]
     """Returns the thresholds that are in use."""
     _tracker: HealthTracker = Factory(HealthTracker)
     _term: int = 0
     _begun: float = Factory(trio.current_time)
-    _changing: trio.Lock = Factory(trio.Lock)
-    _leader_lost: float | None = None
+    _change_lock: trio.Lock = Factory(trio.Lock)
+    _leader_lost_at: float | None = None
     """When this server last lost its leader; `None`: it has not had one."""
 
     def __attrs_post_init__(self) -> None:
-        self._server.amend_statistics = self._amend
+        self._server.amend_statistics = self._amend_statistics
 
     async def run(self) -> None:
         """Apply the rules until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow_leaders)
-            nursery.start_soon(self._report_obstacles)
+            nursery.start_soon(self._watch_leader_changes)
+            nursery.start_soon(self._log_quorum_loss)
             nursery.start_soon(self._ask_why_excluded)
             await repeat_while_leading(
                 self._server, self._converge, wait_change=self._agents.wait_change
             )
 
-    async def _follow_leaders(self) -> None:
+    async def _watch_leader_changes(self) -> None:
         seen = None
         with suppress(quorum.Stopped):
             while True:
                 had_leader = seen is not None and seen.leader is not None
                 seen = await self._server.wait_role_change(seen)
                 if had_leader and seen.leader is None:
-                    self._leader_lost = trio.current_time()
+                    self._leader_lost_at = trio.current_time()
 
-    async def _report_obstacles(self) -> None:
+    async def _log_quorum_loss(self) -> None:
         """Log a reason for a missing leader that only gossip shows: a majority has no data."""
         reported = ""
         while True:
-            with trio.move_on_after(OBSTACLES_SECONDS):
+            with trio.move_on_after(QUORUM_LOSS_CHECK_SECONDS):
                 await self._agents.wait_change()
-            if (obstacle := self._describe_loss()) and obstacle != reported:
+            if (obstacle := self._describe_quorum_loss()) and obstacle != reported:
                 text = "%(server)s reports that %(reason)s"
                 log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
             reported = obstacle
@@ -105,33 +105,33 @@ class Autopilot:
         The leader does not call instead, because then anybody could write to this server's log.
         """
         while True:
-            await trio.sleep(OBSTACLES_SECONDS)
+            await trio.sleep(QUORUM_LOSS_CHECK_SECONDS)
             me, reason = self._server.id, ""
             for name in list(self._agents.servers):
                 if self._server.leader is None and not reason and name != me:
-                    reason = await self._ask(name, AgentStatus.why_excluded, me) or ""
-            if reason and reason != self._own.last_exclusion:
+                    reason = await self._call_server(name, AgentStatus.why_excluded, me) or ""
+            if reason and reason != self._own_status.last_exclusion:
                 log_event(ERROR, "excluded", "the leader reports that %(reason)s", reason=reason)
-            self._own.last_exclusion = reason
+            self._own_status.last_exclusion = reason
 
     # For `catalog._cluster.operator`.
 
     async def remove(self, name: str) -> int:
         """Remove a server; return the index of the new configuration."""
         check_leader(self._server)
-        async with self._changing:
+        async with self._change_lock:
             members = self._members
             if name not in members.everyone:
                 raise ValueError(
                     f"no server in Raft's configuration is called {name!r}; there are: "
                     f"{', '.join(members.everyone)}"
                 )
-            rest = without(members, name)
-            if not rest.voters:
+            remaining = without(members, name)
+            if not remaining.voters:
                 raise ValueError(f"{name} is the only voter: a cluster has at least one")
             text = "%(server)s removes %(peer)s at the request of an operator"
             log_event(WARNING, "peer_removed", text, server=self._server.id, peer=name)
-            return await self._change(rest)
+            return await self._change_members(remaining)
 
     async def transfer(self, to: str | None = None) -> str:
         """Transfer leadership to another voter; return its name."""
@@ -168,7 +168,7 @@ class Autopilot:
         candidates = [
             (index, name)
             for name, index in statistics.match
-            if name in voters and name in self._agents.servers and name not in statistics.outvoted
+            if name in voters and name in self._agents.servers and name not in statistics.diverged
         ]
         return max(candidates)[1] if candidates else None
 
@@ -188,11 +188,11 @@ class Autopilot:
         # A server that is promoted during the measurement has answered as a learner, so it is not
         # counted as a healthy voter yet.
         measured = {*self._members.voters}
-        problems = await self._measure()
+        problems = await self._probe_servers()
         statistics = self._server.statistics()
         members = statistics.members
         servers = tuple(
-            self._describe(name, problem, statistics)
+            self._server_health(name, problem, statistics)
             for name, problem in problems.items()
             if name in members.everyone or self._is_alive(name)  # else it was removed
         )
@@ -207,7 +207,7 @@ class Autopilot:
             conflicting=self._agents.conflicting,
         )
 
-    def _describe(
+    def _server_health(
         self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
     ) -> ServerHealth:
         now, since = trio.current_time(), self._tracker.since(name)
@@ -216,7 +216,7 @@ class Autopilot:
         return ServerHealth(
             name=name,
             address=self._address(name),
-            standing=self._status(name).value,
+            standing=self._gossip_status(name).value,
             leader=name == statistics.leader,
             voter=statistics.members.is_voter(name),
             learner=name in statistics.members.learners,
@@ -235,19 +235,24 @@ class Autopilot:
         now = trio.current_time()
         if self._server.leader is not None:
             since = " that a majority confirms"
-        elif self._leader_lost is None:
+        elif self._leader_lost_at is None:
             since = f" since this one started {now - self._begun:.0f} s ago"
         else:
-            since = f" for {now - self._leader_lost:.0f} s"
-        voters, loss = self._members.voters, self._describe_loss() or self._own.exclusion
-        missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
+            since = f" for {now - self._leader_lost_at:.0f} s"
+        voters, loss = (
+            self._members.voters,
+            self._describe_quorum_loss() or self._own_status.exclusion,
+        )
+        missing = [f"{name} {why}" for name in voters if (why := self._why_cannot_vote(name))]
         return (
             f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
             f"{', '.join(missing) or 'all of them respond, so they should elect one soon'}"
             f"{loss and '; '}{loss}"
         )
 
-    def _amend(self, statistics: quorum.lowlevel.Statistics) -> quorum.lowlevel.Statistics:
+    def _amend_statistics(
+        self, statistics: quorum.lowlevel.Statistics
+    ) -> quorum.lowlevel.Statistics:
         """Add what `quorum.health` needs, and only the autopilot and gossip know."""
         members = statistics.members
         return evolve(
@@ -258,7 +263,7 @@ class Autopilot:
             removed=statistics.removed or self._agents.is_foreign(self._agents.me),
         )
 
-    def _describe_loss(self) -> str:
+    def _describe_quorum_loss(self) -> str:
         """Return the diagnosis and the remedy if a majority is lost, or ""."""
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
@@ -274,9 +279,9 @@ class Autopilot:
         )
         return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
 
-    def _absence(self, name: str) -> str:
+    def _why_cannot_vote(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
-        status = GossipStatus.ALIVE if name == self._server.id else self._status(name)
+        status = GossipStatus.ALIVE if name == self._server.id else self._gossip_status(name)
         match status:
             case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
                 return NO_RESPONSE if name in self._server.statistics().silent else ""
@@ -291,21 +296,21 @@ class Autopilot:
         """Make changes until none is needed; return the seconds until the next check."""
         while self._server.is_leader:
             config = (await self.active()).config
-            problems = await self._measure()
-            fit = await self._check_classes(problems)
-            async with self._changing:
-                decision = decide(self._members, self._states(problems, fit), config)
+            problems = await self._probe_servers()
+            compatible = await self._compatible_non_voters(problems)
+            async with self._change_lock:
+                decision = decide(self._members, self._server_states(problems, compatible), config)
                 if decision is None:
                     break
                 members, why = decision
                 removes = set(self._members.everyone) - set(members.everyone)
-                lost = any(self._status(name) is GossipStatus.LOST for name in removes)
+                lost = any(self._gossip_status(name) is GossipStatus.LOST for name in removes)
                 text = "autopilot: %(change)s"
                 log_event(WARNING if lost else INFO, "autopilot", text, change=why)
-                await self._change(members)
+                await self._change_members(members)
         return (await self.active()).config.interval
 
-    async def _measure(self) -> dict[str, str]:
+    async def _probe_servers(self) -> dict[str, str]:
         """Ask all servers whether they are ready; return the problem of each, or "", by name."""
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
@@ -313,7 +318,7 @@ class Autopilot:
         problems = dict.fromkeys(sorted({*members.everyone, *self._servers}), "")
 
         async def ask(name: str) -> None:
-            why = self._absence(name) or await self._ask_ready(name)
+            why = self._why_cannot_vote(name) or await self._probe_readiness(name)
             if name in members.voters or why != health.NO_VOTE:
                 problems[name] = why
 
@@ -326,56 +331,62 @@ class Autopilot:
         self._tracker.note(healthy, now=trio.current_time())
         return problems
 
-    async def _ask_ready(self, name: str) -> str:
+    async def _probe_readiness(self, name: str) -> str:
         if name == self._server.id:
-            return self._own.why_not_ready()
-        why = await self._ask(name, AgentStatus.ready, name)
+            return self._own_status.why_not_ready()
+        why = await self._call_server(name, AgentStatus.ready, name)
         return NO_RESPONSE if why is None else why
 
-    async def _ask(self, name: str, method: Method[..., T], *args: object) -> T | None:
+    async def _call_server(self, name: str, method: Method[..., T], *args: object) -> T | None:
         """Return the answer of another server; `None`: it gives none."""
         if (known := self._servers.get(name)) is not None:
             with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
                 return await self._connections.call(known.address, method, *args)
         return None
 
-    async def _check_classes(self, problems: Mapping[str, str]) -> set[str]:
+    async def _compatible_non_voters(self, problems: Mapping[str, str]) -> set[str]:
         """Return the servers without a vote that have each command of the voters.
 
         Any other would make the cluster refuse the commands that it lacks, even as a learner. It
         never gets the log that would stop it, so it asks for the reason.
         """
         statistics = self._server.statistics()
-        voters, required, fit = statistics.members.voters, set(self._own.command_names), set()
+        voters, required, compatible = (
+            statistics.members.voters,
+            set(self._own_status.command_names),
+            set(),
+        )
         new = [name for name, why in problems.items() if name not in voters and why != NO_RESPONSE]
         for name in statistics.other_releases if new else ():
-            if name in voters and (theirs := await self._ask(name, AgentStatus.commands)):
+            if name in voters and (theirs := await self._call_server(name, AgentStatus.commands)):
                 required.intersection_update(theirs)
         lacking = {}
         for name in filter(self._is_alive, new):
-            if (theirs := await self._ask(name, AgentStatus.commands)) is None:
+            if (theirs := await self._call_server(name, AgentStatus.commands)) is None:
                 continue
             if required.issubset(theirs):
-                fit.add(name)
+                compatible.add(name)
                 continue
-            text = lacking[name] = _describe_lack(name, required.difference(theirs))
-            if text != self._own.lacking.get(name):
+            text = lacking[name] = _describe_missing_commands(name, required.difference(theirs))
+            if text != self._own_status.lacking.get(name):
                 log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
-        self._own.lacking = lacking
-        return fit
+        self._own_status.lacking = lacking
+        return compatible
 
-    def _states(self, problems: Mapping[str, str], fit: set[str]) -> dict[str, ServerState]:
+    def _server_states(
+        self, problems: Mapping[str, str], compatible: set[str]
+    ) -> dict[str, ServerState]:
         now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
         contacts = dict(statistics.contacts)
         return {
             name: ServerState(
-                self._status(name),
+                self._gossip_status(name),
                 healthy=tracker.healthy(name),
                 stable=tracker.stable(name, now=now),
                 silent=name in statistics.silent,
                 contact=now - contacts.get(name, now),
                 responds=problems.get(name) != NO_RESPONSE,
-                lacks=name not in fit,
+                lacks=name not in compatible,
             )
             for name in sorted({*statistics.members.everyone, *self._servers})
         }
@@ -390,7 +401,7 @@ class Autopilot:
             if known.server and known.metadata.datacenter == datacenter
         }
 
-    def _status(self, name: str) -> GossipStatus:
+    def _gossip_status(self, name: str) -> GossipStatus:
         known = self._servers.get(name)
         if known is None:
             return GossipStatus.UNKNOWN
@@ -412,7 +423,7 @@ class Autopilot:
     def _members(self) -> quorum.lowlevel.Members:
         return self._server.statistics().members
 
-    async def _change(self, members: quorum.lowlevel.Members) -> int:
+    async def _change_members(self, members: quorum.lowlevel.Members) -> int:
         """Change the configuration; return the index of the new one."""
         expected = self._server.statistics().members_index
         try:
@@ -426,7 +437,7 @@ class Autopilot:
             ) from None
 
 
-def _describe_lack(name: str, commands: set[str]) -> str:
+def _describe_missing_commands(name: str, commands: set[str]) -> str:
     first, *others = sorted(commands)
     more = f" and {len(others)} more" if others else ""
     return (

@@ -40,17 +40,17 @@ JOIN_SECONDS: Final = 2.0
 """Pause between two attempts to join."""
 JOIN_SECONDS_MAX: Final = 15.0
 """Limit for one server's answer: it may have to wait for a leader first."""
-LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
+POLL_SECONDS, POLL_SECONDS_MAX = 0.05, 2.0
 """Pause between two requests for the Raft configuration, and the limit for an answer."""
 CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
-"""Pause between two calls to a sole founder that is gone (`call_founders`), and their timeout."""
+"""The interval and the timeout of `contact_bootstrap_servers`."""
 ANNOUNCE_SECONDS: Final = 1.0
 """Pause between two announcements of a recovery, and the limit for an answer."""
 ANNOUNCED_MAX: Final = 16
 """The number of agents that are told of a recovery at the same time."""
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
-FOUNDER_WARNING: Final = (
+BOOTSTRAP_MODE_WARNING: Final = (
     "%(server)s runs with bootstrap_expect=1, so it founds a second cluster if it returns without "
     "its data while the other servers cannot reach it: remove that setting, and name the others in "
     "its join"
@@ -62,42 +62,42 @@ class BootstrapTask:
     """Bootstraps a cluster or joins one."""
 
     _config: AgentConfig
-    _home: DataDirectory
+    _data_dir: DataDirectory
     _gossip: rumor.Agent
     _agents: KnownAgents
     _network: Network
-    _refusal: str = ""
+    _join_error: str = ""
     """The reason why the last request to join failed."""
-    _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
+    _logged_messages: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
 
     async def run(self, waiting: Callable[[str], None]) -> None:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
-        while (waits := await self._advance()) is not None:
-            self._log(waits.text, ERROR if waits.problem else INFO)
-            waiting((waits.servers and self._refusal) or waits.text)
-            if await self._join(waits.servers, waiting):
+        while (pending := await self._advance()) is not None:
+            self._log(pending.text, ERROR if pending.problem else INFO)
+            waiting((pending.servers and self._join_error) or pending.text)
+            if await self._join(pending.servers, waiting):
                 continue
-            with trio.move_on_after(JOIN_SECONDS if waits.servers else CALL_SECONDS):
+            with trio.move_on_after(JOIN_SECONDS if pending.servers else CALL_SECONDS):
                 await self._agents.wait_change()
 
     async def _advance(self) -> Pending | None:
         """Take the steps that are possible now; return what to wait for then."""
-        config, home = self._config, self._home
+        config, data_dir = self._config, self._data_dir
         while True:
             servers = [
                 known
                 for known in self._agents.known.values()
                 if known.server and known.metadata.datacenter == config.datacenter
             ]
-            state, waits = advance(
-                home.state,
+            state, pending = advance(
+                data_dir.state,
                 config.bootstrap_expect,
                 servers,
                 cluster_id=self._agents.identity.id,
                 expects_call=self._network.expects_call,
             )
-            if state == home.state:
-                return waits
+            if state == data_dir.state:
+                return pending
             await self._save(proposal=state.proposal, voters=state.voters, agreed=state.agreed)
             if names := ", ".join(state.voters):
                 step = "have agreed" if state.agreed else "are chosen"
@@ -118,7 +118,7 @@ class BootstrapTask:
                     )
             except (CatalogError, ValueError, trio.TooSlowError) as error:
                 why = str(error) or "it does not answer"
-                text = self._refusal = f"{name} does not admit {me.name} yet: {why}"
+                text = self._join_error = f"{name} does not admit {me.name} yet: {why}"
                 self._log(text, ERROR if isinstance(error, ValueError) else INFO)
                 waiting(text)
             else:
@@ -129,12 +129,12 @@ class BootstrapTask:
         return False
 
     async def _save(self, **changes: Any) -> None:
-        await self._home.remember(**changes)
-        await publish(self._gossip, self._agents, self._home.state)
+        await self._data_dir.remember(**changes)
+        await publish(self._gossip, self._agents, self._data_dir.state)
 
     def _log(self, text: str, level: int) -> None:
-        if text not in self._logged:
-            self._logged.append(text)
+        if text not in self._logged_messages:
+            self._logged_messages.append(text)
             log_event(level, "not_founded", "%(reason)s", reason=text)
 
 
@@ -163,32 +163,32 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
         await agents.wait_change()
 
 
-async def call_founders(
-    gossip: rumor.Agent, agents: KnownAgents, home: DataDirectory, server: Server
+async def contact_bootstrap_servers(
+    gossip: rumor.Agent, agents: KnownAgents, data_dir: DataDirectory, server: Server
 ) -> None:
-    """Keep calling each missing sole founder, so that it cannot bootstrap a second cluster.
+    """Keep contacting missing servers in bootstrap mode, so that none starts a second cluster.
 
     A server with `bootstrap_expect=1` would do so if it returned with an empty disk.
 
     Gossip itself tries failed members too rarely, and forgets them in a restart. The calls continue
-    until the founder takes part in Raft. That gossip shows it as alive is not enough, because it
+    until that server takes part in Raft. That gossip shows it as alive is not enough, because it
     may have refuted its failure without learning of any other member.
     """
     while True:
-        founders = _founders(home.state, agents)
-        if founders != home.state.founders:
-            for name in sorted(founders.keys() - home.state.founders.keys()):
-                log_event(WARNING, "lone_founder", FOUNDER_WARNING, server=name)
-            await home.remember(founders=founders)
+        addresses = _bootstrap_mode_servers(data_dir.state, agents)
+        if addresses != data_dir.state.founders:
+            for name in sorted(addresses.keys() - data_dir.state.founders.keys()):
+                log_event(WARNING, "lone_founder", BOOTSTRAP_MODE_WARNING, server=name)
+            await data_dir.remember(founders=addresses)
             continue
-        if not founders or not agents.me.alive:
+        if not addresses or not agents.me.alive:
             await agents.wait_change()
             continue
         statistics = server.statistics()
-        silent = founders.keys() - {server.id} if statistics.searching else statistics.silent
+        silent = addresses.keys() - {server.id} if statistics.searching else statistics.silent
         gone = {
             name: parse_address(address)
-            for name, address in founders.items()
+            for name, address in addresses.items()
             if name in silent or not (name in agents.servers and agents.known[name].metadata.agreed)
         }
         if gone:
@@ -200,8 +200,8 @@ async def call_founders(
         await trio.sleep(CALL_SECONDS)
 
 
-def _founders(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
-    """Return the addresses of the other sole founders; gossip overrides what was saved."""
+def _bootstrap_mode_servers(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
+    """Return the addresses of other servers in bootstrap mode; gossip overrides saved ones."""
     saved = [pair for pair in state.founders.items() if pair[0] not in agents.known]
     known = [
         (name, format_address(one.address))
@@ -250,8 +250,8 @@ async def wait_removed(name: str, agents: KnownAgents, connections: Connections)
     others = [address for other, address in agents.servers.items() if other != name]
     # Ask the others, because the removed server may never learn of it.
     for address in cycle(others):
-        with trio.move_on_after(LOOK_SECONDS_MAX), suppress(CatalogError):
+        with trio.move_on_after(POLL_SECONDS_MAX), suppress(CatalogError):
             report = await connections.call(address, Operator.peers)
             if name not in [peer.name for peer in report.peers]:
                 return
-        await trio.sleep(LOOK_SECONDS)
+        await trio.sleep(POLL_SECONDS)

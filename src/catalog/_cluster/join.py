@@ -54,7 +54,7 @@ async def join_cluster(
 
     """
     seeds: Sequence[rumor.Seed] = config.join if discover is None else (*config.join, discover)
-    give_up = trio.current_time() + config.retry_join
+    deadline = trio.current_time() + config.retry_join
     outage = Outage()
     while True:
         try:
@@ -79,7 +79,7 @@ async def join_cluster(
             raise StartError(text)
         where = ", ".join(map(seed_text, seeds))
         # Check again, because another agent may have joined this one meanwhile.
-        if trio.current_time() >= give_up and len(gossip.members) == 1:
+        if trio.current_time() >= deadline and len(gossip.members) == 1:
             raise StartError(
                 f"no agent answers at {where}: start an agent there first, and see that its "
                 f"cluster is {config.cluster!r} and its data centre {config.datacenter!r}, and "
@@ -94,7 +94,7 @@ async def join_cluster(
         await trio.sleep(RETRY_SECONDS)
 
 
-class CallScreen:
+class InboundGossipFilter:
     """Ignores gossip calls that name a cluster, until this agent knows the ID of its own cluster.
 
     Such a call may be meant for a former member of another cluster, which had this agent's name and
@@ -105,21 +105,21 @@ class CallScreen:
 
     def __init__(self, gossip: rumor.Agent, agents: KnownAgents) -> None:
         self.expects_call: Callable[[], bool] = lambda: False
-        """Returns true while calls are accepted anyway, as by a sole founder that has no data."""
+        """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
         self._gossip, self._agents = gossip, agents
-        self._called = trio.Event()
-        gossip.screen_calls(self._takes_call)
+        self._contacted = trio.Event()
+        gossip.screen_calls(self._accepts_inbound)
 
-    def _takes_call(self) -> bool:
-        self._called.set()
+    def _accepts_inbound(self) -> bool:
+        self._contacted.set()
         return self.expects_call()
 
     async def run(self) -> None:
         """Ask the fellow members after each call, until the ID is known."""
         agents = self._agents
         while not agents.identity.id:
-            await self._called.wait()
-            self._called = trio.Event()
+            await self._contacted.wait()
+            self._contacted = trio.Event()
             others = [one for one in agents.known.values() if one.alive and one is not agents.me]
             asked = [one for one in others if one.server] or others
             with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):

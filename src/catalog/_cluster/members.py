@@ -41,10 +41,10 @@ class KnownAgents:
         self._members: Mapping[str, rumor.Member] = {}
         """The members that were decoded last."""
         self._gossip = gossip
-        self._invalid: dict[str, int] = {}
+        self._invalid_members: dict[str, int] = {}
         """Members with invalid metadata, with the incarnation that was logged."""
         self._wakeup = trio.Event()
-        identity.on_change = self._sort_out
+        identity.on_change = self._classify_servers
         self.read()
 
     @property
@@ -86,41 +86,41 @@ class KnownAgents:
             return
         before, self._members = self._members, self._gossip.members
         changed = {name: one for name, one in self._members.items() if before.get(name) is not one}
-        news = {name: self._decode(one) for name, one in changed.items()}
+        updates = {name: self._decode(one) for name, one in changed.items()}
         if len(before) + sum(name not in before for name in changed) > len(self._members):
             for name in before.keys() - self._members.keys():  # gossip has forgotten it
-                news[name] = None
-                self._invalid.pop(name, None)
-        news = {name: one for name, one in news.items() if one != self.known.get(name)}
-        if news:
-            self.known = _updated(self.known, news)
+                updates[name] = None
+                self._invalid_members.pop(name, None)
+        updates = {name: one for name, one in updates.items() if one != self.known.get(name)}
+        if updates:
+            self.known = _with_updates(self.known, updates)
             present = {
-                name: one if one and _is_present(one) else None for name, one in news.items()
+                name: one if one and _is_present(one) else None for name, one in updates.items()
             }
-            self.present = _updated(self.present, present)
-            for cluster_id in sorted({one.metadata.cluster_id for one in news.values() if one}):
+            self.present = _with_updates(self.present, present)
+            for cluster_id in sorted({one.metadata.cluster_id for one in updates.values() if one}):
                 self.identity.learn(cluster_id)
-            self._sort_out()
+            self._classify_servers()
 
     def _decode(self, member: rumor.Member) -> KnownAgent | None:
         """Return a member as an agent; `None` if its metadata is invalid."""
         try:
             metadata = AgentMetadata.from_meta(member.meta)
         except ProtocolError as error:
-            if self._invalid.get(member.name) != member.incarnation:
+            if self._invalid_members.get(member.name) != member.incarnation:
                 text = "ignoring member %(member)r: %(error)s"
                 log_event(WARNING, "member_ignored", text, member=member.name, error=str(error))
-            self._invalid[member.name] = member.incarnation
+            self._invalid_members[member.name] = member.incarnation
             return None
         return KnownAgent(member.name, member.address, MEMBER_HEALTH[member.health], metadata)
 
-    def _sort_out(self) -> None:
+    def _classify_servers(self) -> None:
         """Update `servers` and `conflicting`, after the members or the cluster ID have changed."""
         # Gossip gets only the part of the ID that a recovery keeps. So the old servers stay in the
         # pool, and hear of the recovery.
         if self.identity.id:
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
-        living = [one for one in self.present.values() if one.server and one.alive]
+        alive_servers = [one for one in self.present.values() if one.server and one.alive]
         # Until gossip notices that a server has failed, another agent may have taken over its
         # address. If that agent forwards requests itself, they would go round in circles. So such
         # addresses are left out.
@@ -131,10 +131,10 @@ class KnownAgents:
         }
         self.servers = {
             one.name: one.address
-            for one in living
+            for one in alive_servers
             if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
         }
-        self.conflicting = tuple(one.name for one in living if self.is_foreign(one))
+        self.conflicting = tuple(one.name for one in alive_servers if self.is_foreign(one))
         self.advertise_access_control = any(
             one.metadata.access_control and one.health is not MemberHealth.LEFT
             for one in self.present.values()
@@ -147,15 +147,15 @@ def _is_present(agent: KnownAgent) -> bool:
     return agent.server or agent.health is not MemberHealth.LEFT
 
 
-def _updated(
-    agents: Mapping[str, KnownAgent], news: Mapping[str, KnownAgent | None]
+def _with_updates(
+    agents: Mapping[str, KnownAgent], updates: Mapping[str, KnownAgent | None]
 ) -> dict[str, KnownAgent]:
     """Return a sorted copy with some agents replaced, added or, for `None`, removed."""
     updated = dict(agents)
-    for name, agent in news.items():
+    for name, agent in updates.items():
         if agent is None:
             updated.pop(name, None)
         else:
             updated[name] = agent
-    has_new_names = any(agent and name not in agents for name, agent in news.items())
+    has_new_names = any(agent and name not in agents for name, agent in updates.items())
     return dict(sorted(updated.items())) if has_new_names else updated

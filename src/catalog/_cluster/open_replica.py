@@ -67,12 +67,12 @@ async def open_replica(
 
     """
     require_trio("catalog")
-    _check(config)
+    _check_config(config)
     check_protection(config)
     async with (
-        open_data_directory(config, OBJECT) as home,
+        open_data_directory(config, OBJECT) as data_dir,
         open_network(config, config.trust()) as network,
-        open_membership(config, network, home, random=Random(), kind=OBJECT) as membership,
+        open_membership(config, network, data_dir, random=Random(), kind=OBJECT) as membership,
         background_tasks() as nursery,
     ):
         await membership.join(discover)
@@ -130,7 +130,7 @@ def _allows_operator(state: quorum.Guarded, caller: str, host: str) -> bool:
         return False
 
 
-def _check(config: AgentConfig) -> None:
+def _check_config(config: AgentConfig) -> None:
     if not config.server:
         raise ConfigError(
             "a replica is a server: set server=True. Other processes use it by quorum.connect"

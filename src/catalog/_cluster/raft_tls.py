@@ -23,11 +23,11 @@ class ServersOnly(quorum.Tls):
 
     async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
         """See `quorum.Tls.dial`."""
-        return self._checked(await super().dial(stream, name))
+        return self._require_server_role(await super().dial(stream, name))
 
     async def accept(self, stream: trio.SocketStream) -> TlsStream:
         """See `quorum.Tls.accept`."""
-        return self._checked(await super().accept_client(stream))
+        return self._require_server_role(await super().accept_client(stream))
 
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
         """Accept a caller of `quorum.connect` only if it has one of the roles in `clients`."""
@@ -42,7 +42,7 @@ class ServersOnly(quorum.Tls):
         """Here the role decides, because servers are among the `clients` too."""
         return self.role not in names
 
-    def _checked(self, stream: TlsStream) -> TlsStream:
+    def _require_server_role(self, stream: TlsStream) -> TlsStream:
         try:
             check_names(stream, [self.role])
         except ProtocolError as error:

@@ -83,7 +83,7 @@ class RememberedMembers:
                 await gossip.rejoin(self.addresses)
 
     def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
-        """Prefer servers, living members, and those chosen before, so that writes are rare."""
+        """Prefer servers, live members, and those chosen before, so that writes are rare."""
         others = [
             one
             for one in agents.present.values()

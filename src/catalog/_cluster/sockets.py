@@ -28,11 +28,10 @@ from quorumkit._net.addresses import WILDCARDS, Address
 from quorumkit._tasks.nursery import background_tasks
 
 RAFT_CALL_FACTOR: Final = 4
-"""A sole founder waits this many times as long for a gossip call, while a Raft server is connecting
-to its port.
+"""In bootstrap mode, the wait for gossip grows by this factor while a Raft server is connecting.
 
-That server may belong to the founder's former cluster. If so, it soon notices that Raft does not
-answer, and calls by gossip (`call_founders`).
+That server may belong to our former cluster. If so, it soon notices that Raft does not
+answer, and calls by gossip (`contact_bootstrap_servers`).
 """
 
 
@@ -48,11 +47,11 @@ class SocketNetwork:
     config: AgentConfig
     trust: AnyTrust | None
     gossip: rumor.Agent | None = None
-    _gossip_began: float = 0.0
+    _gossip_started_at: float = 0.0
 
     @property
     def expects_call(self) -> bool:
-        """See `Network.expects_call`. These calls come from `call_founders`."""
+        """See `Network.expects_call`. These calls come from `contact_bootstrap_servers`."""
         config = self.config
         if config.data_dir is None or not parse_address(config.bind)[1]:
             # It has no disk to lose, or its port is random, so no server could call it.
@@ -60,12 +59,12 @@ class SocketNetwork:
         seconds = 2 * (config.raft.election_timeout + CALL_SECONDS)
         if quorum.net.MAGIC in self.listener.held:
             seconds *= RAFT_CALL_FACTOR
-        return trio.current_time() < self._gossip_began + seconds
+        return trio.current_time() < self._gossip_started_at + seconds
 
     @asynccontextmanager
     async def open_gossip(self, name: str, **settings: Any) -> AsyncIterator[rumor.Agent]:
         """See `Network.open_gossip`."""
-        self._gossip_began = trio.current_time()
+        self._gossip_started_at = trio.current_time()
         try:
             async with rumor.open_agent(
                 name,
@@ -104,7 +103,7 @@ class SocketNetwork:
             secret=trust.secret if isinstance(trust, SecretTrust) else None,
             bootstrap_wait=0,
         )
-        # Accept Raft connections only once the cluster ID is known. A founder learns that ID by
+        # Accept Raft connections only once the cluster ID is known. An initial voter learns it by
         # gossip, or from its own log.
         identity = self.connections.identity
         links.accepts_cluster = lambda theirs: bool(identity.id) and identity.accepts(theirs)
@@ -162,7 +161,7 @@ async def open_network(
         source = listener.address[0] if wan and listener.address[0] not in WILDCARDS else None
         network = SocketNetwork(
             listener=listener,
-            address=_advertised(listener, config.advertise_wan if wan else config.advertise),
+            address=_advertise_address(listener, config.advertise_wan if wan else config.advertise),
             connections=Connections(nursery, handshake, source=source),
             serving=Serving(handshake, config.connections_per_host_max),
             config=config,
@@ -171,7 +170,7 @@ async def open_network(
         yield network
 
 
-def _advertised(listener: SharedListener, address: str | None) -> Address:
+def _advertise_address(listener: SharedListener, address: str | None) -> Address:
     """Return the address for others; port 0 stands for the one at which the agent listens."""
     host, port = listener.address if address is None else parse_address(address)
     return host, port or listener.address[1]

@@ -27,7 +27,7 @@ class AgentStatus:
 
     _config: AgentConfig
     _agents: KnownAgents
-    _home: DataDirectory
+    _data_dir: DataDirectory
     state: quorum.Server | str = "the servers have not found each other yet"
     """The running Raft server, or the reason why it is not running."""
     command_names: tuple[str, ...] = ()
@@ -42,7 +42,7 @@ class AgentStatus:
     """The servers that the local autopilot refuses to admit, as `{name: reason}`."""
     last_exclusion: str = ""
     """The leader's most recent reason for not admitting this server."""
-    _started: float = Factory(trio.current_time)
+    _started_at: float = Factory(trio.current_time)
 
     @property
     def server(self) -> quorum.Server | None:
@@ -52,7 +52,7 @@ class AgentStatus:
     @property
     def uptime(self) -> float:
         """Seconds since this agent started."""
-        return trio.current_time() - self._started
+        return trio.current_time() - self._started_at
 
     @property
     def exclusion(self) -> str:
@@ -86,7 +86,7 @@ class AgentStatus:
             datacenter=config.datacenter,
             cluster=config.cluster,
             version=_version(),
-            epoch=self._home.state.cluster_id or self._agents.identity.id or None,
+            epoch=self._data_dir.state.cluster_id or self._agents.identity.id or None,
             members=sum(one.alive for one in known.values()),
             state=self.activity(),
             instance=self.instance,

@@ -11,7 +11,7 @@ from attrs import Attribute, field, frozen
 from attrs.validators import instance_of
 
 from catalog.errors import ConfigError
-from quorumkit._durable_files import fixed_path
+from quorumkit._durable_files import absolute_path
 
 POLICIES = ("allow", "deny")
 AUDIT_BYTES_MIN = 4096
@@ -27,7 +27,7 @@ def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> No
         raise ConfigError(f"acl {attribute.name} must be a text of at most 1024 characters")
 
 
-def _secret() -> Any:
+def _secret_field() -> Any:
     return field(default="", repr=False, validator=_check_secret)
 
 
@@ -41,7 +41,7 @@ def optional_path(value: Path | str | None) -> Path | None:
     """Convert a setting that names a file."""
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("the path of a file or directory is empty: give one, or omit the setting")
-    return None if value is None else fixed_path(value)
+    return None if value is None else absolute_path(value)
 
 
 @frozen(kw_only=True)
@@ -63,16 +63,16 @@ class AccessConfig:
     report_only: bool = field(default=False, validator=instance_of(bool))
     """Log requests that would be denied, but allow them. Tokens, policies and snapshots remain
     protected."""
-    initial_management: str = _secret()
+    initial_management: str = _secret_field()
     """Servers only: the secret of a management token, which the leader creates."""
-    agent: str = _secret()
+    agent: str = _secret_field()
     """The token that the agent uses to update its node and deregister services. Servers fall back
     to `initial_management` if neither this nor `default` is set."""
-    default: str = _secret()
+    default: str = _secret_field()
     """The token for HTTP and DNS requests that do not present one."""
-    dns: str = _secret()
+    dns: str = _secret_field()
     """The token for DNS queries. Falls back to `default`."""
-    agent_recovery: str = _secret()
+    agent_recovery: str = _secret_field()
     """A token that can manage this agent even when no server responds."""
     primary_datacenter: str = field(default="", validator=instance_of(str))
     """The data centre that owns the tokens and policies. If empty, this data centre keeps its

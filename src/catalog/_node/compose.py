@@ -30,7 +30,7 @@ async def compose(
     config: AgentConfig,
     registry: BaseRegistry,
     network: Network,
-    home: DataDirectory,
+    data_dir: DataDirectory,
     options: NodeOptions = NodeOptions(),  # noqa: B008 - a frozen value
     *,
     wan: Network | None = None,
@@ -60,7 +60,7 @@ async def compose(
         if wan is not None:
             pool = await stack.enter_async_context(open_pool(config, wan, random))
         membership = await stack.enter_async_context(
-            open_membership(config, network, home, random=random)
+            open_membership(config, network, data_dir, random=random)
         )
         exits = stack.enter_context(ExitStack())
         nursery = await stack.enter_async_context(background_tasks())

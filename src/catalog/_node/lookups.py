@@ -40,7 +40,7 @@ After one timeout lookups do not wait at all, until the servers answer again."""
 RETRY_SECONDS: Final = 1.0
 INDEX_MAX: Final = 2**53
 """A reader with a higher index has not got it from an agent."""
-REMEMBERED_MAX: Final = 1024
+CACHED_MAX: Final = 1024
 """Reads whose last result is kept, and lookups for which the servers' last answer is kept."""
 
 NOTHING: Final[Reply[Any]] = Reply(None, 0)
@@ -50,7 +50,7 @@ UNKNOWN: Final[Reply[Any]] = Reply(None, 0, partial=True)
 
 
 class Read(NamedTuple):
-    """The question of a caller. Equal reads share their results."""
+    """The parameters of a read. Equal reads share their results."""
 
     query: Callable[..., Reply[Any]]
     arguments: tuple[tuple[str, Any], ...]
@@ -67,7 +67,7 @@ class Read(NamedTuple):
         return self.query is Services.lookup
 
 
-class Shared(NamedTuple):
+class SharedResult(NamedTuple):
     """The last result of a read, with what it was made of."""
 
     raft: Reply[Any]
@@ -92,10 +92,10 @@ class Lookups:
         self.view = view
         """The gossip instances of all live agents."""
         self._servers, self._agents, self._nursery = servers, agents, nursery
-        self._shared: dict[Hashable, Shared] = {}
-        self._remembered: dict[Hashable, tuple[float, Reply[Any]]] = {}
+        self._shared_results: dict[Hashable, SharedResult] = {}
+        self._fallback_replies: dict[Hashable, tuple[float, Reply[Any]]] = {}
         """The servers' last answers about gossip services, with their times."""
-        self._unavailable: set[Consistency] = set()
+        self._unavailable_reads: set[Consistency] = set()
         """The kinds of reads that the servers do not answer at present."""
 
     @offered(any_datacenter=True)
@@ -115,7 +115,7 @@ class Lookups:
         """Return the instances of a service. With `near` or `node_meta`, no cache is used."""
         if near or node_meta:
             options = evolve_unchecked(options, max_age=None)
-        arguments = ("name", _checked(name)), ("near", near), _pairs(node_meta)
+        arguments = ("name", _validate_name(name)), ("near", near), _meta_pairs(node_meta)
         topic = "service", name.lower()
         read = Read(Services.lookup, arguments, topic, caller.token, replication, healthy, tag)
         reply = await self._read(read, options)
@@ -127,7 +127,7 @@ class Lookups:
     @needs()
     async def may_discover(self, caller: Caller, name: str) -> bool:
         """Return whether the caller may read a service on at least one node, present or future."""
-        return may_discover(caller, _checked(name))
+        return may_discover(caller, _validate_name(name))
 
     @offered(any_datacenter=True)
     @needs()
@@ -140,7 +140,7 @@ class Lookups:
         replication: str = "",
     ) -> Reply[Tags]:
         """Return the names of all services with their tags."""
-        read = Read(Services.names, (_pairs(node_meta),), SERVICES, caller.token, replication)
+        read = Read(Services.names, (_meta_pairs(node_meta),), SERVICES, caller.token, replication)
         reply = await self._read(read, options)
         tags = readable(reply.value, caller)
         return reply if len(tags) == len(reply.value) else evolve_unchecked(reply, value=tags)
@@ -161,7 +161,7 @@ class Lookups:
 
         Without `instances`, changes to instances do not wake a blocking query.
         """
-        arguments = ("instances", instances), ("near", near), _pairs(node_meta)
+        arguments = ("instances", instances), ("near", near), _meta_pairs(node_meta)
         read = Read(Services.nodes, arguments, EVERYTHING, caller.token, replication)
         return await self._read(read, options)
 
@@ -171,7 +171,7 @@ class Lookups:
         self, caller: Caller, name: str, options: ReadOptions = CURRENT, *, replication: str = ""
     ) -> Reply[NodeView | None]:
         """Return a node with its instances."""
-        arguments = (("name", _checked(name)),)
+        arguments = (("name", _validate_name(name)),)
         read = Read(Services.node, arguments, EVERYTHING, caller.token, replication)
         return await self._read(read, options)
 
@@ -188,7 +188,7 @@ class Lookups:
         replication: str = "",
     ) -> Reply[tuple[NodeCheck, ...]]:
         """Return the checks with a status (any, if `None`), sorted by node and ID."""
-        arguments = ("status", status), ("near", near), _pairs(node_meta)
+        arguments = ("status", status), ("near", near), _meta_pairs(node_meta)
         read = Read(Services.checks, arguments, EVERYTHING, caller.token, replication)
         return await self._read(read, options)
 
@@ -221,8 +221,8 @@ class Lookups:
                 if topic not in view.indexes:  # else its first instance has arrived meanwhile
                     raise
         if isinstance(options, Following):
-            return await self._follow_both(read, options)
-        return await self._from_both(read, options)
+            return await self._follow_raft_and_gossip(read, options)
+        return await self._read_raft_and_gossip(read, options)
 
     async def _from_servers(self, read: Read, options: ReadOptions) -> Reply[Any]:
         """Answer a read that concerns no gossip instance, which is the usual case."""
@@ -230,22 +230,24 @@ class Lookups:
         if not read.healthy and read.tag is None:
             return raft
         if options.after is None and options.max_age is None:  # nobody else gets this reply
-            return _selected(read, raft)
-        return self._share(read, raft, 0, _selected)
+            return _filter_instances(read, raft)
+        return self._shared_result(read, raft, 0, _filter_instances)
 
-    async def _from_both(self, read: Read, options: ReadOptions) -> Reply[Any]:
-        raft, after = await self._raft(read, options), options.after
+    async def _read_raft_and_gossip(self, read: Read, options: ReadOptions) -> Reply[Any]:
+        raft, after = await self._read_raft(read, options), options.after
         reply = self._result(read, raft)
         if after and after < INDEX_MAX and (reply.index - after) % FINGERPRINTS == 0:
             with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
                 raft = await self._wait_raft(read, evolve_unchecked(options, after=raft.index))
-            reply = self._result(read, self._common(read, raft) if changed.cancel_called else raft)
-        return _not_before(reply, after)
+            reply = self._result(
+                read, self._shared_raft_reply(read, raft) if changed.cancel_called else raft
+            )
+        return _with_min_index(reply, after)
 
-    async def _follow_both(self, read: Read, options: Following) -> Reply[Any]:
-        """Like `_from_both`, but do not wait through an outage of the servers."""
-        raft, after = await self._raft(read, STALE), options.after
-        reply = _not_before(self._result(read, raft), after)
+    async def _follow_raft_and_gossip(self, read: Read, options: Following) -> Reply[Any]:
+        """Like `_read_raft_and_gossip`, but do not wait through an outage of the servers."""
+        raft, after = await self._read_raft(read, STALE), options.after
+        reply = _with_min_index(self._result(read, raft), after)
         if reply.index != after or not (reply.known_leader and options.is_known(reply)):
             return reply
         known = raft.value
@@ -253,13 +255,13 @@ class Lookups:
         with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
             if self._is_local(read):
                 await trio.sleep_forever()
-            raft = await self._ask(read, of_raft)
-        raft = self._common(read, raft) if changed.cancel_called else raft
-        return _not_before(self._result(read, raft), after)
+            raft = await self._query_and_cache(read, of_raft)
+        raft = self._shared_raft_reply(read, raft) if changed.cancel_called else raft
+        return _with_min_index(self._result(read, raft), after)
 
     def _result(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
         """Return both parts together; raise `NoServers` if that would mislead the reader."""
-        reply = self._share(read, raft, self.view.index(read.topic), self._merged)
+        reply = self._shared_result(read, raft, self.view.index(read.topic), self._merge)
         if self.view.partial and self._is_local(read):
             why = "this agent has reached none of the others since its start"
         elif raft.partial or (raft.cached and not raft.known_leader and not self._has_gossip(read)):
@@ -271,7 +273,7 @@ class Lookups:
             return evolve_unchecked(reply, known_leader=False, partial=True)
         raise NoServers(f"the result is not known, because {why}; try again later")
 
-    def _merged(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
+    def _merge(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
         arguments, index = dict(read.arguments), self.view.index(read.topic)
         gossip = FINDERS[read.query](self.view, **arguments)
         value = union(raft.value, gossip, near=arguments.get("near", ""))
@@ -281,9 +283,9 @@ class Lookups:
         if not read.is_lookup:
             return evolve_unchecked(raft, value=value, index=index)
         view = View(index, value.name, value.instances)
-        return _selected(read, evolve_unchecked(raft, value=view, index=index))
+        return _filter_instances(read, evolve_unchecked(raft, value=view, index=index))
 
-    def _share(
+    def _shared_result(
         self,
         read: Read,
         raft: Reply[Any],
@@ -291,14 +293,14 @@ class Lookups:
         make: Callable[[Read, Reply[Any]], Reply[Any]],
     ) -> Reply[Any]:
         """Make a result only once for all readers, as long as both of its parts stay the same."""
-        last = self._shared.get(read)
+        last = self._shared_results.get(read)
         if last is not None and last.gossip_index == gossip_index:
             if last.raft is raft:
                 return last.reply
             if last.raft.value is raft.value and last.raft.index == raft.index:
                 return evolve_unchecked(raft, value=last.reply.value, index=last.reply.index)
         reply = make(read, raft)
-        _remember(self._shared, read, Shared(raft, gossip_index, reply))
+        _cache_put(self._shared_results, read, SharedResult(raft, gossip_index, reply))
         return reply
 
     def _is_local(self, read: Read) -> bool:
@@ -310,7 +312,7 @@ class Lookups:
 
     # The servers' part.
 
-    async def _raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
+    async def _read_raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
         """Return the servers' part as it is now, or as far as it is known."""
         if self._is_local(read):
             await trio.lowlevel.checkpoint()
@@ -319,18 +321,18 @@ class Lookups:
         if options.after is not None:
             at_once = evolve_unchecked(at_once, max_age=None)
         if not read.is_lookup:
-            return await self._ask(read, at_once)
+            return await self._query_and_cache(read, at_once)
         if options.after is None and not self._has_gossip(read):
             with self.view.until_change(read.topic):
-                return await self._ask(read, at_once)  # as for any other Raft service
-        if mode not in self._unavailable and self._agents.servers:
+                return await self._query_and_cache(read, at_once)  # as for any other Raft service
+        if mode not in self._unavailable_reads and self._agents.servers:
             with suppress(Unavailable), trio.move_on_after(SERVERS_SECONDS[mode]):
-                return await self._ask(read, at_once)
-        if mode not in self._unavailable:
-            self._unavailable.add(mode)
+                return await self._query_and_cache(read, at_once)
+        if mode not in self._unavailable_reads:
+            self._unavailable_reads.add(mode)
             self._nursery.start_soon(self._wait_available, read, mode)
         now = trio.current_time()
-        then, last = self._remembered.get((read.arguments, read.token), (now, UNKNOWN))
+        then, last = self._fallback_replies.get((read.arguments, read.token), (now, UNKNOWN))
         return evolve_unchecked(last, age=last.age + now - then, known_leader=False, cached=True)
 
     async def _wait_raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
@@ -339,15 +341,15 @@ class Lookups:
             await trio.sleep_forever()
         while True:
             with suppress(Unavailable):
-                return await self._ask(read, options)
+                return await self._query_and_cache(read, options)
             await trio.sleep(RETRY_SECONDS)
 
     async def _wait_available(self, read: Read, mode: Consistency) -> None:
         with suppress(CatalogError, ValueError):  # a refusal is an answer, too
             await self._wait_raft(read, ReadOptions(mode))
-        self._unavailable.discard(mode)
+        self._unavailable_reads.discard(mode)
 
-    def _common(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
+    def _shared_raft_reply(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
         """Return a waiting reader's part of the servers as the one object that all others get."""
         if self._is_local(read):
             return raft
@@ -356,15 +358,15 @@ class Lookups:
             last = copy.reply if copy.connected else None
         return last if last is not None and last.index == raft.index else raft
 
-    async def _ask(self, read: Read, options: ReadOptions) -> Reply[Any]:
+    async def _query_and_cache(self, read: Read, options: ReadOptions) -> Reply[Any]:
         """Ask the servers, and remember their answer for an outage."""
         reply = await self._query(read, options)
         if read.is_lookup:
             key = read.arguments, read.token
-            _, last = self._remembered.get(key, (0.0, UNKNOWN))
+            _, last = self._fallback_replies.get(key, (0.0, UNKNOWN))
             if last.value and last.value.instances and not reply.value.instances:
                 self.view.touch({read.topic: 0})  # the index loses the servers' part
-            _remember(self._remembered, key, (trio.current_time(), reply))
+            _cache_put(self._fallback_replies, key, (trio.current_time(), reply))
         return reply
 
     async def _query(self, read: Read, options: ReadOptions) -> Reply[Any]:
@@ -372,31 +374,31 @@ class Lookups:
         return await servers.query(options, read.query, **dict(read.arguments))
 
 
-def _checked(name: str) -> str:
+def _validate_name(name: str) -> str:
     if not 0 < len(name) <= NAME_CHARS_MAX:
         raise ValueError(f"a name must have 1 to {NAME_CHARS_MAX} characters, not {name[:300]!r}")
     return name
 
 
-def _pairs(node_meta: Mapping[str, str] | None) -> tuple[str, Pairs]:
+def _meta_pairs(node_meta: Mapping[str, str] | None) -> tuple[str, Pairs]:
     """Return the argument `node_meta` of a query."""
     return "node_meta", tuple(sorted(node_meta.items())) if node_meta else ()
 
 
-def _selected(read: Read, reply: Reply[View]) -> Reply[View]:
+def _filter_instances(read: Read, reply: Reply[View]) -> Reply[View]:
     view = reply.value.select(healthy=read.healthy, tag=read.tag)
     return reply if view is reply.value else evolve_unchecked(reply, value=view)
 
 
-def _remember(values: dict[Hashable, Any], key: Hashable, value: object) -> None:
+def _cache_put(values: dict[Hashable, Any], key: Hashable, value: object) -> None:
     """Store a value, and forget the oldest one if there are too many."""
     values.pop(key, None)
     values[key] = value
-    if len(values) > REMEMBERED_MAX:
+    if len(values) > CACHED_MAX:
         del values[next(iter(values))]
 
 
-def _not_before(reply: Reply[Any], after: int | None) -> Reply[Any]:
+def _with_min_index(reply: Reply[Any], after: int | None) -> Reply[Any]:
     """Raise the index to that which another agent gave the reader; its fingerprint stays."""
     if after is None or not reply.index < after < INDEX_MAX:
         return reply

@@ -80,7 +80,7 @@ def reconcile(
     for name in sorted(nodes.keys() | members.keys()):
         view, member = nodes.get(name), members.get(name)
         if member is not None and (member.health.alive or name == leader):
-            if view is None or not _agrees(view, member):
+            if view is None or not _is_in_sync(view, member):
                 living.append((Services.register_agent, member.node, member.service))
         elif view is None or name == leader:
             continue  # an unknown node stays unregistered
@@ -92,6 +92,6 @@ def reconcile(
     return gone, living
 
 
-def _agrees(view: NodeView, member: MemberView) -> bool:
+def _is_in_sync(view: NodeView, member: MemberView) -> bool:
     services = (None, *(one.service for one in view.instances))
     return view.node == member.node and view.health == ALIVE and member.service in services

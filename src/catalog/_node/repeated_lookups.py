@@ -22,7 +22,7 @@ REPLIES_MAX: Final = 1024
 """The number of cached replies. The cache is emptied when it is full."""
 
 
-class RepeatedLookups:
+class LookupCache:
     """A cache in front of `Offers.answer`, for linearizable lookups of Raft services."""
 
     def __init__(

@@ -50,7 +50,7 @@ class HomeRoute(Route):
         self._server, self._random = server, random
         connect = partial(
             open_client,
-            lambda: [format_address(one) for one in self._others()],
+            lambda: [format_address(one) for one in self._other_servers()],
             lambda address: self._connections.open_stream(parse_address(address), REGISTRY),
             registry_type,
             self._config.hold,
@@ -72,7 +72,7 @@ class HomeRoute(Route):
         while self._config.server and not self.is_closed:
             if (replica := self._replica(stale=stale)) is not None:
                 return replica
-            if (self._server() is None and self._others()) or self._is_behind():
+            if (self._server() is None and self._other_servers()) or self._is_behind():
                 break
             if trio.current_time() >= deadline:
                 raise await self.explain(Unavailable("this server is still starting"))
@@ -92,7 +92,7 @@ class HomeRoute(Route):
             before = self._replica(stale=False)
             await trio.sleep(CHOICE_SECONDS)
             if self._replica(stale=False) is not before:
-                self.watches.send_away(Unavailable("another server is a better choice now"))
+                self.watches.interrupt_all(Unavailable("another server is a better choice now"))
 
     @offered(to_anyone=True, any_datacenter=True)
     async def diagnose(self, _caller: Caller) -> None:
@@ -101,11 +101,11 @@ class HomeRoute(Route):
         if (server := self._server()) is not None:
             if problem := server.problem():
                 raise NoLeader(problem)
-        elif self._config.server and not self._others():
+        elif self._config.server and not self._other_servers():
             raise NoLeader(self._status.activity())
         else:
             await self._connections.send_to_any(
-                self._others, call_of(HomeRoute.diagnose, (), {}), 0.0
+                self._other_servers, call_of(HomeRoute.diagnose, (), {}), 0.0
             )
 
     async def serve_client(self, accept: Accept, *, for_program: bool) -> None:
@@ -115,17 +115,17 @@ class HomeRoute(Route):
                 await server.serve_client(await accept())
         elif self._config.server:
             raise NoLeader(self._status.activity() if server is None else server.problem())
-        elif others := self._others():
+        elif others := self._other_servers():
             address = self._random.choice(others)
-            far = await self._connections.open_stream(address, REGISTRY, relayed=for_program)
-            async with far:
-                await join_streams(await accept(), far)
+            upstream = await self._connections.open_stream(address, REGISTRY, relayed=for_program)
+            async with upstream:
+                await join_streams(await accept(), upstream)
         else:
             raise Unreachable(NO_SERVER)
 
-    def _unexplained(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> CatalogError:
         """A server that has a leader again had none during the call."""
-        return NoLeader(error.reason) if self._server() else super()._unexplained(error)
+        return NoLeader(error.reason) if self._server() else super()._fallback_error(error)
 
     def _replica(self, *, stale: bool) -> quorum.Replica[Any] | None:
         server = self._server()
@@ -137,9 +137,9 @@ class HomeRoute(Route):
     def _is_behind(self) -> bool:
         """Return true if the server here is behind, and there are others to ask."""
         server = self._server()
-        return server is not None and server.is_behind and bool(self._others())
+        return server is not None and server.is_behind and bool(self._other_servers())
 
-    def _others(self) -> list[Address]:
+    def _other_servers(self) -> list[Address]:
         """Return the other servers that take part in Raft, or else those that can say why not."""
         agents = self._agents
         return agents.bootstrapped or ([] if self._config.server else [*agents.servers.values()])

@@ -17,7 +17,7 @@ from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog._cluster.membership import FormedServer, Membership
 from catalog._log import log_event
 from catalog._rpc.slots import Slots
-from catalog._servers.copies import Copies
+from catalog._servers.copies import QueryCache
 from catalog._servers.route import Handle, Route
 from catalog._servers.servers import Servers, nothing
 from catalog.errors import CatalogError, NoLeader, Unavailable
@@ -26,14 +26,14 @@ CLIENTS_MAX: Final = 2048
 """Connections of agents and programs to the replica. `quorum` accepts no more than this."""
 FAULT_SECONDS: Final = 5.0
 """The pause after an unexpected error in an application's work for the leader."""
-LOOK_SECONDS: Final = 0.5
+LAG_CHECK_SECONDS: Final = 0.5
 """The pause between two checks whether the replica is behind."""
 BEHIND_SECONDS: Final = 3.0
 BEHIND_ELECTION_TIMEOUTS: Final = 3
 """A replica is behind if it was not current for both times, so an ordinary election is no lag."""
 
-DOUBTFUL_LOOKS: Final = 3
-"""So many checks must have found the lag before. After a pause of this process, such as a garbage
+LAG_CHECKS_MIN: Final = 3
+"""The number of checks that must detect the lag. After a pause of this process, such as a garbage
 collection, they give the replica the time to confirm that it is current."""
 
 
@@ -53,7 +53,7 @@ class RunningServer:
         self.nursery: trio.Nursery = nursery
         route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
         self.servers: Servers = Servers(
-            lambda _: route, Copies(nursery.start_soon), registry_type, None
+            lambda _: route, QueryCache(nursery.start_soon), registry_type, None
         )
         """Calls this replica with the server's own authority, which needs no token."""
         full = f"server {self.raft.id} has {CLIENTS_MAX} clients already"
@@ -66,8 +66,8 @@ class RunningServer:
         stalled."""
         self._config, self._agents = membership.config, membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
-        self._started, self._current_at = trio.current_time(), -inf
-        nursery.start_soon(self._notice_lag)
+        self._started_at, self._current_at = trio.current_time(), -inf
+        nursery.start_soon(self._monitor_lag)
 
     @property
     def age(self) -> float:
@@ -82,7 +82,7 @@ class RunningServer:
     @property
     def knows_all_members(self) -> bool:
         """False during the server's first minute, when gossip may not know all live members."""
-        return self._clock.current_time() - self._started >= GRACE_SECONDS
+        return self._clock.current_time() - self._started_at >= GRACE_SECONDS
 
     def begin_serving(self) -> None:
         """Let users call this server from now on."""
@@ -134,31 +134,33 @@ class RunningServer:
 
         """
         wait_change = wait_change or self._agents.wait_change
-        survive = partial(_survive, work)
+        survive = partial(_run_logging_errors, work)
         await repeat_while_leading(self.raft, survive, wait_change=wait_change)
 
     def repeat_work(self) -> None:
         """Trigger the leader's work, as a membership change does."""
         self._agents.wake()
 
-    async def _notice_lag(self) -> None:
+    async def _monitor_lag(self) -> None:
         limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
-        doubts = 0
+        lagging_checks = 0
         while True:
             is_unusable = self.raft.statistics().removed
-            with trio.move_on_after(LOOK_SECONDS), suppress(quorum.Stopped):
+            with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
                 try:
-                    _, age = await self.replica.look_with_age(nothing)
+                    _, age = await self.replica.read_stale_with_age(nothing)
                     self._current_at = trio.current_time() - age
-                except quorum.errors.StateDiffers:
+                except quorum.errors.StateDiverged:
                     is_unusable, self._current_at = True, -inf
-            lag = min(self.age, trio.current_time() - self._started)
-            is_late = lag >= limit and doubts >= DOUBTFUL_LOOKS
-            doubts = doubts + 1 if lag >= limit - DOUBTFUL_LOOKS * LOOK_SECONDS else 0
+            lag = min(self.age, trio.current_time() - self._started_at)
+            is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
+            lagging_checks = (
+                lagging_checks + 1 if lag >= limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS else 0
+            )
             if self.is_behind != (is_unusable or is_late):
                 self.is_behind = not self.is_behind
                 self._log_lag()
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(LAG_CHECK_SECONDS)
 
     def _log_lag(self) -> None:
         text = (
@@ -184,11 +186,11 @@ class _ReplicaRoute(Route):
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
         return self._replica
 
-    def _unexplained(self, error: Unavailable) -> CatalogError:  # noqa: ARG002 - see `Route`
+    def _fallback_error(self, error: Unavailable) -> CatalogError:  # noqa: ARG002 - see `Route`
         return NoLeader(self._outage())
 
 
-async def _survive(work: Callable[[], Awaitable[float | None]]) -> float:
+async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> float:
     """Run the leader's work. A fault in it would otherwise end one leader after the other."""
     try:
         seconds = await work()

@@ -75,14 +75,14 @@ class Coordinates:
 
     def _needs_to_find(self, node: str) -> list[Need]:
         """A hidden node must not look like one without a coordinate."""
-        return [Need("node", READ, registry().services._spelling(node))] if node else []  # noqa: SLF001 - hidden from clients
+        return [Need("node", READ, registry().services._stored_node_name(node))] if node else []  # noqa: SLF001 - hidden from clients
 
     @needs(_needs_to_find)
     def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
         """Return the coordinates of one node, or of all nodes sorted by name."""
         if not node:
             return reply(tuple(self.rows.scan().values()), index_of(TOPIC))
-        found = self.rows.get(registry().services._spelling(node))  # noqa: SLF001 - hidden from clients
+        found = self.rows.get(registry().services._stored_node_name(node))  # noqa: SLF001 - hidden from clients
         return reply(() if found is None else (found,), index_of(TOPIC))
 
     def _needs_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:

@@ -20,9 +20,11 @@ from catalog._callers import needs
 from catalog._registry.calls import now, registry
 from quorum.batteries import Table
 
-GRAVES: Final = 1024
-"""Topics that have ended share so many indexes, so that they need no memory of their own. The end
-of one wakes the readers of one in so many other missing topics."""
+TOMBSTONE_BUCKETS: Final = 1024
+"""The number of indexes that deleted topics share, so that they need no memory of their own.
+
+A deletion also wakes the readers of the other missing topics in its bucket.
+"""
 
 ANYTHING: Final = ""
 """The topic of all changes."""
@@ -65,16 +67,16 @@ def note_end(topic: str) -> None:
     """Note that the running command has removed the last row of a topic."""
     indexes: Indexes = registry().indexes
     indexes.changed.pop(topic)
-    indexes.ended.put(_grave_of(topic), now().index)
+    indexes.ended.put(_tombstone_bucket(topic), now().index)
     note_change()
 
 
 def index_of(topic: str) -> int:
     """Return the index of a topic's last change. It never decreases, even if it is removed."""
     indexes: Indexes = registry().indexes
-    index = indexes.changed.get(topic) or indexes.ended.get(_grave_of(topic)) or 1
+    index = indexes.changed.get(topic) or indexes.ended.get(_tombstone_bucket(topic)) or 1
     return max(index, indexes.floors.get("recovery") or 1)
 
 
-def _grave_of(topic: str) -> int:
-    return crc32(topic.encode()) % GRAVES
+def _tombstone_bucket(topic: str) -> int:
+    return crc32(topic.encode()) % TOMBSTONE_BUCKETS

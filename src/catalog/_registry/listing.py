@@ -39,7 +39,7 @@ class TableSummary:
     """The fields of its rows."""
 
 
-class _Found(NamedTuple):
+class _TableInfo(NamedTuple):
     name: str
     owner: type
     row_type: Any
@@ -75,19 +75,19 @@ class TableListing:
         }
 
 
-def _tables_of(part: object, prefix: str = "") -> Iterator[_Found]:
+def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
     kind = type(part)
     if kind.__module__.startswith(("catalog.", "quorum.")) or getattr(kind, "is_built_in", False):
         return
     for name in _fields_of(kind):
         if isinstance(value := getattr(part, name), Table | KeptTable):
             *_, row_type = Any, *get_args(get_type_hints(kind)[name])
-            yield _Found(prefix + name, kind, row_type, value)
+            yield _TableInfo(prefix + name, kind, row_type, value)
         else:
             yield from _tables_of(value, f"{prefix}{name}.")
 
 
-def _visible_rows(found: _Found) -> dict[Any, Any] | None:
+def _visible_rows(found: _TableInfo) -> dict[Any, Any] | None:
     """Return the rows that the caller may read; `None` if it may not even know of the table."""
     reader, rows = caller(), found.table.scan()
     if reader.may(MANAGE):

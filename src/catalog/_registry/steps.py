@@ -49,9 +49,9 @@ class _Step:
         """Carry out the step, or raise `Refused`."""
         method, part, arguments = self._call()
         method(part, **arguments)
-        return self._written()
+        return self._written_values()
 
-    def _written(self) -> tuple[Value, ...]:
+    def _written_values(self) -> tuple[Value, ...]:
         return ()
 
     def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
@@ -89,7 +89,7 @@ class _KeyStep(_Step):
         entry: KeyValue | None = registry().keys.entries.get(self.key)
         return entry
 
-    def _written(self) -> tuple[Value, ...]:
+    def _written_values(self) -> tuple[Value, ...]:
         return () if (entry := self._entry()) is None else (evolve_unchecked(entry, value=b""),)
 
 
@@ -189,7 +189,7 @@ class ExpectIndex(_KeyRead):
     def run(self) -> tuple[Value, ...]:
         """Compare the index."""
         check_cas(self.index, self._entry(), "key %r", self.key)
-        return self._written()
+        return self._written_values()
 
 
 @frozen
@@ -201,7 +201,7 @@ class ExpectHolder(_KeyRead):
     def run(self) -> tuple[Value, ...]:
         """Compare the holder."""
         require_holder(self.key, self._entry(), self.session)
-        return self._written()
+        return self._written_values()
 
 
 @frozen
@@ -251,7 +251,7 @@ class RegisterNode(_CatalogWrite):
     update: bool = field(default=True, kw_only=True)
     keep_identity: bool = field(default=False, kw_only=True)
 
-    def _written(self) -> tuple[Value, ...]:
+    def _written_values(self) -> tuple[Value, ...]:
         return (registry().services.read_node(self.node.name),)
 
 
@@ -277,7 +277,7 @@ class RegisterService(_CatalogWrite):
     service: Service = field(validator=[instance_of(Service), _check_raft])
     keep_checks: bool = field(default=False, kw_only=True)
 
-    def _written(self) -> tuple[Value, ...]:
+    def _written_values(self) -> tuple[Value, ...]:
         return (registry().services.read_instance(self.node, self.service.id),)
 
 
@@ -312,7 +312,7 @@ class RegisterCheck(_CatalogWrite):
                     return [need_to_change(self.node, step.service.name)]
         return wanted
 
-    def _written(self) -> tuple[Value, ...]:
+    def _written_values(self) -> tuple[Value, ...]:
         return (registry().services.read_check(self.node, self.check.id),)
 
 

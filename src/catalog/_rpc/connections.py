@@ -25,7 +25,7 @@ from catalog._rpc import codec
 from catalog._rpc.channel import (
     CALL,
     CANCEL,
-    DIFFERENCE,
+    DELTA,
     FAILURE,
     FAULTS,
     HELLO,
@@ -33,14 +33,14 @@ from catalog._rpc.channel import (
     Frame,
     FrameStream,
 )
-from catalog._rpc.differences import ReceivedLookups
+from catalog._rpc.deltas import ReceivedLookups
 from catalog._rpc.errors import ConnectionLost, Unreachable, error_of
 from catalog._rpc.handshake import CALLS, Handshake, Hello
 from catalog._rpc.identity import ClusterIdentity
 from catalog._rpc.offers import AgentCall, Method, call_of
 from catalog.errors import CatalogError, NoServers
-from quorumkit._dialler import DialError, Dialler, on_trio
-from quorumkit._dialler.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._dialer import Dialer, DialError, on_trio
+from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
 from quorumkit._errors import first_error, reason_of
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._system import close_in_children, keep_alive
@@ -51,14 +51,14 @@ T = TypeVar("T")
 
 DIAL_SECONDS_MAX: Final = 3.0
 """The limit for connecting, including the handshake, but not the lookup of a name."""
-DIALLERS_MAX: Final = 1024
+DIALERS_MAX: Final = 1024
 """Addresses for which the last good answer of the name service is kept."""
 IDLE_SECONDS_MAX: Final = 60.0
 """An idle connection is closed after this time, which is well before the other end does that."""
 PING_SECONDS: Final = 2.0
 """The time between two pings while an answer is pending, and the agent sends nothing."""
 PINGS_MAX: Final = 3
-"""A connection ends after so many pings without any data. A paused process sends none."""
+"""A connection is closed after this many pings without any data. A paused process sends none."""
 SILENCE_SECONDS_MAX: Final = (PINGS_MAX + 2) * PING_SECONDS + 1.0
 """A call to a silent agent fails within this time, which includes a second for network latency."""
 LATE_SECONDS: Final = 0.5
@@ -70,13 +70,13 @@ NO_SERVER: Final = (
 
 
 @define(eq=False)
-class _Pending:
+class _PendingCall:
     ended: trio.Event = Factory(trio.Event)
     answer: Frame | Reply[Any] | None = None
 
 
 @define(eq=False)
-class _Attempt:
+class _DialAttempt:
     """An attempt to connect, which all callers share."""
 
     has_ended: bool = False
@@ -90,9 +90,9 @@ class Connection:
         self, stream: trio.abc.Stream, address: str, identity: ClusterIdentity, cluster_id: str
     ) -> None:
         self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
-        self._address, self._identity, self._their_id = address, identity, cluster_id
-        self._numbers = count(1)
-        self._pending: dict[int, _Pending] = {}
+        self._address, self._identity, self._peer_cluster_id = address, identity, cluster_id
+        self._call_numbers = count(1)
+        self._pending: dict[int, _PendingCall] = {}
         self._lookups = ReceivedLookups()
         self._is_retired = False
         self.ended = trio.Event()
@@ -100,20 +100,20 @@ class Connection:
     @property
     def usable(self) -> bool:
         """True if the next call can be sent by this connection."""
-        return not self._is_retired and self._identity.accepts(self._their_id)
+        return not self._is_retired and self._identity.accepts(self._peer_cluster_id)
 
     @property
-    def heard_at(self) -> float:
+    def last_contact(self) -> float:
         """When the agent last sent anything; `inf` if no call waits for it."""
-        return self._channel.heard_at if self._pending else inf
+        return self._channel.last_contact if self._pending else inf
 
     async def call(self, name: str, body: bytes) -> bytes | Reply[Any]:
         """Send an encoded call, and return its result: encoded, unless it came as a difference."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        await self._channel.room()
+        await self._channel.wait_writable()
         if self.ended.is_set():
             raise Unreachable(f"the agent at {self._address} takes no requests")
-        number, pending, sent_at = next(self._numbers), _Pending(), trio.current_time()
+        number, pending, sent_at = next(self._call_numbers), _PendingCall(), trio.current_time()
         self._pending[number] = pending
         self._channel.put(Frame(CALL, number, name, body))
         try:
@@ -122,13 +122,13 @@ class Connection:
             del self._pending[number]
             if not pending.ended.is_set():
                 self._channel.put(Frame(CANCEL, number))
-                if self._channel.heard_at <= sent_at <= trio.current_time() - LATE_SECONDS:
+                if self._channel.last_contact <= sent_at <= trio.current_time() - LATE_SECONDS:
                     self._is_retired = True
         if pending.answer is None:
             lost = ConnectionLost(
                 f"contact with the agent at {self._address} was lost before it answered"
             )
-            lost.heard_at = self._channel.heard_at
+            lost.last_contact = self._channel.last_contact
             raise lost
         if isinstance(pending.answer, Reply):
             return pending.answer
@@ -141,32 +141,32 @@ class Connection:
         try:
             async with self._channel.stream, trio.open_nursery() as nursery:
                 nursery.start_soon(self._channel.write)
-                nursery.start_soon(self._watch, nursery.cancel_scope)
+                nursery.start_soon(self._monitor_liveness, nursery.cancel_scope)
                 try:
                     while frame := await self._channel.receive():
-                        self._take(frame)
+                        self._handle_frame(frame)
                 finally:
-                    self._end()
+                    self._close()
                 nursery.cancel_scope.cancel()
         except* FAULTS as group:
             text, why = "connection to the agent at %(address)s: %(error)s", str(first_error(group))
             log_event(INFO, "connection_lost", text, address=self._address, error=why)
 
-    def _end(self) -> None:
+    def _close(self) -> None:
         self._is_retired = True
         self.ended.set()
         for pending in self._pending.values():
             pending.ended.set()
 
-    async def _watch(self, scope: trio.CancelScope) -> None:
-        """End the connection when it is of no more use, or when the agent hangs."""
+    async def _monitor_liveness(self, scope: trio.CancelScope) -> None:
+        """Close the connection when it is idle or retired, or when the agent hangs."""
         channel, pings = self._channel, 0
         while self._pending or (
-            self.usable and trio.current_time() - channel.heard_at < IDLE_SECONDS_MAX
+            self.usable and trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX
         ):
-            heard_at = channel.heard_at
+            last_contact = channel.last_contact
             await trio.sleep(PING_SECONDS)
-            pings = pings + 1 if self._pending and channel.heard_at == heard_at else 0
+            pings = pings + 1 if self._pending and channel.last_contact == last_contact else 0
             if pings > PINGS_MAX:
                 raise trio.TooSlowError("the agent does not respond")
             if pings:
@@ -174,15 +174,17 @@ class Connection:
         self._is_retired = True
         scope.cancel()
 
-    def _take(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         if frame.kind == HELLO:
-            self._their_id = Hello.from_frame(frame).cluster_id
-            self._identity.learn(self._their_id)
+            self._peer_cluster_id = Hello.from_frame(frame).cluster_id
+            self._identity.learn(self._peer_cluster_id)
             return
-        if self._their_id and self._their_id != self._identity.id:
-            self._identity.check(self._their_id)  # either may have moved on since the call
-            self._identity.follow(self._their_id)  # gossip may not have told of a recovery yet
-        answer = self._lookups.decode(frame.body) if frame.kind == DIFFERENCE else frame
+        if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
+            self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
+            self._identity.follow(
+                self._peer_cluster_id
+            )  # gossip may not have told of a recovery yet
+        answer = self._lookups.decode(frame.body) if frame.kind == DELTA else frame
         if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
             pending.answer = answer
             pending.ended.set()
@@ -207,16 +209,16 @@ class Connections:
         """The cluster of this end. No call goes to an agent of another one."""
         self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
         self._source, self._open_stream = source, open_stream
-        self._open: dict[Address, Connection] = {}
-        self._diallers: dict[Address, Dialler] = {}
-        self._attempts: dict[Address, _Attempt] = {}
-        self._racers = trio.lowlevel.ParkingLot()
+        self._open_connections: dict[Address, Connection] = {}
+        self._dialers: dict[Address, Dialer] = {}
+        self._attempts: dict[Address, _DialAttempt] = {}
+        self._dial_waiters = trio.lowlevel.ParkingLot()
         """The tasks that wait for the end of any attempt."""
 
     @property
-    def heard_at(self) -> float:
+    def last_contact(self) -> float:
         """When the most silent of the agents for which calls wait last sent anything."""
-        return min((one.heard_at for one in self._open.values()), default=inf)
+        return min((one.last_contact for one in self._open_connections.values()), default=inf)
 
     async def call(
         self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
@@ -228,7 +230,7 @@ class Connections:
     async def send(self, address: Address, call: AgentCall) -> Any:
         """Send a call to one agent, and return its result."""
         body = codec.encode_call(call)
-        connection = self._open[await self.reach([address])]
+        connection = self._open_connections[await self.reach([address])]
         result = await connection.call(call.offer.name, body)
         return result if isinstance(result, Reply) else codec.decode_result(call.offer, result)
 
@@ -261,17 +263,19 @@ class Connections:
         Each has a head start over the next one; `in_order`: also over one that is connected. Raise
         `Unreachable` if none answers.
         """
-        if not in_order and (connected := next(filter(self._usable, addresses), None)):
+        if not in_order and (connected := next(filter(self._usable_connection, addresses), None)):
             return connected
-        attempts: list[_Attempt] = []
+        attempts: list[_DialAttempt] = []
         for address in addresses:
-            if self._usable(address):
+            if self._usable_connection(address):
                 return address
-            attempts.append(self._attempt(address))
+            attempts.append(self._start_dial(address))
             with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
                 while not all(one.has_ended for one in attempts):
-                    await self._racers.park()
-                    if connected := next(filter(self._usable, addresses[: len(attempts)]), None):
+                    await self._dial_waiters.park()
+                    if connected := next(
+                        filter(self._usable_connection, addresses[: len(attempts)]), None
+                    ):
                         return connected
         errors = [one.error for one in attempts if one.error is not None]
         causes = [one.__cause__ for one in errors]  # an `OSError` says that a retry may help
@@ -281,7 +285,7 @@ class Connections:
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address, if any, has closed."""
-        if (connection := self._open.get(address)) is not None:
+        if (connection := self._open_connections.get(address)) is not None:
             await connection.ended.wait()
 
     async def open_stream(
@@ -295,14 +299,14 @@ class Connections:
         self.identity.learn(hello.cluster_id)
         return stream
 
-    def _usable(self, address: Address) -> Connection | None:
-        connection = self._open.get(address)
+    def _usable_connection(self, address: Address) -> Connection | None:
+        connection = self._open_connections.get(address)
         return connection if connection is not None and connection.usable else None
 
-    def _attempt(self, address: Address) -> _Attempt:
+    def _start_dial(self, address: Address) -> _DialAttempt:
         self._raise_if_closed()
         if address not in self._attempts:
-            self._attempts[address] = _Attempt()
+            self._attempts[address] = _DialAttempt()
             self._nursery.start_soon(self._run_connection, address)
         return self._attempts[address]
 
@@ -314,27 +318,29 @@ class Connections:
             return
         finally:
             self._attempts.pop(address).has_ended = True
-            self._racers.unpark_all()
-        if not self._handshake.name:  # an agent also asks strangers, and must not take their ID
+            self._dial_waiters.unpark_all()
+        if (
+            not self._handshake.name
+        ):  # an agent also calls foreign peers, and must not take their ID
             self.identity.learn(hello.cluster_id)
         connection = Connection(stream, format_address(address), self.identity, hello.cluster_id)
-        self._open[address] = connection
+        self._open_connections[address] = connection
         await connection.run()
-        if self._open.get(address) is connection:
-            del self._open[address]
+        if self._open_connections.get(address) is connection:
+            del self._open_connections[address]
 
     async def _dial(
         self, address: Address, purpose: str, detail: str, *, relayed: bool = False
     ) -> tuple[trio.abc.Stream, Hello]:
         self._raise_if_closed()
-        if address not in self._diallers:
-            if len(self._diallers) >= DIALLERS_MAX:
-                del self._diallers[next(iter(self._diallers))]
-            self._diallers[address] = Dialler([address], seconds=DIAL_SECONDS_MAX, faults=FAULTS)
+        if address not in self._dialers:
+            if len(self._dialers) >= DIALERS_MAX:
+                del self._dialers[next(iter(self._dialers))]
+            self._dialers[address] = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=FAULTS)
         try:
             stream, answer = await on_trio.dial(
-                self._diallers[address],
-                partial(self._introduce, purpose, detail, relayed=relayed),
+                self._dialers[address],
+                partial(self._client_handshake, purpose, detail, relayed=relayed),
                 self._nursery,
                 source=self._source,
                 open_stream=self._open_stream,
@@ -347,13 +353,15 @@ class Connections:
             raise answer
         return stream, answer
 
-    async def _introduce(
+    async def _client_handshake(
         self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
         if isinstance(raw, trio.SocketStream):
             keep_alive(raw)
             close_in_children(raw)  # its end tells the agent that an owner has died
-        return await self._handshake.introduce(purpose, detail, raw, address, relayed=relayed)
+        return await self._handshake.client_handshake(
+            purpose, detail, raw, address, relayed=relayed
+        )
 
     def _raise_if_closed(self) -> None:
         if self._nursery.cancel_scope.cancel_called:

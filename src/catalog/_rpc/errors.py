@@ -7,7 +7,7 @@ from typing import Final
 
 from catalog import errors
 from catalog._rpc.channel import FAILURE, Frame
-from quorum.errors import NotLeader, StateDiffers, Superseded
+from quorum.errors import NotLeader, StateDiverged, Superseded
 from quorumkit._errors import reason_of
 
 
@@ -18,7 +18,7 @@ class Unreachable(errors.NoServers):
 class ConnectionLost(errors.Indeterminate):
     """A call was sent, but no response arrived."""
 
-    heard_at = -inf
+    last_contact = -inf
     """When the agent last sent anything, on trio's clock."""
 
 
@@ -48,7 +48,7 @@ def failure_of(number: int, error: Exception) -> Frame:
     """Return the frame that reports an error; raise `LookupError` if it has no code."""
     if isinstance(error, errors.Refused):
         code, text = REFUSED + error.code, error.detail
-    elif isinstance(error, NotLeader | StateDiffers | Superseded):
+    elif isinstance(error, NotLeader | StateDiverged | Superseded):
         code, text = "no-leader", error.reason
     elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
         text = reason_of(error)

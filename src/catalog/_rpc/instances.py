@@ -22,7 +22,7 @@ BYTES_MAX: Final = 4 << 20
 Encoded: TypeAlias = tuple[tuple[Instance, ...], list[bytes]]
 """Instances, and the encoding of each."""
 
-_last: Final[dict[str, Encoded]] = {}
+_cache: Final[dict[str, Encoded]] = {}
 """By the name of the service. An entry never changes, so that threads need no lock."""
 
 
@@ -30,21 +30,21 @@ def encode_instances(
     service: str, instances: tuple[Instance, ...], earlier: Encoded = ((), [])
 ) -> list[bytes]:
     """Return the encoding of each instance. Instances in `earlier` are not encoded again either."""
-    before, parts = _last.get(service, ((), []))
+    before, parts = _cache.get(service, ((), []))
     if instances is not before:
         known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
         parts = [known.get(id(one)) or cbor2.dumps(_form().plain(one)) for one in instances]
-        _keep(service, instances, parts)
+        _cache_put(service, instances, parts)
     return parts
 
 
 def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
     """Return the instances. Instances that have not changed stay the same objects."""
-    instances, before = _last.get(service, ((), []))
+    instances, before = _cache.get(service, ((), []))
     if parts != before:
         known = dict(zip(before, instances, strict=True))
         instances = tuple([known.get(part) or _decode(part) for part in parts])
-        _keep(service, instances, parts)
+        _cache_put(service, instances, parts)
     return instances
 
 
@@ -53,11 +53,11 @@ def _decode(part: bytes) -> Instance:
     return instance
 
 
-def _keep(service: str, instances: tuple[Instance, ...], parts: list[bytes]) -> None:
-    _last[service] = instances, parts
-    size = sum(sum(map(len, each)) for _, each in _last.copy().values())
-    if len(_last) > SERVICES_MAX or size > BYTES_MAX:
-        _last.clear()
+def _cache_put(service: str, instances: tuple[Instance, ...], parts: list[bytes]) -> None:
+    _cache[service] = instances, parts
+    size = sum(sum(map(len, each)) for _, each in _cache.copy().values())
+    if len(_cache) > SERVICES_MAX or size > BYTES_MAX:
+        _cache.clear()
 
 
 @cache

@@ -85,7 +85,7 @@ class SharedListener:
             if magic not in later:
                 self._protocols[magic].ready.set()
         self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
-        self._unsorted = Handshakes()
+        self._handshakes = Handshakes()
         self._refusals = Outage()
         self.held: list[bytes] = []
         """The first bytes of each connection that waits until its protocol is ready."""
@@ -110,17 +110,17 @@ class SharedListener:
                     log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
-                nursery.start_soon(self._sort, stream)
+                nursery.start_soon(self._dispatch, stream)
 
-    async def _sort(self, stream: trio.SocketStream) -> None:
+    async def _dispatch(self, stream: trio.SocketStream) -> None:
         accepted, host = False, peer_host(stream)
         try:
-            with self._unsorted.limited(host, PEEK_SECONDS_MAX):
+            with self._handshakes.limited(host, PEEK_SECONDS_MAX):
                 magic = await _peek(stream)
             protocol = self._protocols.get(magic)
             if protocol is not None:
                 self.held.append(magic)
-                with suppress(trio.TooSlowError), self._unsorted.limited(host, HOLD_SECONDS_MAX):
+                with suppress(trio.TooSlowError), self._handshakes.limited(host, HOLD_SECONDS_MAX):
                     await protocol.ready.wait()
                     accepted = protocol.offer(stream)
                 self.held.remove(magic)

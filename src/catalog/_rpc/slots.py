@@ -19,23 +19,23 @@ class Slots:
 
     def __init__(self, limit: int, refusal: str) -> None:
         self._free, self._refusal = trio.Semaphore(limit), refusal
-        self._programs: dict[trio.CancelScope, None] = {}
+        self._evictable: dict[trio.CancelScope, None] = {}
         """The connections that can be evicted, oldest first."""
 
     @asynccontextmanager
     async def occupy(self, *, for_program: bool) -> AsyncIterator[None]:
         """Hold a slot during the block, or raise `Overloaded`. An eviction cancels the block."""
         if not self._free.value:
-            if for_program or not self._programs:
+            if for_program or not self._evictable:
                 raise Overloaded(self._refusal)
-            newest, _ = self._programs.popitem()
+            newest, _ = self._evictable.popitem()
             newest.cancel()
         await self._free.acquire()
         with trio.CancelScope() as scope:
             if for_program:
-                self._programs[scope] = None
+                self._evictable[scope] = None
             try:
                 yield
             finally:
-                self._programs.pop(scope, None)
+                self._evictable.pop(scope, None)
                 self._free.release()

@@ -1,9 +1,9 @@
 """Cached query results, each kept current by one `quorum` watch.
 
-A copy serves any number of identical blocking queries, subscriptions and cached reads. It remains
+An entry serves any number of identical blocking queries, subscriptions and cached reads. It stays
 available even if every server is down.
 
-New copies are queued, and each starts when an earlier one receives its first result. If thousands
+New entries are queued, and each starts when an earlier one receives its first result. If thousands
 began at once, their work would stall the event loop of the server, and their timeouts would run
 while they wait for each other. Turns do not prevent that, because they do not wait for responses.
 """
@@ -23,15 +23,15 @@ from catalog._servers.options import NOTICE_SECONDS
 from catalog._turns import current_turns
 
 UNUSED_MAX: Final = 512
-"""The number of copies without a reader. Above it, the one that was used least recently ends."""
+"""The maximum number of entries without a reader. The least recently used one is evicted."""
 STARTING_MAX: Final = 32
-"""The number of copies that wait for their first result at the same time."""
+"""The number of entries that wait for their first result at the same time."""
 
 STARTING_SECONDS: Final = 2.0
-"""A copy without a result makes room for the next one after this time, as in an outage."""
+"""An entry without a result lets the next one start after this time, as in an outage."""
 
 CONTACT_SECONDS: Final = 0.5
-"""The pause between two looks at the contact of all copies with their servers."""
+"""The interval at which all entries are checked for contact with their servers."""
 
 
 class Source(Protocol):
@@ -44,7 +44,7 @@ class Source(Protocol):
     def __aiter__(self) -> AsyncIterator[Reply[Any]]: ...
 
 
-class Copy:
+class CacheEntry:
     """The last result of one query."""
 
     def __init__(self, source: Source) -> None:
@@ -57,15 +57,15 @@ class Copy:
         self._replied_at = -inf
         self.lost_at = trio.current_time()
         """When it began, or else when it last lost its server."""
-        self.begun = trio.Event()
-        """Set when it has left the line. Its readers send their own first reads only then."""
+        self.started = trio.Event()
+        """Set when it has left the queue. Its readers send their own first reads only then."""
         self.answered = trio.Event()
         """Set by its first result, or by its end."""
         self.rewinds = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.ends_at, self.scope = 0, 0.0, trio.CancelScope()
         self._error: Exception | None = None
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._waiters = trio.lowlevel.ParkingLot()
 
     @property
     def age(self) -> float:
@@ -73,14 +73,14 @@ class Copy:
         return trio.current_time() - self.current_at
 
     async def until(self, is_done: Callable[[], bool]) -> None:
-        """Wait until a condition about this copy holds. Raise the error that stopped it."""
+        """Wait until a condition about this entry holds. Raise the error that stopped it."""
         while self._error is None and not is_done():
-            await self._waiting.park()
+            await self._waiters.park()
         if self._error is not None:
             raise copy_of(self._error)
 
     async def follow(self) -> None:
-        """Take each new result, until the copy is dropped or its query fails."""
+        """Store each new result, until the entry is evicted or its query fails."""
         try:
             with self.scope:
                 async for reply in self.source:
@@ -88,10 +88,10 @@ class Copy:
                     self.reply, self.connected = reply, True
                     self.current_at = self._replied_at = trio.current_time()
                     self.answered.set()
-                    current_turns().let_in(self._waiting)
+                    current_turns().wake_in_batches(self._waiters)
         except Exception as error:  # noqa: BLE001 - its readers get it
             self._error = error
-            current_turns().let_in(self._waiting)
+            current_turns().wake_in_batches(self._waiters)
         self.answered.set()
 
     def check_contact(self) -> None:
@@ -104,77 +104,81 @@ class Copy:
             self.current_at = max(self._replied_at, trio.current_time() - NOTICE_SECONDS)
         if self.connected != was_connected:
             self.lost_at = trio.current_time()
-            current_turns().let_in(self._waiting)
+            current_turns().wake_in_batches(self._waiters)
 
 
-class Copies:
-    """All copies of one agent, or of one client."""
+class QueryCache:
+    """All cache entries of one agent, or of one client."""
 
     def __init__(self, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
         self._start = start
-        self._copies: dict[Hashable, Copy] = {}
-        self._unused: dict[Hashable, Copy] = {}
-        """The copies without a reader, the least recently used one first."""
-        self._starting = trio.Semaphore(STARTING_MAX)
-        self._is_checked = False
+        self._entries: dict[Hashable, CacheEntry] = {}
+        self._unused: dict[Hashable, CacheEntry] = {}
+        """The entries without a reader, the least recently used one first."""
+        self._start_slots = trio.Semaphore(STARTING_MAX)
+        self._is_monitor_running = False
 
     @property
     def readers(self) -> int:
         """The number of calls that wait for a change."""
-        return sum(one.readers for one in self._copies.values())
+        return sum(one.readers for one in self._entries.values())
 
     @contextmanager
-    def reading(self, key: Hashable, source: Callable[[], Source], linger: float) -> Iterator[Copy]:
-        """Keep a copy current during the block, and for `linger` seconds after it."""
+    def reading(
+        self, key: Hashable, source: Callable[[], Source], linger: float
+    ) -> Iterator[CacheEntry]:
+        """Keep an entry current during the block, and for `linger` seconds after it."""
         self._unused.pop(key, None)
-        copy = self._copies.get(key) or self._add(key, source())
-        copy.readers += 1
+        entry = self._entries.get(key) or self._add(key, source())
+        entry.readers += 1
         try:
-            yield copy
+            yield entry
         finally:
-            copy.readers -= 1
-            copy.ends_at = max(copy.ends_at, trio.current_time() + linger)
-            if not copy.readers and self._copies.get(key) is copy:
-                self._unused[key] = copy
+            entry.readers -= 1
+            entry.ends_at = max(entry.ends_at, trio.current_time() + linger)
+            if not entry.readers and self._entries.get(key) is entry:
+                self._unused[key] = entry
                 if len(self._unused) > UNUSED_MAX:
-                    self._drop(next(iter(self._unused)))
+                    self._evict(next(iter(self._unused)))
 
-    def _add(self, key: Hashable, source: Source) -> Copy:
-        copy = self._copies[key] = Copy(source)
+    def _add(self, key: Hashable, source: Source) -> CacheEntry:
+        entry = self._entries[key] = CacheEntry(source)
 
         async def follow() -> None:
-            await copy.follow()
-            if self._copies.get(key) is copy:
-                self._drop(key)
+            await entry.follow()
+            if self._entries.get(key) is entry:
+                self._evict(key)
 
         async def begin() -> None:
             try:
-                async with self._starting:
-                    copy.lost_at = trio.current_time()
-                    copy.begun.set()
+                async with self._start_slots:
+                    entry.lost_at = trio.current_time()
+                    entry.started.set()
                     self._start(follow)
                     with trio.move_on_after(STARTING_SECONDS):
-                        await copy.answered.wait()
+                        await entry.answered.wait()
             finally:
-                copy.begun.set()  # its readers learn that the agent or the client is closed
+                entry.started.set()  # its readers learn that the agent or the client is closed
 
         self._start(begin)
-        if not self._is_checked:
-            self._is_checked = True
-            self._start(self._check)
-        return copy
+        if not self._is_monitor_running:
+            self._is_monitor_running = True
+            self._start(self._monitor)
+        return entry
 
-    def _drop(self, key: Hashable) -> None:
+    def _evict(self, key: Hashable) -> None:
         self._unused.pop(key, None)
-        self._copies.pop(key).scope.cancel()
+        self._entries.pop(key).scope.cancel()
 
-    async def _check(self) -> None:
-        """Note outages, and drop unused copies. In an outage they stay, as nothing else answers."""
-        while self._copies:
+    async def _monitor(self) -> None:
+        """Detect outages, and evict unused entries unless no server is reachable."""
+        while self._entries:
             await trio.sleep(CONTACT_SECONDS)
-            for copy in self._copies.values():
-                copy.check_contact()
-            for key, copy in list(self._unused.items()):
-                if copy.ends_at <= trio.current_time() and (copy.connected or copy.reply is None):
-                    self._drop(key)
-        self._is_checked = False
+            for entry in self._entries.values():
+                entry.check_contact()
+            for key, entry in list(self._unused.items()):
+                if entry.ends_at <= trio.current_time() and (
+                    entry.connected or entry.reply is None
+                ):
+                    self._evict(key)
+        self._is_monitor_running = False

@@ -14,10 +14,10 @@ import trio
 import quorum
 from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ServersNeeded, Unavailable
 from quorumkit._errors import reason_of
-from quorumkit._tasks.waiting_room import WaitingRoom
+from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 Handle: TypeAlias = "quorum.Client[Any] | quorum.Replica[Any]"
-"""Both have `do`, `read`, `look_with_age`, `watch`, `with_token` and `part`."""
+"""Both have `do`, `read`, `read_stale_with_age`, `watch`, `with_token` and `part`."""
 OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 
 DIAGNOSIS_SECONDS: Final = 1.0
@@ -44,13 +44,13 @@ class Route:
         connect: Callable[[], AbstractAsyncContextManager[quorum.Client[Any]]],
         diagnose: Callable[[], Awaitable[None]],
     ) -> None:
-        self.watches: WaitingRoom = WaitingRoom()
+        self.watches: InterruptibleWaits = InterruptibleWaits()
         """They are sent away when `handle` has another result."""
         self.client: quorum.Client[Any] | None = None
         self.parts: dict[Hashable, Any] = {}
         """The results of `Servers.part_with`."""
         self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
-        self._opening = trio.Lock()
+        self._open_lock = trio.Lock()
 
     @property
     def is_closed(self) -> bool:
@@ -62,8 +62,8 @@ class Route:
         if self.is_closed:
             raise NoServers("this agent or client is closed")
         if self.client is None:
-            await self._check()
-            async with self._opening:
+            await self._fail_fast()
+            async with self._open_lock:
                 self.client = self.client or await self._nursery.start(self._stay_connected)
         assert self.client is not None, "it was just opened"
         return self.client
@@ -84,12 +84,12 @@ class Route:
                 return reason
             except CatalogError:
                 pass  # the first error says more
-        return self._unexplained(error)
+        return self._fallback_error(error)
 
-    def _unexplained(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> CatalogError:
         return NoServers(reason_of(error))
 
-    async def _check(self) -> None:
+    async def _fail_fast(self) -> None:
         """Raise an error if waiting for the servers cannot help."""
 
     async def _stay_connected(self, task_status: trio.TaskStatus[quorum.Client[Any]]) -> None:
@@ -98,13 +98,13 @@ class Route:
             await trio.sleep_forever()
 
 
-class _DistantRoute(Route):
+class _RemoteRoute(Route):
     _has_failed = False
     """After a failure, calls do not wait for a data centre that gossip knows to be down."""
 
     async def handle(self, *, stale: bool = False) -> Handle:
         if self._has_failed:
-            await self._check()
+            await self._fail_fast()
             self._has_failed = False
         return await super().handle(stale=stale)
 
@@ -112,15 +112,15 @@ class _DistantRoute(Route):
         self._has_failed = True
         return await super().explain(error)
 
-    async def _check(self) -> None:
+    async def _fail_fast(self) -> None:
         with suppress(NoLeader):  # they may be holding an election
             await self._diagnose()
 
-    def _unexplained(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> CatalogError:
         return NoPath(f"no server of that data centre has answered: {reason_of(error)}")
 
 
-class DistantRoutes:
+class RemoteRoutes:
     """The routes to other data centres. Both functions get the name of one; see `Route`."""
 
     def __init__(
@@ -138,7 +138,7 @@ class DistantRoutes:
             unused = [name for name, route in self._routes.items() if route.client is None]
             if len(unused) >= UNUSED_ROUTES_MAX:
                 del self._routes[unused[0]]
-            self._routes[datacenter] = _DistantRoute(
+            self._routes[datacenter] = _RemoteRoute(
                 self._nursery,
                 partial(self._connect, datacenter),
                 partial(self._diagnose, datacenter),
@@ -154,13 +154,13 @@ async def open_client(
     hold: float,
     random: Random,
     *,
-    is_distant: bool = False,
+    is_remote_datacenter: bool = False,
     idle_timeout: float = inf,
 ) -> AsyncIterator[quorum.Client[Any]]:
     """Open a client whose streams have passed the handshake of an agent's port.
 
-    Another data centre (`is_distant`) is identified by its name, not by its cluster ID, so it
-    stays reachable after it was rebuilt.
+    Another data centre (`is_remote_datacenter`) is identified by its name, not by its cluster ID,
+    so it stays reachable after it was rebuilt.
     """
 
     async def open_or_fail(address: str) -> trio.abc.Stream:
@@ -174,7 +174,7 @@ async def open_client(
         registry_type,
         timeout=hold,
         idle_timeout=idle_timeout,
-        pin_cluster=not is_distant,
+        pin_cluster=not is_remote_datacenter,
         open_stream=open_or_fail,
         random=Random(random.getrandbits(64)),
     ) as client:

@@ -28,7 +28,7 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
-from catalog._servers.copies import Copies, Copy
+from catalog._servers.copies import CacheEntry, QueryCache
 from catalog._servers.no_ops import NO_OP_RESULTS, is_no_op
 from catalog._servers.options import NOTICE_SECONDS, Consistency, Following, ReadOptions
 from catalog._servers.route import Handle, Route
@@ -47,20 +47,21 @@ from catalog.errors import (
     Unavailable,
 )
 from quorumkit._error_codes import ErrorCode, code_and_argument, code_of, with_code
+from quorumkit._renamed import renamed_attributes
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 REPEAT_SECONDS: Final = 15.0
-"""A copy is kept so long after a blocking query, because its reader usually asks again."""
+"""How long an entry is cached after a blocking query, because its reader usually asks again."""
 CACHE_SECONDS: Final = 600.0
-"""A copy is kept so long after a cached read."""
+"""How long an entry is cached after a cached read."""
 FIRST_COPY_SECONDS: Final = 0.25
-"""The first cached read waits up to this long for its copy, so that the second one finds it."""
+"""The first cached read waits up to this long for its cache entry, so that the second one hits."""
 MOVE_SECONDS: Final = 5.0
-"""A blocking query gives its copy so long to find another server, and then asks one itself."""
+"""A blocking query gives its cache entry this long to find another server, then asks one itself."""
 FOLLOW_SECONDS: Final = NOTICE_SECONDS / 3
-"""A subscriber waits so long for its copy, and as long for a server. See `Following` for why."""
+"""How long a subscriber waits for its cache entry, and then for a server; see `Following`."""
 OUTAGE_SECONDS: Final = 1.0
 """It waits at least so long, so that its reader does not ask all the time in an outage."""
 CURRENT_SECONDS: Final = 3.0
@@ -74,13 +75,14 @@ PARTS_MAX: Final = 1024
 """The handles that a route keeps, each for one method and one token."""
 
 
+@renamed_attributes(look_with_age="read_stale_with_age")
 @frozen
 class Servers:
     """The servers of one data centre, as the holder of one token sees them."""
 
     routes: Callable[[str], Route]
     """Returns the route to a data centre, or raises `NoPath` or `ServersNeeded`."""
-    copies: Copies
+    copies: QueryCache
     registry_type: type
     token: str | None = field(default="", repr=False)
     """The token's secret. `None` means a server's own authority, which works only through its
@@ -117,12 +119,12 @@ class Servers:
         result: T = await self._call("read", query, args, kwargs)
         return result
 
-    async def look_with_age(
+    async def read_stale_with_age(
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[T, float]:
         """Return `(result, age in seconds)` from a stale read, which needs no leader."""
         try:
-            result: tuple[T, float] = await self._call("look_with_age", query, args, kwargs)
+            result: tuple[T, float] = await self._call("read_stale_with_age", query, args, kwargs)
         except TokenNotFound:  # it may be newer than that server's state
             return await self.read(query, *args, **kwargs), 0.0
         return result
@@ -145,15 +147,15 @@ class Servers:
 
         Such reads share one reply. `deepcopy` returns that very object, unless it is mutable.
         """
-        ask = partial(self._ask, options, query, args, kwargs)
+        ask = partial(self._query_once, options, query, args, kwargs)
         if options.after is not None:
-            with self.following(REPEAT_SECONDS, query, *args, **kwargs) as copy:
+            with self.following(REPEAT_SECONDS, query, *args, **kwargs) as entry:
                 if isinstance(options, Following):
-                    return await _follow(copy, ask, options.after, options)
-                return deepcopy(await self._wait(copy, ask, options.after, options))
+                    return await _follow(entry, ask, options.after, options)
+                return deepcopy(await self._blocking_query(entry, ask, options.after, options))
         if options.max_age is not None:
-            with self.following(CACHE_SECONDS, query, *args, **kwargs) as copy:
-                return deepcopy(await _cached(copy, ask, options.max_age))
+            with self.following(CACHE_SECONDS, query, *args, **kwargs) as entry:
+                return deepcopy(await _cached_reply(entry, ask, options.max_age))
         return await ask()
 
     async def backup(self, path: str | Path) -> int:
@@ -166,46 +168,50 @@ class Servers:
             await self.read(BaseRegistry.check_operator)
             return int(await handle.server.backup(path))
         except (Unavailable, PermissionDenied, quorum.Stopped) as error:
-            raise await _explained(error, route, writes=False) from error
+            raise await _translate_error(error, route, writes=False) from error
 
     def following(
         self, linger: float, query: Callable[..., Reply[Any]], /, *args: Any, **kwargs: Any
-    ) -> AbstractContextManager[Copy]:
+    ) -> AbstractContextManager[CacheEntry]:
         """Keep the shared copy of a result current until `linger` seconds after the block exits."""
         key = self.datacenter, self.token, query, args, *kwargs.items()
         return self.copies.reading(key, partial(Results, self, query, args, kwargs), linger)
 
-    async def _ask(
+    async def _query_once(
         self, options: ReadOptions, query: Callable[..., Reply[T]], args: Any, kwargs: Any
     ) -> Reply[T]:
         if options.consistency is Consistency.STALE:
-            reply, age = await self.look_with_age(query, *args, **kwargs)
+            reply, age = await self.read_stale_with_age(query, *args, **kwargs)
             # An infinite age is that of a server that has not caught up since its start.
             if age < inf and (options.max_stale is None or age <= options.max_stale):
                 return evolve_unchecked(reply, age=age, known_leader=age < CURRENT_SECONDS)
         return await self.read(query, *args, **kwargs)
 
-    async def _wait(
-        self, copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: ReadOptions
+    async def _blocking_query(
+        self,
+        entry: CacheEntry,
+        ask: Callable[[], Awaitable[Reply[T]]],
+        after: int,
+        options: ReadOptions,
     ) -> Reply[T]:
         """Return a reply as soon as its index is above `after`: a blocking query."""
         deadline = trio.current_time() + options.wait
-        if not (copy.connected and copy.reply and copy.reply.index == after):
+        if not (entry.connected and entry.reply and entry.reply.index == after):
             with trio.move_on_at(deadline):
-                await copy.begun.wait()
+                await entry.started.wait()
             first = await ask()
-            if first.index > after or (first.index < after and await self._is_unknown(after)):
+            if first.index > after or (first.index < after and await self._is_unknown_index(after)):
                 return first
         with trio.move_on_at(deadline):
-            await _until_above(copy, after)
-            if copy.reply is not None and copy.reply.index > after:
-                return copy.reply
+            await _wait_for_index_above(entry, after)
+            if entry.reply is not None and entry.reply.index > after:
+                return entry.reply
         is_stale = options.consistency is Consistency.STALE and options.max_stale is None
-        if is_stale and copy.connected and copy.reply is not None and copy.reply.index == after:
-            return evolve_unchecked(copy.reply, age=copy.age)  # so idle subscribers cost no reads
+        if is_stale and entry.connected and entry.reply is not None and entry.reply.index == after:
+            return evolve_unchecked(entry.reply, age=entry.age)  # so idle subscribers cost no reads
         return await ask()
 
-    async def _is_unknown(self, index: int) -> bool:
+    async def _is_unknown_index(self, index: int) -> bool:
         """Return whether an index is of an earlier cluster, whose data is lost."""
         with trio.move_on_after(OUTAGE_SECONDS), suppress(Unavailable):
             return await self.read(Indexes.is_unknown, index)
@@ -213,10 +219,10 @@ class Servers:
 
     async def _call(self, how: str, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         route = self.routes(self.datacenter)
-        if how == "look_with_age":
+        if how == "read_stale_with_age":
             await trio.lowlevel.checkpoint()  # a replica answers without one
         for attempt in count():
-            handle = await route.handle(stale=how == "look_with_age")
+            handle = await route.handle(stale=how == "read_stale_with_age")
             part = self.part_with(method, handle, route)
             try:
                 return await getattr(part, how)(method, *args, **kwargs)
@@ -230,9 +236,9 @@ class Servers:
             except (Unavailable, PermissionDenied, quorum.Stopped) as error:
                 if not attempt and how == "read" and _was_paused(error, handle, route):
                     continue
-                if primary := _primary_in(error, self):
+                if primary := _redirect_to_primary(error, self):
                     return await self._call_at(primary, how, method, args, kwargs)
-                raise await _explained(error, route, writes=how == "do") from error
+                raise await _translate_error(error, route, writes=how == "do") from error
             except (TypeError, ValueError) as error:
                 _raise_if_lacking(error)
                 raise
@@ -306,7 +312,7 @@ class Results(AsyncIterator[T], Generic[T]):
                     raise NoServers("this agent or client is closed") from error
                 await trio.sleep(RETRY_SECONDS)
             except PermissionDenied as error:
-                if (primary := _primary_in(error, self._servers)) is None:
+                if (primary := _redirect_to_primary(error, self._servers)) is None:
                     raise _denial(error) from error
                 self._servers, self._watch = primary, None
             except TypeError as error:
@@ -337,62 +343,64 @@ def nothing(_registry: object) -> None:
 
 
 async def _follow(
-    copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
+    entry: CacheEntry, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
 ) -> Reply[T]:
     """Return the next reply for a subscriber; see `Following`."""
 
     def is_watching() -> bool:
-        return copy.connected and copy.reply is not None and copy.reply.index >= after
+        return entry.connected and entry.reply is not None and entry.reply.index >= after
 
     with trio.move_on_after(FOLLOW_SECONDS):
-        await copy.until(is_watching)
-    if not copy.begun.is_set():
+        await entry.until(is_watching)
+    if not entry.started.is_set():
         raise Overloaded("many watches are starting, and this one is still queued; try again")
     if not is_watching():
         with trio.move_on_after(FOLLOW_SECONDS):
             return await ask()
         raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
-    first = copy.reply
+    first = entry.reply
     assert first is not None, "it is watching"
     if first.index == after and options.is_known(first):
         with trio.move_on_after(options.wait):
-            await copy.until(lambda: copy.reply is not first or not copy.connected)
-    reply = copy.reply or first
-    return reply if copy.connected else evolve_unchecked(reply, age=copy.age)
+            await entry.until(lambda: entry.reply is not first or not entry.connected)
+    reply = entry.reply or first
+    return reply if entry.connected else evolve_unchecked(reply, age=entry.age)
 
 
-async def _until_above(copy: Copy, after: int) -> None:
+async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
     """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
-    rewinds = copy.rewinds
+    rewinds = entry.rewinds
 
     def has_news() -> bool:
-        return copy.rewinds != rewinds or (copy.reply is not None and copy.reply.index > after)
+        return entry.rewinds != rewinds or (entry.reply is not None and entry.reply.index > after)
 
     while not has_news():
-        if copy.connected:
-            await copy.until(lambda: has_news() or not copy.connected)
+        if entry.connected:
+            await entry.until(lambda: has_news() or not entry.connected)
             continue
-        patience = max(trio.current_time() + OUTAGE_SECONDS, copy.lost_at + MOVE_SECONDS)
-        with trio.move_on_at(patience) as outage:
-            await copy.until(lambda: has_news() or copy.connected)
+        outage_timeout = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + MOVE_SECONDS)
+        with trio.move_on_at(outage_timeout) as outage:
+            await entry.until(lambda: has_news() or entry.connected)
         if outage.cancelled_caught:
             return
 
 
-async def _cached(copy: Copy, ask: Callable[[], Awaitable[Reply[T]]], max_age: float) -> Reply[T]:
-    """Return the copy's reply if it is current enough, or if no server answers."""
-    if copy.reply is None or (copy.connected and copy.age > max_age):
+async def _cached_reply(
+    entry: CacheEntry, ask: Callable[[], Awaitable[Reply[T]]], max_age: float
+) -> Reply[T]:
+    """Return the cached reply if it is current enough, or if no server answers."""
+    if entry.reply is None or (entry.connected and entry.age > max_age):
         try:
             reply = await ask()
         except Unavailable:
-            if copy.reply is None:
+            if entry.reply is None:
                 raise
         else:
             with trio.move_on_after(FIRST_COPY_SECONDS):
-                await copy.until(lambda: copy.reply is not None)
+                await entry.until(lambda: entry.reply is not None)
             return reply
     await trio.lowlevel.checkpoint()
-    return evolve_unchecked(copy.reply, age=copy.age, known_leader=copy.connected, cached=True)
+    return evolve_unchecked(entry.reply, age=entry.age, known_leader=entry.connected, cached=True)
 
 
 def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
@@ -401,7 +409,7 @@ def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
     return is_timeout and handle.server.leader is not None
 
 
-def _primary_in(error: Exception, servers: Servers) -> Servers | None:
+def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
     """Return the servers that manage the tokens, if those of a secondary data centre refuse to."""
     code, primary = code_and_argument(error)
     if code != ErrorCode.IN_PRIMARY or servers.is_redirected:
@@ -409,7 +417,7 @@ def _primary_in(error: Exception, servers: Servers) -> Servers | None:
     return evolve(servers, datacenter=primary, is_redirected=True)
 
 
-async def _explained(error: Exception, route: Route, *, writes: bool) -> Exception:
+async def _translate_error(error: Exception, route: Route, *, writes: bool) -> Exception:
     """Return one of quorum's errors as a user of the registry gets it."""
     if isinstance(error, quorum.Stopped):
         in_doubt = writes and error.in_doubt

@@ -35,7 +35,7 @@ from rumor import members_in_snapshot
 
 BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
-SEEK_SECONDS: Final = 10.0
+RETRY_JOIN_SECONDS: Final = 10.0
 """Pause between two attempts to join another data centre."""
 WAN_MEMBERS: Final = "members-wan"
 """The file in `data_dir` with the members of the WAN pool, which are joined after a restart."""
@@ -56,10 +56,10 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
         random=Random(random.getrandbits(64)),
     ) as gossip:
         until = trio.current_time() + config.gossip_wan.tombstone_time
-        yield Pool(gossip, network, config.datacenter, _remembered(snapshot), until)
+        yield Pool(gossip, network, config.datacenter, _saved_members(snapshot), until)
 
 
-def _remembered(snapshot: Path | None) -> dict[str, WanMember]:
+def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
     """Return the members from before a restart by name, as failed ones."""
     found = {}
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
@@ -81,12 +81,12 @@ class Pool:
         remembered_until: float,
     ) -> None:
         self.gossip = gossip
-        self._missing = dict(remembered)
+        self._missing_members = dict(remembered)
         """The members of data centres that were known before the restart, and were not seen since.
         Without them, a data centre that is down would look like one that does not exist."""
         self._missing_until = remembered_until
         self.network = network
-        self._home = datacenter
+        self._local_datacenter = datacenter
         self._view = WanView(datacenter, ())
         self._viewed_at = -inf
 
@@ -96,12 +96,14 @@ class Pool:
         if now - self._viewed_at >= age:
             members = list(self._members())
             seen = {one.datacenter for one in members}
-            self._missing = {
+            self._missing_members = {
                 name: one
-                for name, one in self._missing.items()
+                for name, one in self._missing_members.items()
                 if one.datacenter not in seen and now < self._missing_until
             }
-            self._view = WanView(self._home, (*members, *self._missing.values()))
+            self._view = WanView(
+                self._local_datacenter, (*members, *self._missing_members.values())
+            )
             self._viewed_at = now
         return self._view
 
@@ -114,8 +116,8 @@ class Pool:
 
     async def force_leave(self, name: str) -> None:
         """Declare that a failed server has left; raise `ValueError` for any other."""
-        if name in self.view().seen and name in self._missing:
-            del self._missing[name]
+        if name in self.view().seen and name in self._missing_members:
+            del self._missing_members[name]
             return
         try:
             await self.gossip.dismiss(name)
@@ -125,7 +127,7 @@ class Pool:
     async def run(self, agents: KnownAgents, seeds: Sequence[str]) -> None:
         """Join the servers of this data centre and those at `seeds`, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._bridge, agents)
+            nursery.start_soon(self._flood_join, agents)
             nursery.start_soon(self._retry_join, seeds)
 
     def _members(self) -> Iterator[WanMember]:
@@ -143,7 +145,7 @@ class Pool:
                 self.gossip.coordinate_of(name),
             )
 
-    async def _bridge(self, agents: KnownAgents) -> None:
+    async def _flood_join(self, agents: KnownAgents) -> None:
         done = Steps()
         while True:
             steps = bridge(agents.known.values(), self.view().seen)
@@ -169,7 +171,9 @@ class Pool:
         """
         outage = Outage()
         while seeds:
-            others = (one for one in self.view().seen.values() if one.datacenter != self._home)
+            others = (
+                one for one in self.view().seen.values() if one.datacenter != self._local_datacenter
+            )
             if not any(one.alive for one in others):
                 try:
                     await self.join(seeds)
@@ -182,7 +186,7 @@ class Pool:
             elif outage.ended():
                 text = "%(node)s has reached another data centre"
                 log_event(WARNING, "wan_joined", text, node=self.gossip.name)
-            await trio.sleep(SEEK_SECONDS)
+            await trio.sleep(RETRY_JOIN_SECONDS)
 
 
 @frozen

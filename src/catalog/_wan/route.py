@@ -41,7 +41,7 @@ from catalog.errors import (
 from quorumkit._errors import reason_of
 from quorumkit._net.addresses import Address
 
-LOOK_SECONDS: Final = 0.5
+VIEW_AGE_SECONDS_MAX: Final = 0.5
 """The longest age of the view of the other data centres by which a call is sent."""
 TUNNELS_MAX: Final = 1024
 """The clients of other data centres whose bytes one agent copies."""
@@ -70,7 +70,7 @@ class Wan:
         """When each server last had no leader or no WAN link. It may be the only one cut off."""
         full = f"{config.name} has {TUNNELS_MAX} clients of other data centres"
         self._tunnels = Slots(TUNNELS_MAX, full)
-        self._turn = random.randrange(1 << 16)
+        self._round_robin = random.randrange(1 << 16)
         """Counts the streams, so that they spread, and a client that redials gets a new server."""
 
     @offered(to_anyone=True)
@@ -78,8 +78,8 @@ class Wan:
         """List all data centres, the nearest first."""
         if self._pool is not None:
             return self._pool.view().datacenters()
-        if not (self._config.serverless or self._is_alone):
-            found: tuple[Datacenter, ...] = await self._ask_gateway(caller, Wan.datacenters)
+        if not (self._config.serverless or self._lacks_wan_pool):
+            found: tuple[Datacenter, ...] = await self._call_gateway(caller, Wan.datacenters)
             return found
         home = self._config.datacenter
         servers = [
@@ -97,7 +97,7 @@ class Wan:
         One is enough: all servers of both data centres then join each other.
         """
         if self._pool is None:
-            return int(await self._ask_gateway(caller, Wan.join, addresses))
+            return int(await self._call_gateway(caller, Wan.join, addresses))
         return await self._pool.join(addresses)
 
     @offered()
@@ -105,7 +105,7 @@ class Wan:
     async def force_leave(self, caller: Caller, name: str) -> None:
         """Mark a failed server (`name.datacenter`) as left, or raise `ValueError`."""
         if self._pool is None:
-            await self._ask_gateway(caller, Wan.force_leave, name)
+            await self._call_gateway(caller, Wan.force_leave, name)
         else:
             await self._pool.force_leave(name)
 
@@ -122,7 +122,7 @@ class Wan:
         """Change the WAN gossip keys; see `Membership.change_keys`."""
         if self._pool is not None:
             return await change_keys(self._pool.gossip, self._config, action, key, force=force)
-        report: KeysReport = await self._ask_gateway(
+        report: KeysReport = await self._call_gateway(
             caller, Wan.change_keys, action, key, force=force
         )
         return report
@@ -138,7 +138,7 @@ class Wan:
         def addresses() -> list[Address]:
             return [one.address for one in _servers(pool, there)]
 
-        with _naming(there, servers := _servers(pool, there)):
+        with _datacenter_errors(there, servers := _servers(pool, there)):
             hold = hold if servers[0].alive else 0.0
             return await self._forward(pool.network.connections, addresses, call, hold)
 
@@ -154,12 +154,12 @@ class Wan:
     async def open_stream(self, there: str, *, relayed: bool = False) -> trio.abc.Stream:
         """Return a stream to quorum's service at a server of another data centre."""
         if self._pool is None:
-            return await self._open_next(
+            return await self._open_next_hop(
                 self._connections, self._gateways(), there, relayed=relayed
             )
-        with _naming(there, servers := _servers(self._pool, there)):
+        with _datacenter_errors(there, servers := _servers(self._pool, there)):
             best = [one.address for one in servers if one.health is servers[0].health]
-            return await self._open_next(
+            return await self._open_next_hop(
                 self._pool.network.connections, best, there, relayed=relayed
             )
 
@@ -176,9 +176,9 @@ class Wan:
         """
         async with (
             self._tunnels.occupy(for_program=for_program),
-            await self.open_stream(there, relayed=for_program) as far,
+            await self.open_stream(there, relayed=for_program) as upstream,
         ):
-            await join_streams(await accept(), far)
+            await join_streams(await accept(), upstream)
 
     async def _forward(
         self,
@@ -216,32 +216,32 @@ class Wan:
             await demote(asked[-1])
         return result
 
-    async def _open_next(
+    async def _open_next_hop(
         self, connections: Connections, addresses: list[Address], there: str, *, relayed: bool
     ) -> trio.abc.Stream:
         if not addresses:
             raise NoServers(NO_SERVER)
-        self._turn += 1
+        self._round_robin += 1
         return await connections.open_stream(
-            addresses[self._turn % len(addresses)], REGISTRY, there, relayed=relayed
+            addresses[self._round_robin % len(addresses)], REGISTRY, there, relayed=relayed
         )
 
-    async def _ask_gateway(
+    async def _call_gateway(
         self, caller: Caller, method: Callable[..., Any], *args: Any, **kwargs: Any
     ) -> Any:
         call = call_of(method, args, kwargs, caller.token)
         return await self._connections.send_to_any(self._gateways, call, self._config.hold)
 
     @property
-    def _is_alone(self) -> bool:
-        living = [one for one in self._agents.present.values() if one.server and one.alive]
-        return bool(living) and not any(one.metadata.wan for one in living)
+    def _lacks_wan_pool(self) -> bool:
+        alive_servers = [one for one in self._agents.present.values() if one.server and one.alive]
+        return bool(alive_servers) and not any(one.metadata.wan for one in alive_servers)
 
     def _gateways(self) -> list[Address]:
         """Return the servers of this data centre that are in the WAN pool."""
         if self._config.serverless:
             raise ServersNeeded("only servers reach other data centres; this agent is serverless")
-        if self._is_alone:
+        if self._lacks_wan_pool:
             raise NoPath(
                 f"data centre {self._config.datacenter!r} is alone: none of its servers has "
                 f"bind_wan, where it would meet others"
@@ -252,7 +252,7 @@ class Wan:
 
 def _servers(pool: Pool, there: str) -> list[WanMember]:
     """Return the servers to ask in another data centre; raise `NoPath` if it is unknown."""
-    if servers := pool.view(age=LOOK_SECONDS).servers(there) or pool.view().servers(there):
+    if servers := pool.view(age=VIEW_AGE_SECONDS_MAX).servers(there) or pool.view().servers(there):
         return servers
     raise NoPath(
         f"no data centre {there!r} is known, only {', '.join(pool.view().names)}: correct the "
@@ -261,7 +261,7 @@ def _servers(pool: Pool, there: str) -> list[WanMember]:
 
 
 @contextmanager
-def _naming(there: str, servers: list[WanMember]) -> Iterator[None]:
+def _datacenter_errors(there: str, servers: list[WanMember]) -> Iterator[None]:
     """Let the errors of a call name the data centre, and say why it was not reached."""
     try:
         yield

@@ -69,18 +69,22 @@ class WanView:
     """All data centres, as a server of one of them sees them."""
 
     def __init__(self, home: str, seen: Iterable[WanMember]) -> None:
-        self._home = home
+        self._local_datacenter = home
         self.seen: Mapping[str, WanMember] = {one.name: one for one in seen}
         """All members by name."""
-        self._there: dict[str, list[WanMember]] = {home: []}
+        self._by_datacenter: dict[str, list[WanMember]] = {home: []}
         for one in self.seen.values():
-            self._there.setdefault(one.datacenter, []).append(one)
+            self._by_datacenter.setdefault(one.datacenter, []).append(one)
 
     @property
     def names(self) -> tuple[str, ...]:
         """The data centres that can be reached, sorted."""
         return tuple(
-            sorted(name for name in self._there if name == self._home or self.servers(name))
+            sorted(
+                name
+                for name in self._by_datacenter
+                if name == self._local_datacenter or self.servers(name)
+            )
         )
 
     def servers(self, datacenter: str) -> list[WanMember]:
@@ -88,32 +92,39 @@ class WanView:
 
         If all have failed, return one: it may be alive again without gossip knowing it yet.
         """
-        there = sorted(
-            self._there.get(datacenter, ()),
-            key=lambda one: (one.health is MemberHealth.SUSPECT, _or_far(one.distance)),
+        members = sorted(
+            self._by_datacenter.get(datacenter, ()),
+            key=lambda one: (one.health is MemberHealth.SUSPECT, _or_infinity(one.distance)),
         )
-        failed = [one for one in there if one.health is MemberHealth.FAILED]
-        return [one for one in there if one.alive] or failed[:1]
+        failed = [one for one in members if one.health is MemberHealth.FAILED]
+        return [one for one in members if one.alive] or failed[:1]
 
     def datacenters(self) -> tuple[Datacenter, ...]:
         """Return all data centres: this one, then the others, the nearest first."""
         found = [
             Datacenter(
                 name,
-                0.0 if name == self._home else _median(there),
-                tuple(one.to_server() for one in sorted(there, key=lambda one: one.name)),
+                0.0 if name == self._local_datacenter else _median_distance(members),
+                tuple(one.to_server() for one in sorted(members, key=lambda one: one.name)),
             )
-            for name, there in self._there.items()
+            for name, members in self._by_datacenter.items()
         ]
         return tuple(
-            sorted(found, key=lambda one: (one.name != self._home, _or_far(one.distance), one.name))
+            sorted(
+                found,
+                key=lambda one: (
+                    one.name != self._local_datacenter,
+                    _or_infinity(one.distance),
+                    one.name,
+                ),
+            )
         )
 
 
-def _median(there: Iterable[WanMember]) -> float | None:
-    known = [one.distance for one in there if one.alive and one.distance is not None]
+def _median_distance(members: Iterable[WanMember]) -> float | None:
+    known = [one.distance for one in members if one.alive and one.distance is not None]
     return median(known) if known else None
 
 
-def _or_far(distance: float | None) -> float:
+def _or_infinity(distance: float | None) -> float:
     return inf if distance is None else distance

@@ -42,7 +42,7 @@ from quorumkit._net.addresses import Address, format_address
 from quorumkit._simulation.scheduling import without_threads
 from quorumkit._tasks.nursery import background_tasks
 
-LOOK_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 """The interval at which `Cluster` polls."""
 COMPARISON_SECONDS: Final = 4.0
 """The time that the servers get to compare their last states."""
@@ -122,11 +122,11 @@ class Cluster:
         """
         self.start_soon(name, registry)
         problem = f"{name} has not joined the others, or has left again,"
-        return await _until(lambda: self.nodes.get(name), problem)
+        return await _poll_until(lambda: self.nodes.get(name), problem)
 
     def start_soon(self, name: str, registry: MakeRegistry | None = None) -> None:
         """Start a node as `start` does, without waiting for it."""
-        machine = self._machines.get(name) or self._install(name)
+        machine = self._machines.get(name) or self._add_machine(name)
         if machine.scope is None:
             machine.registry = registry or machine.registry
             machine.scope, machine.ended = trio.CancelScope(), trio.Event()
@@ -176,7 +176,7 @@ class Cluster:
             leaders = [one for one in self.nodes.values() if one.raft and one.raft.is_leader]
             return leaders[0] if len(leaders) == 1 else None
 
-        return await _until(find, "there is no leader")
+        return await _poll_until(find, "there is no leader")
 
     async def settle(self) -> None:
         """Wait until all running servers have applied the same entries, and `compare` them."""
@@ -188,7 +188,7 @@ class Cluster:
             last = max(server.raft.statistics().last_index for server in self.servers)
             return all(server.raft.applied_index == last for server in self.servers)
 
-        await _until(equally_far, "the servers have not applied the same entries")
+        await _poll_until(equally_far, "the servers have not applied the same entries")
         await self.wait_compared()
 
     async def wait_compared(self) -> None:
@@ -199,18 +199,18 @@ class Cluster:
                 self.compare()
                 if all(server.raft.statistics().compared >= goal for server in self.servers):
                     return
-                await trio.sleep(LOOK_SECONDS)
+                await trio.sleep(POLL_SECONDS)
 
     def compare(self) -> None:
         """Raise `AssertionError` if the servers have detected divergence."""
         for server in self.servers:
-            if (difference := server.raft.statistics().last_difference) is not None:
+            if (divergence := server.raft.statistics().last_divergence) is not None:
                 raise AssertionError(
-                    f"{server.raft.id} reports different states: {difference}. A command uses a "
+                    f"{server.raft.id} reports different states: {divergence}. A command uses a "
                     f"clock, random numbers, the order of a set, or state outside the registry"
                 )
 
-    def _install(self, name: str) -> _Machine:
+    def _add_machine(self, name: str) -> _Machine:
         address = self._seeds.get(name) or self._network.add(name)
         config = AgentConfig(
             name,
@@ -305,19 +305,19 @@ async def open_cluster(
                 cluster.start_soon(name)
             for name in names:
                 await cluster.start(name)
-            await _until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
+            await _poll_until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
             await cluster.leader()
             yield cluster
             await cluster.wait_compared()
 
 
-async def _until(find: Callable[[], T | None], problem: str) -> T:
+async def _poll_until(find: Callable[[], T | None], problem: str) -> T:
     """Return the first true result of a function."""
     deadline = trio.current_time() + WAIT_SECONDS_MAX
     while not (found := find()):
         if trio.current_time() > deadline:
             raise AssertionError(f"{problem} after {WAIT_SECONDS_MAX:g} s")
-        await trio.sleep(LOOK_SECONDS)
+        await trio.sleep(POLL_SECONDS)
     return found
 
 

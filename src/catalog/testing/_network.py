@@ -91,12 +91,12 @@ class Network:
         if address not in self.listening:
             raise ConnectionRefusedError
         near, far = memory_stream_pair()
-        self._carry(near.send_stream, far.receive_stream, source, target)
-        self._carry(far.send_stream, near.receive_stream, target, source)
+        self._pipe(near.send_stream, far.receive_stream, source, target)
+        self._pipe(far.send_stream, near.receive_stream, target, source)
         self.listening[address].send_nowait(far)
         return near
 
-    def _carry(
+    def _pipe(
         self, sent: MemorySendStream, received: MemoryReceiveStream, source: str, target: str
     ) -> None:
         broken = False

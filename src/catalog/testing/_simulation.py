@@ -14,8 +14,8 @@ from catalog._agent import Agent, LeaderWork
 from catalog._registry.standard import Registry
 from catalog.errors import Indeterminate, SessionLost, Unavailable
 from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster
-from quorumkit._simulation.faults import describe_partition, disturb
-from quorumkit._simulation.run import Run, describe, objection
+from quorumkit._simulation.faults import describe_partition, inject_faults
+from quorumkit._simulation.run import Run, describe, run_check
 from quorumkit._simulation.seeds import require_valid, run_seeds
 
 EXPECTED: Final = (Unavailable, Indeterminate, SessionLost)
@@ -91,14 +91,14 @@ def simulate(
             application=work,
         ) as cluster:
             names, target = sorted(cluster.nodes), _Target(cluster, run)
-            await disturb(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
+            await inject_faults(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
             for name in names:
                 await cluster.start(name)
             calm = trio.current_time() + CALM_SECONDS
-            await run.finish(patience=FINISH_SECONDS)
+            await run.finish(grace_seconds=FINISH_SECONDS)
             await trio.sleep_until(calm)
             await cluster.settle()
-            if outcome and (error := await objection(outcome, await cluster.leader())):
+            if outcome and (error := await run_check(outcome, await cluster.leader())):
                 run.fail(f"Outcome: {describe(error)}", error)
 
     return run_seeds(play, seeds, expected=EXPECTED)

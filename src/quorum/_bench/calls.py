@@ -13,11 +13,11 @@ from operator import attrgetter
 from typing import Any, Final, get_type_hints
 
 from quorum._bench.cluster import Failed
-from quorum._objects.commands import marked
+from quorum._objects.commands import command_or_none
 from quorum._remote.methods import check_query
 
 EXAMPLE: Final = "\"put(f'key-{n % 1000}', 5)\""
-MADE_UP: Final = {
+SAMPLE_ARGUMENTS: Final = {
     str: "f'key-{n % 1000}'",
     int: "1",
     float: "1.0",
@@ -48,7 +48,7 @@ class CallTemplate:
                 f"{', '.join(methods) or 'none'}"
             )
         self._method = methods[name]
-        self.kind = "do" if marked(self._method) else "read"
+        self.kind = "do" if command_or_none(self._method) else "read"
         """The method of a replica or a client that makes this call."""
         tree.func = ast.Name("_send")
         tree.args.insert(0, ast.Name("_method"))
@@ -64,19 +64,19 @@ class CallTemplate:
         return lambda: make(send, method, next(numbers))
 
 
-def made_up_calls(state: object) -> Iterator[tuple[str, str | None]]:
+def sample_calls(state: object) -> Iterator[tuple[str, str | None]]:
     """Yield the name of each command and then of each query, with a call if one can be made up."""
     methods = _methods(type(state))
-    for name in sorted(methods, key=lambda name: marked(methods[name]) is None):
-        yield name, _made_up(name, methods[name])
+    for name in sorted(methods, key=lambda name: command_or_none(methods[name]) is None):
+        yield name, _sample_call(name, methods[name])
 
 
-def _made_up(name: str, method: Callable[..., Any]) -> str | None:
+def _sample_call(name: str, method: Callable[..., Any]) -> str | None:
     _, *parameters = inspect.signature(method).parameters.values()
     try:
         hints = get_type_hints(method)
         arguments = [
-            f"{one.name}=" * (one.kind is one.KEYWORD_ONLY) + MADE_UP[hints[one.name]]
+            f"{one.name}=" * (one.kind is one.KEYWORD_ONLY) + SAMPLE_ARGUMENTS[hints[one.name]]
             for one in parameters
             if one.default is one.empty
         ]
@@ -93,7 +93,7 @@ def _methods(kind: type) -> dict[str, Callable[..., Any]]:
         if name.startswith("_") or inspect.iscoroutinefunction(method):
             continue
         with suppress(TypeError):
-            if not marked(method):
+            if not command_or_none(method):
                 check_query(method)
             found[name] = method
     return found

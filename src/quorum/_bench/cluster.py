@@ -45,7 +45,7 @@ class Failed(Exception):
     """Something cannot be measured. The text is for the user."""
 
 
-class OrderFailed(Failed):
+class NodeCommandFailed(Failed):
     """A node responded to a command with an error. It still accepts commands."""
 
 
@@ -65,45 +65,45 @@ class Node:
     argv: Sequence[str]
     pids: Sequence[int] = ()
     """All of its processes, once it is ready."""
-    _pending: bytes = field(init=False, default=b"")
+    _unread_output: bytes = field(init=False, default=b"")
 
-    async def get_ready(self) -> None:
+    async def wait_ready(self) -> None:
         """Wait until the process accepts orders; raise `Failed` if that takes too long."""
-        late = f'`{shlex.join(self.argv)}` has not printed the line {{"ev": "ready"}}'
+        message = f'`{shlex.join(self.argv)}` has not printed the line {{"ev": "ready"}}'
         for seconds in (HINT_SECONDS, READY_SECONDS_MAX - HINT_SECONDS):
             with trio.move_on_after(seconds):
                 self.pids = (await self.hear("ready")).get("pids", [self.process.pid])
                 return
             if seconds == HINT_SECONDS:
-                sys.stderr.write(f"{late} yet\n")
-        raise Failed(f"{late} within {READY_SECONDS_MAX:g} s")
+                sys.stderr.write(f"{message} yet\n")
+        raise Failed(f"{message} within {READY_SECONDS_MAX:g} s")
 
     async def replace(self, process: trio.Process) -> None:
         """Continue with a new process, and wait until it is ready."""
-        self.process, self._pending = process, b""
-        await self.get_ready()
+        self.process, self._unread_output = process, b""
+        await self.wait_ready()
 
-    async def tell(self, **order: object) -> None:
+    async def tell(self, **command: object) -> None:
         """Send an order."""
         assert self.process.stdin is not None
         with suppress(trio.BrokenResourceError):  # `hear` reports that the process has ended
-            await self.process.stdin.send_all(json.dumps(order).encode() + b"\n")
+            await self.process.stdin.send_all(json.dumps(command).encode() + b"\n")
 
     async def hear(self, *events: str) -> dict[str, Any]:
         """Return the next event of one of these kinds, and skip all others."""
         assert self.process.stdout is not None
         while True:
-            while b"\n" in self._pending:
-                line, _, self._pending = self._pending.partition(b"\n")
+            while b"\n" in self._unread_output:
+                line, _, self._unread_output = self._unread_output.partition(b"\n")
                 message: dict[str, Any] = json.loads(line) if line.startswith(b"{") else {}
                 if message.get("ev") in events:
                     return message
                 if message.get("ev") == "failed":
-                    raise OrderFailed(message["text"])
+                    raise NodeCommandFailed(message["text"])
             data = await self.process.stdout.receive_some()
             if not data:
                 raise Failed(f"`{shlex.join(self.argv)}` has ended before it answered")
-            self._pending += data
+            self._unread_output += data
 
     async def ask(self, cmd: str, **fields: object) -> dict[str, Any]:
         """Send an order, and return the event of the same name."""
@@ -168,7 +168,7 @@ class Cluster:
             address = role.get("address", self.addresses[self.nodes.index(server)])
             argv = [*self.program.argv, "--connect", address]
             self._clients[server, number] = Node(await self._nursery.start(run_node, argv), argv)
-            await self._clients[server, number].get_ready()
+            await self._clients[server, number].wait_ready()
         return self._clients[server, number]
 
     async def restart(self, node: Node) -> None:
@@ -203,7 +203,7 @@ async def open_cluster(
                 argv += ["--dir", str(home), *options]
                 started.append(Node(await nursery.start(run_node, argv), argv))
             for node in started:
-                await node.get_ready()
+                await node.wait_ready()
             cluster = Cluster(program, addresses, started, started[0], nursery)
             await cluster.find_leader()
             await trio.sleep(0.3)  # let the followers learn of the leader

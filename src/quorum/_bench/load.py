@@ -56,21 +56,21 @@ class Window:
         self.is_open = self.is_over = False
         self.latencies: dict[int, int] = defaultdict(int)
         """The number of requests for each latency in microseconds, which stays small."""
-        self._begun = 0.0
+        self._started_at = 0.0
 
     def begin(self) -> None:
         """End the warm-up."""
         say(ev="begin")
-        self.is_open, self._begun = True, perf_counter()
+        self.is_open, self._started_at = True, perf_counter()
 
-    def note(self, begun: float) -> None:
+    def note(self, started_at: float) -> None:
         """Count a just-completed request that began at this `perf_counter` value."""
         if self.is_open:
-            self.latencies[int(1e6 * (perf_counter() - begun))] += 1
+            self.latencies[int(1e6 * (perf_counter() - started_at))] += 1
 
     def end(self) -> dict[str, Any]:
         """End the measurement, and return the event with its result."""
-        self.is_open, self.is_over, seconds = False, True, perf_counter() - self._begun
+        self.is_open, self.is_over, seconds = False, True, perf_counter() - self._started_at
         say(ev="end")
         latencies = sorted(self.latencies.copy().items())
         count = sum(times for _, times in latencies)
@@ -95,7 +95,7 @@ class Window:
         }
 
 
-async def run_load(request: Callable[[], Awaitable[object]], order: dict[str, Any]) -> None:
+async def run_load(request: Callable[[], Awaitable[object]], command: dict[str, Any]) -> None:
     """Run a closed loop of `c` asyncio tasks, each with one request in flight.
 
     The result is printed when all requests are answered, so none disturbs the next measurement.
@@ -106,17 +106,17 @@ async def run_load(request: Callable[[], Awaitable[object]], order: dict[str, An
     async def call_repeatedly() -> None:
         try:
             while not window.is_over:
-                begun = perf_counter()
+                started_at = perf_counter()
                 await request()
-                window.note(begun)
+                window.note(started_at)
         except Exception as error:  # noqa: BLE001 - raised below
             errors.append(error)
             window.is_over = True
 
-    callers = [asyncio.create_task(call_repeatedly()) for _ in range(order["c"])]
-    await asyncio.wait(callers, timeout=order["warm"])
+    callers = [asyncio.create_task(call_repeatedly()) for _ in range(command["c"])]
+    await asyncio.wait(callers, timeout=command["warm"])
     window.begin()
-    await asyncio.wait(callers, timeout=order["secs"])
+    await asyncio.wait(callers, timeout=command["secs"])
     while not errors and sum(window.latencies.values()) < len(callers):  # the requests are slow
         await asyncio.wait(callers, timeout=0.01)
     result = window.end()

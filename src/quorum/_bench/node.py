@@ -32,16 +32,16 @@ async def serve(options: Namespace) -> None:
         requests = cache(
             lambda text: CallTemplate(text, state).requests(replica)
         )  # `n` keeps counting
-        async for order in orders():
+        async for command in orders():
             try:
-                match order["cmd"]:
+                match command["cmd"]:
                     case "role":
                         server = replica.server
                         say(ev="role", leader=server.is_leader and server.applied_index > 0)
                     case "load":
-                        await run_load(requests(order["call"]), order)
+                        await run_load(requests(command["call"]), command)
                     case "call":
-                        say(ev="call", result=f"{await requests(order['call'])()!r:.100}")
+                        say(ev="call", result=f"{await requests(command['call'])()!r:.100}")
                     case "snapshot":
                         await replica.server.take_snapshot()
                         say(ev="snapshot")

@@ -19,7 +19,7 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 from quorum._machine.state_machine import Failed, WithoutResult, error_of
 from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP
 from quorum._objects.commands import CommandMethod
-from quorum._objects.failures import as_own_type
+from quorum._objects.failures import as_original_type
 from quorum._trio.counters import CANCELLED, CallMeter
 from quorum.errors import CommandFailed
 from quorum.pending._futures import Result
@@ -55,12 +55,12 @@ class QueuedCall(Generic[R]):
     """
 
     batch: CallBatch | None = None
-    is_over: bool = False
+    is_done: bool = False
     """True if it has an outcome, or was cancelled."""
     _outcome: Any
     _task: Task | None = None
     _reply: Reply[R] | None = None
-    _seconds = 0.0
+    _latency_seconds = 0.0
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class QueuedCall(Generic[R]):
         batches = self._batches
         try:
             if batches.is_idle:
-                await self._perform_alone()
+                await self._perform_unbatched()
                 answer = self._outcome.unwrap()
             else:
                 self._task = current_task()
@@ -98,30 +98,30 @@ class QueuedCall(Generic[R]):
             except Postponed as postponed:
                 result = await postponed.finish()
         except BaseException as error:
-            batches.meter.record(self._seconds, error)
+            batches.meter.record(self._latency_seconds, error)
             raise
-        batches.meter.record(self._seconds)
+        batches.meter.record(self._latency_seconds)
         return result
 
     def start(self, reply: Reply[R]) -> None:
         """Make the call. Unless it is cancelled, `reply` gets its result or its error."""
-        if not self.is_over:
+        if not self.is_done:
             self._reply = reply
             self._batches.add(self)
 
     def cancel(self) -> None:
         """Leave the call out of further attempts. If no call is left, cancel the batch's task."""
-        batch, self.batch, self.is_over = self.batch, None, True
+        batch, self.batch, self.is_done = self.batch, None, True
         if batch is not None:
-            self._seconds, batch.has_cancelled_call = batch.waited, True
-            batch.drop_if_given_up()
+            self._latency_seconds, batch.has_cancelled_call = batch.waited, True
+            batch.cancel_if_abandoned()
             if self._reply is not None:
-                self._batches.meter.record(self._seconds, CANCELLED)
+                self._batches.meter.record(self._latency_seconds, CANCELLED)
 
     def succeed(self, answer: bytes, seconds: float) -> None:
         """Give the caller its result, if it still waits."""
-        if self._reply is None or self.is_over:
-            self._end(Result(answer), seconds)
+        if self._reply is None or self.is_done:
+            self._complete(Result(answer), seconds)
             return
         try:
             result = Context().run(self._finish, answer)
@@ -132,7 +132,7 @@ class QueuedCall(Generic[R]):
         except BaseException as error:  # noqa: BLE001 - raised where the caller waits
             self.fail(error, seconds)
             return
-        self.is_over, self.batch = True, None
+        self.is_done, self.batch = True, None
         self._batches.meter.record(seconds)
         self._reply(Result(result))  # type: ignore[arg-type]  # it is a cheaper `outcome.Value`
 
@@ -146,18 +146,18 @@ class QueuedCall(Generic[R]):
             self.fail(error, seconds)
         else:
             self._batches.meter.record(seconds)
-            self._end(Result(result), seconds)
+            self._complete(Result(result), seconds)
 
     def fail(self, error: BaseException, seconds: float) -> None:
         """Give the caller an error, if it still waits."""
-        if self._reply is not None and not self.is_over:
+        if self._reply is not None and not self.is_done:
             self._batches.meter.record(seconds, error)
-        self._end(Error(error), seconds)
+        self._complete(Error(error), seconds)
 
-    def _end(self, outcome: Any, seconds: float) -> None:
-        if self.is_over:
+    def _complete(self, outcome: Any, seconds: float) -> None:
+        if self.is_done:
             return
-        self.is_over, self._seconds = True, seconds
+        self.is_done, self._latency_seconds = True, seconds
         self.batch = None  # break the cycle, which would keep the batch until a garbage collection
         if self._task is not None:
             reschedule(self._task, outcome)
@@ -166,14 +166,14 @@ class QueuedCall(Generic[R]):
         else:
             self._outcome = outcome
 
-    async def _perform_alone(self) -> None:
+    async def _perform_unbatched(self) -> None:
         batch = CallBatch(self._batches, self)
         try:
             if self.command is not None:
                 await trio.lowlevel.checkpoint_if_cancelled()
             await self._batches.perform(batch)
         except BaseException:
-            self._seconds = batch.waited
+            self._latency_seconds = batch.waited
             raise
 
     def _abort(self, _: object) -> Abort:
@@ -192,17 +192,17 @@ class CallBatch:
         self._batches = batches
         self.calls: list[QueuedCall[Any]] = [first]
         first.batch = self
-        self.began: float = trio.current_time()
+        self.started_at: float = trio.current_time()
         """The time from which the timeout of its calls counts."""
 
     @property
     def waited(self) -> float:
         """The seconds of the timeout that have passed."""
-        return trio.current_time() - self.began
+        return trio.current_time() - self.started_at
 
     def requests(self) -> list[bytes]:
         """Return the calls for the next attempt, with `GAP` in place of each finished call."""
-        return [GAP if call.is_over else call.request for call in self.calls]
+        return [GAP if call.is_done else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:
         """Complete each call with its answer. The answer for a `GAP` is None, and is skipped."""
@@ -211,25 +211,25 @@ class CallBatch:
             if type(answer) is bytes:
                 call.succeed(answer, seconds)
             elif answer is not None:
-                call.fail(_as_raised(answer), seconds)
+                call.fail(_to_exception(answer), seconds)
 
-    def drop_if_given_up(self) -> None:
+    def cancel_if_abandoned(self) -> None:
         """Cancel the batch's task if a call was cancelled, and no other call still waits."""
-        if self.scope and self.has_cancelled_call and all(c.is_over for c in reversed(self.calls)):
+        if self.scope and self.has_cancelled_call and all(c.is_done for c in reversed(self.calls)):
             self.scope.cancel()
 
     def fail(self, error: Exception) -> None:
         """Fail the remaining calls. Each gets a copy of the error, to keep tracebacks apart."""
         for call in self.calls:
-            if not call.is_over:
-                own = copy(error) if len(self.calls) > 1 else error
-                own.__cause__ = error.__cause__
-                call.fail(_as_raised(own), self.waited)
+            if not call.is_done:
+                own_error = copy(error) if len(self.calls) > 1 else error
+                own_error.__cause__ = error.__cause__
+                call.fail(_to_exception(own_error), self.waited)
 
 
-def _as_raised(answer: Exception | Failed | WithoutResult) -> Exception:
+def _to_exception(answer: Exception | Failed | WithoutResult) -> Exception:
     error = answer if isinstance(answer, Exception) else error_of(answer)
-    return as_own_type(error) if isinstance(error, CommandFailed) else error
+    return as_original_type(error) if isinstance(error, CommandFailed) else error
 
 
 class Batches:
@@ -261,44 +261,44 @@ class Batches:
         self.meter = meter
         self.writes: bool = writes
         self._bytes_max = bytes_max
-        self._open: CallBatch | None = None
+        self._open_batch: CallBatch | None = None
         """The batch that takes further calls."""
-        self._room = 0.0
-        self._running = 0
-        self._was_alone = True
+        self._bytes_left = 0.0
+        self._in_flight_count = 0
+        self._was_single_call = True
 
     @property
     def is_idle(self) -> bool:
         """True if calls come one at a time: none is in flight, and the last one ran alone."""
-        return self._was_alone and not self._running and self._open is None
+        return self._was_single_call and not self._in_flight_count and self._open_batch is None
 
     def add(self, call: QueuedCall[Any]) -> None:
         """Add a call to the open batch if it fits, or else to a new one."""
-        batch = self._open
-        is_alone = type(call.request) is not bytes
-        size = inf if is_alone else len(call.request) + CALL_OVERHEAD_BYTES
-        if batch is not None and size <= self._room and len(batch.calls) < BATCH_CALLS_MAX:
+        batch = self._open_batch
+        needs_own_batch = type(call.request) is not bytes
+        size = inf if needs_own_batch else len(call.request) + CALL_OVERHEAD_BYTES
+        if batch is not None and size <= self._bytes_left and len(batch.calls) < BATCH_CALLS_MAX:
             batch.calls.append(call)
             call.batch = batch
-            self._room -= size
+            self._bytes_left -= size
             return
-        batch, room = (
+        batch, bytes_left = (
             self._start(CallBatch(self, call)),
             min(BATCH_BYTES_MAX, self._bytes_max) - size,
         )
-        if room > 0:
-            self._open, self._room = batch, room
+        if bytes_left > 0:
+            self._open_batch, self._bytes_left = batch, bytes_left
 
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
-        self._was_alone = len(batch.calls) == 1
-        self._running += 1
+        self._was_single_call = len(batch.calls) == 1
+        self._in_flight_count += 1
         try:
             await self._perform(batch)
         except Exception as error:  # noqa: BLE001 - raised where the callers wait
             batch.fail(error)
         finally:
-            self._running -= 1
+            self._in_flight_count -= 1
 
     def _start(self, batch: CallBatch) -> CallBatch:
         if self.nursery.cancel_scope.cancel_called:
@@ -307,9 +307,9 @@ class Batches:
         return batch
 
     async def _run(self, batch: CallBatch) -> None:
-        if batch is self._open:
-            self._open = None
-        batch.calls = [call for call in batch.calls if not call.is_over]
+        if batch is self._open_batch:
+            self._open_batch = None
+        batch.calls = [call for call in batch.calls if not call.is_done]
         if not batch.calls:
             return
         try:

@@ -70,54 +70,54 @@ async def retry(
             was refused. A refusal says that nothing was written, which would not be true.
 
     """
-    last: QuorumError | None = None
-    began, in_doubt = trio.current_time() - waited, False
-    for pause in pauses(random):
+    last_error: QuorumError | None = None
+    started_at, in_doubt = trio.current_time() - waited, False
+    for pause in backoff_delays(random):
         try:
             if waited < BACKOFF_MIN:
                 return await attempt()
-            return await within(timeout - waited, attempt)
+            return await attempt_with_timeout(timeout - waited, attempt)
         except FinalError as final:
             raise final.make_error(in_doubt) from None
         except (Indeterminate, Stopped) as error:
             in_doubt = writes
-            is_cut_short = not writes and trio.current_time() >= began + timeout
+            has_timed_out = not writes and trio.current_time() >= started_at + timeout
             # A timeout says less than the error of the attempt before.
-            last = last if last and is_cut_short else error
+            last_error = last_error if last_error and has_timed_out else error
         except Unavailable as error:
-            last = error
+            last_error = error
         except (TypeError, ValueError, ChangeRefused) as error:
             if not in_doubt:
                 raise
             raise indeterminate("a repetition of the request was refused", error) from error
-        seconds = trio.current_time() - began
+        seconds = trio.current_time() - started_at
         if seconds + pause > timeout:
-            raise unavailable(seconds, last, in_doubt=in_doubt) from last
+            raise unavailable(seconds, last_error, in_doubt=in_doubt) from last_error
         await trio.sleep(pause)
-        waited = trio.current_time() - began
+        waited = trio.current_time() - started_at
     raise AssertionError("pauses do not end")
 
 
-async def within(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
+async def attempt_with_timeout(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
     """Make an attempt; cancel it and raise `Indeterminate` if it has not finished in time."""
     with trio.move_on_after(max(seconds, BACKOFF_MIN)):
         return await attempt()
     raise Indeterminate("the request has got no answer in time")
 
 
-def pauses(random: Random) -> Iterator[float]:
+def backoff_delays(random: Random) -> Iterator[float]:
     """Yield the seconds to wait between attempts, without end: doubling, and varied at random."""
     return backoff.pauses(BACKOFF_MIN, BACKOFF_MAX, random)
 
 
-def unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> ProposalError:
+def unavailable(seconds: float, last_error: Exception, *, in_doubt: bool) -> ProposalError:
     """Return the error for a request whose time is over, with the error of its last attempt."""
     what = f"no success within {seconds:.0f} s"
     if in_doubt:
-        return indeterminate(what, last)
-    return Unavailable(f"{what}. The last error: {reason_of(last)}")
+        return indeterminate(what, last_error)
+    return Unavailable(f"{what}. The last error: {reason_of(last_error)}")
 
 
-def indeterminate(what: str, last: Exception) -> Indeterminate:
+def indeterminate(what: str, last_error: Exception) -> Indeterminate:
     """Return the error for a request that may have happened, whatever its last attempt says."""
-    return Indeterminate(f"{what}. The last error: {reason_of(last)}")
+    return Indeterminate(f"{what}. The last error: {reason_of(last_error)}")

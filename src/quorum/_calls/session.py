@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from quorum._calls.retry import FinalError, pauses, retry, unavailable, within
+from quorum._calls.retry import FinalError, attempt_with_timeout, backoff_delays, retry, unavailable
 from quorum._log import log_event
 from quorum._machine.session_requests import (
     UINT_MAX,
@@ -39,7 +39,7 @@ from quorum.errors import (
     Indeterminate,
     ProposalError,
     SessionExpired,
-    StateDiffers,
+    StateDiverged,
     Stopped,
     Unavailable,
 )
@@ -70,20 +70,20 @@ class Session:
         """True once the session has expired or been closed."""
         self._propose = propose
         self._ttl_ms = ttl_ms
-        self._window = 0
+        self._window_size = 0
         self._last_contact = 0.0
         self._is_registering = False
-        self._registered = trio.lowlevel.ParkingLot()
+        self._register_waiters = trio.lowlevel.ParkingLot()
         """Callers that wait while another one registers the session."""
-        self._refusal: Exception = Unavailable("no server has answered")
+        self._last_register_error: Exception = Unavailable("no server has answered")
         """The error of the last attempt to register."""
         self._random = random
         self._timeout = timeout
-        self._next = 1
+        self._next_sequence = 1
         self._in_flight: dict[int, None] = {}
         """Sequence numbers of commands without a result, lowest first."""
-        self._room = trio.lowlevel.ParkingLot()
-        self._admitted = 0
+        self._window_waiters = trio.lowlevel.ParkingLot()
+        self._reserved_slots = 0
         """The number of callers that were woken but have not run yet. Their places are reserved."""
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
@@ -107,26 +107,26 @@ class Session:
     ) -> Any:
         while not self.id:
             try:
-                waited = await self._begin(waited)
+                waited = await self._ensure_registered(waited)
             except Unavailable as error:
-                # Waiting does not help a server whose state differs.
-                if not patient or isinstance(error, StateDiffers):
+                # Waiting does not help a diverged server.
+                if not patient or isinstance(error, StateDiverged):
                     raise
                 waited = 0.0
         timeout = inf if patient else self._timeout
-        if self._free <= 0:
-            began = trio.current_time()
-            with trio.move_on_at(began + timeout - waited) as wait:
-                await self._room.park()
+        if self._free_slots <= 0:
+            started_at = trio.current_time()
+            with trio.move_on_at(started_at + timeout - waited) as wait:
+                await self._window_waiters.park()
             if wait.cancelled_caught:
                 raise Unavailable(
                     f"no success within {timeout:.0f} s: an earlier command of this session still "
                     f"waits for its result"
                 )
-            self._admitted -= 1
-            waited += trio.current_time() - began
-        sequence = self._next
-        self._next += 1
+            self._reserved_slots -= 1
+            waited += trio.current_time() - started_at
+        sequence = self._next_sequence
+        self._next_sequence += 1
         self._in_flight[sequence] = None
 
         async def attempt() -> Any:
@@ -137,8 +137,10 @@ class Session:
             return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
-            if self._room:
-                self._admitted += len(self._room.unpark(count=max(0, self._free)))
+            if self._window_waiters:
+                self._reserved_slots += len(
+                    self._window_waiters.unpark(count=max(0, self._free_slots))
+                )
 
     @property
     def is_stale(self) -> bool:
@@ -147,27 +149,29 @@ class Session:
         return self.expired or is_silent
 
     @property
-    def _free(self) -> int:
+    def _free_slots(self) -> int:
         """The number of further commands that may be in flight.
 
-        The servers keep the results of only `_window` sequence numbers, counted from the lowest one
-        in flight.
+        The servers keep the results of only `_window_size` sequence numbers, counted from the
+        lowest one in flight.
         """
-        return self._window - (self._next + self._admitted - self._lowest_in_flight)
+        return self._window_size - (
+            self._next_sequence + self._reserved_slots - self._lowest_in_flight
+        )
 
     @property
     def _lowest_in_flight(self) -> int:
         """The lowest sequence number in flight: no caller needs the results before it."""
-        return next(iter(self._in_flight), self._next)
+        return next(iter(self._in_flight), self._next_sequence)
 
-    async def _begin(self, waited: float) -> float:
+    async def _ensure_registered(self, waited: float) -> float:
         """Register the session, or wait for the task that does. Return the total time waited."""
-        began = trio.current_time() - waited
+        started_at = trio.current_time() - waited
         while self._is_registering:
-            with trio.move_on_at(began + self._timeout) as wait:
-                await self._registered.park()
+            with trio.move_on_at(started_at + self._timeout) as wait:
+                await self._register_waiters.park()
             if wait.cancelled_caught:
-                raise unavailable(self._timeout, self._refusal, in_doubt=False)
+                raise unavailable(self._timeout, self._last_register_error, in_doubt=False)
         if not self.id:
             self._is_registering = True
             try:
@@ -175,29 +179,29 @@ class Session:
                     self._register,
                     random=self._random,
                     timeout=self._timeout,
-                    waited=trio.current_time() - began,
+                    waited=trio.current_time() - started_at,
                     writes=False,
                 )
             finally:
                 self._is_registering = False
                 # After a success, wake all waiting callers. After a failure, wake one to try again.
-                self._registered.unpark(count=inf if self.id else 1)
-        return trio.current_time() - began
+                self._register_waiters.unpark(count=inf if self.id else 1)
+        return trio.current_time() - started_at
 
     async def _register(self) -> None:
         """Make one attempt to register. If its reply is lost, the unused session will expire."""
         if self.expired:
-            raise FinalError(self._make_expired)
-        sent = trio.current_time()
+            raise FinalError(self._expired_error)
+        sent_at = trio.current_time()
         try:
             opened = await self._propose(open_request(new_session_id(), self._ttl_ms))
         except ProposalError as error:
-            self._refusal = error
+            self._last_register_error = error
             raise
         match opened:
             case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
-                self.id, self.ttl, self._window = id, ttl_ms / 1000, window
-                self._last_contact = sent
+                self.id, self.ttl, self._window_size = id, ttl_ms / 1000, window
+                self._last_contact = sent_at
             case answer:
                 raise ConfigError(
                     f"the servers answered {answer!r:.100}, which is not a session: their state "
@@ -207,20 +211,20 @@ class Session:
     async def _send(self, propose: Propose, request: bytes) -> Any:
         """Send a request once. An answer proves that the session was open when it was sent."""
         if self.expired:
-            raise FinalError(self._make_expired)
-        sent = trio.current_time()
+            raise FinalError(self._expired_error)
+        sent_at = trio.current_time()
         try:
             result = await propose(request)
         except SessionExpired:
             self.expired = True
-            raise FinalError(self._make_expired) from None
+            raise FinalError(self._expired_error) from None
         except (CommandFailed, AppliedWithoutResult):
-            self._last_contact = max(self._last_contact, sent)
+            self._last_contact = max(self._last_contact, sent_at)
             raise
-        self._last_contact = max(self._last_contact, sent)
+        self._last_contact = max(self._last_contact, sent_at)
         return result
 
-    def _make_expired(self, in_doubt: bool) -> SessionExpired:  # noqa: FBT001 - see FinalError
+    def _expired_error(self, in_doubt: bool) -> SessionExpired:  # noqa: FBT001 - see FinalError
         return SessionExpired(
             f"session {self.id} has ended before the command had a result",
             never_happened=not in_doubt,
@@ -228,12 +232,12 @@ class Session:
 
     async def keep_alive(self) -> None:
         """Register if necessary, then send keepalives until the session is over. Never raises."""
-        attempts = pauses(self._random)
+        backoff = backoff_delays(self._random)
         while not self.id and not self.expired:
             try:
-                await self._begin(0.0)
+                await self._ensure_registered(0.0)
             except Exception:  # noqa: BLE001 - a command would report the same error
-                await trio.sleep(next(attempts))
+                await trio.sleep(next(backoff))
         while not self.expired:
             due = self._last_contact + self.ttl / 3
             if trio.current_time() < due:
@@ -243,13 +247,13 @@ class Session:
                 with trio.move_on_after(self.ttl / 3):  # a server that is cut off may not answer
                     request = keep_alive_request(self.id, self._lowest_in_flight)
                     await self._send(self._propose, request)
-                    attempts = pauses(self._random)
+                    backoff = backoff_delays(self._random)
             except FinalError:
                 return
             except Exception as error:  # noqa: BLE001 - `propose` is the caller's own function
                 text = "the keepalive of session %(session)d failed: %(error)s"
                 log_event(DEBUG, "session_not_kept", text, session=self.id, error=str(error))
-            await trio.sleep(min(next(attempts), self.ttl / 3))
+            await trio.sleep(min(next(backoff), self.ttl / 3))
 
     async def close(self) -> None:
         """Close the session on the servers if they respond promptly; otherwise let it expire."""
@@ -301,7 +305,7 @@ async def open_session(
     ttl_ms = 0 if ttl is None else min(round(ttl * 1000), UINT_MAX)
 
     async def propose_in_time(request: bytes) -> Any:
-        return await within(timeout, partial(propose, request))
+        return await attempt_with_timeout(timeout, partial(propose, request))
 
     attempt = propose if timeout == inf else propose_in_time
     session = Session(attempt, ttl_ms, random, timeout)
@@ -328,8 +332,8 @@ class LazySession:
 
     def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
         self._propose = propose
-        self._make = partial(Session, propose, 0, random, timeout)
-        self._session = self._make()
+        self._new_session = partial(Session, propose, 0, random, timeout)
+        self._session = self._new_session()
 
     async def propose(
         self,
@@ -344,10 +348,10 @@ class LazySession:
         If `via` is given, it replaces `propose` for the attempts of this command. A batch passes an
         empty command, and appends its calls in `via`, so each attempt omits cancelled calls.
         """
-        began = trio.current_time() - waited
+        started_at = trio.current_time() - waited
         while True:
             if self._session.is_stale:
-                self._session = self._make()
+                self._session = self._new_session()
             try:
                 return await self._session._propose_via(  # noqa: SLF001 - of the same module
                     via or self._propose, command, patient=patient, waited=waited
@@ -355,7 +359,7 @@ class LazySession:
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise Indeterminate(expired.reason) from expired
-                waited = trio.current_time() - began
+                waited = trio.current_time() - started_at
 
     async def close(self) -> None:
         """See `Session.close`."""

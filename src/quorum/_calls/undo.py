@@ -20,7 +20,7 @@ from quorumkit._tasks.nursery import shielded_tasks
 
 T = TypeVar("T")
 
-CLAIMS_MAX: Final = 256
+UNDOABLE_CALLS_MAX: Final = 256
 """Commands and undos in flight, including those of cancelled callers. Further callers wait."""
 
 CANCEL_SECONDS: Final = 0.25
@@ -30,76 +30,76 @@ CLOSE_SECONDS: Final = 1.0
 """The time for which a replica or a client waits for unfinished undos when it closes."""
 
 
-class Claims:
-    """Runs the background tasks of `do_or_undo` (each a `Claim`) for one replica or client."""
+class UndoableCalls:
+    """Runs the background tasks of `do_or_undo` for one replica or client."""
 
     def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
         self.timeout = timeout
         """Seconds after which a caller without a result gets `Indeterminate`."""
-        self.room: trio.Semaphore = trio.Semaphore(CLAIMS_MAX)
+        self.slots: trio.Semaphore = trio.Semaphore(UNDOABLE_CALLS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
         """Called if a task gets `ClusterRecovered` after its caller has stopped waiting."""
         self.nursery = nursery
         """The batches of calls run here too, so that an undo can still be sent while closing."""
-        self._running = 0
+        self._task_count = 0
         self._idle = trio.lowlevel.ParkingLot()
 
     def start(self, work: Callable[[], Awaitable[None]]) -> bool:
         """Start a task. Return False if the replica or the client is closed."""
         is_open = not self.nursery.cancel_scope.cancel_called
         if is_open:
-            self._running += 1
+            self._task_count += 1
             self.nursery.start_soon(self._run, work)
         return is_open
 
     async def finish(self) -> None:
         """Give the tasks some time to finish."""
-        if self._running:
+        if self._task_count:
             with trio.move_on_after(CLOSE_SECONDS, shield=True):
                 await self._idle.park()
 
     async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
         await work()
-        self._running -= 1
-        if not self._running:
+        self._task_count -= 1
+        if not self._task_count:
             self._idle.unpark_all()
 
 
 @asynccontextmanager
-async def open_claims(timeout: float) -> AsyncIterator[Claims]:  # noqa: ASYNC109 - for each claim
-    """Run the claims' tasks until the block exits, and at most `CLOSE_SECONDS` longer."""
+async def open_undoable_calls(timeout: float) -> AsyncIterator[UndoableCalls]:  # noqa: ASYNC109 - for each claim
+    """Run the tasks of undoable calls until the block exits, and at most `CLOSE_SECONDS` longer."""
     async with shielded_tasks() as nursery:
-        claims = Claims(nursery, timeout)
+        calls = UndoableCalls(nursery, timeout)
         try:
-            yield claims
+            yield calls
         finally:
-            await claims.finish()
+            await calls.finish()
 
 
-class Claim(Generic[T]):
+class UndoableCall(Generic[T]):
     """One action, and its undo. It may be created in any thread, and is used in trio's."""
 
     def __init__(
         self,
-        claims: Claims,
+        calls: UndoableCalls,
         act: Callable[[], Awaitable[T]],
         undo: Callable[[T], Awaitable[object]],
     ) -> None:
-        self._claims, self._act, self._undo = claims, act, undo
+        self._calls, self._action, self._undo = calls, act, undo
         self._result: Maybe[T] | None = None
         self._is_abandoned = False
-        self._answered, self._undone = trio.Event(), trio.Event()
+        self._result_ready, self._undone = trio.Event(), trio.Event()
 
     async def wait(self) -> T:
         """Start the action and return its result. If this is cancelled or times out, undo it."""
-        timeout = self._claims.timeout
+        timeout = self._calls.timeout
         with trio.move_on_after(timeout):
-            await self._claims.room.acquire()
-            if not self._claims.start(self._run):
-                self._claims.room.release()
+            await self._calls.slots.acquire()
+            if not self._calls.start(self._run):
+                self._calls.slots.release()
                 raise Stopped("this replica or client is closed", in_doubt=False)
             try:
-                await self._answered.wait()
+                await self._result_ready.wait()
             except BaseException:
                 self.abandon()
                 with trio.move_on_after(CANCEL_SECONDS, shield=True):
@@ -120,21 +120,21 @@ class Claim(Generic[T]):
         """Undo the action, now or once it has a result, because no caller will get that result."""
         if not self._is_abandoned:
             self._is_abandoned = True
-            if self._answered.is_set():
-                self._claims.start(self._undo_result)
+            if self._result_ready.is_set():
+                self._calls.start(self._undo_result)
 
     async def _run(self) -> None:
         try:
             try:
-                self._result = Value(await self._act())
+                self._result = Value(await self._action())
             except Exception as error:  # noqa: BLE001 - raised where the caller waits
                 self._result = Error(error)
             finally:
-                self._answered.set()
+                self._result_ready.set()
             if self._is_abandoned:
                 await self._undo_result()
         finally:
-            self._claims.room.release()
+            self._calls.slots.release()
 
     async def _undo_result(self) -> None:
         try:
@@ -142,7 +142,7 @@ class Claim(Generic[T]):
                 await self._undo(self._result.unwrap())
         except Exception as error:  # noqa: BLE001 - there is no caller any more
             if isinstance(error, ClusterRecovered):
-                self._claims.on_unseen_recovery()
+                self._calls.on_unseen_recovery()
             if isinstance(self._result, Value) or not isinstance(error, Unavailable):
                 text = "the request of a cancelled caller may not have been undone: %(error)s"
                 log_event(WARNING, "not_undone", text, error=str(error))

@@ -45,8 +45,8 @@ BURST_SECONDS: Final = 0.05
 SLICE_SECONDS: Final = 0.01
 """After running queries for so long, a group lets other tasks run, and looks for cheaper work."""
 
-REST_SECONDS_MAX: Final = 10.0
-"""The longest rest after one run, which may have been slow because the process was paused."""
+THROTTLE_SECONDS_MAX: Final = 10.0
+"""The longest throttling after one run, which may have been slow because the process was paused."""
 
 UNUSED_SECONDS: Final = 2.0
 """A watch without callers is kept this long, because they usually ask again at once."""
@@ -68,26 +68,28 @@ _NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
 
 
 @define
-class _Budget:
+class _TimeBudget:
     """Keeps some work to a share of the time."""
 
-    rests_until: float = -inf
+    throttled_until: float = -inf
 
-    def spend(self, began: float, ended: float, share: float) -> None:
+    def spend(self, started_at: float, ended_at: float, share: float) -> None:
         """Count a piece of work, and postpone the next one accordingly."""
-        earliest = max(self.rests_until, began - BURST_SECONDS)
-        self.rests_until = min(earliest + (ended - began) / share, ended + REST_SECONDS_MAX)
+        earliest = max(self.throttled_until, started_at - BURST_SECONDS)
+        self.throttled_until = min(
+            earliest + (ended_at - started_at) / share, ended_at + THROTTLE_SECONDS_MAX
+        )
 
 
 @define(eq=False)
 class _Caller:
-    seen: Any
+    known_fingerprint: Any
     """The fingerprint of the result that the caller has."""
     index_min: Index
     run_min: int = 0
-    """The first run that began after this call. An earlier one may be older than `seen`."""
+    """The first run that began after this call. An earlier one may have an older result."""
     differing_run: int = -1
-    """The last run whose result `compare_in_thread` has found to differ from `seen`."""
+    """The last run whose result `compare_in_thread` found to differ from `known_fingerprint`."""
     woken: trio.Event = field(factory=trio.Event)
     update: Update | None = None
 
@@ -101,13 +103,13 @@ class _SharedWatch:
     """Rises with each new watch."""
     last: Update = _NO_RESULT
     """Without its answer, so that idle watches need little memory."""
-    runs: int = 0
+    run_count: int = 0
     """How many runs have begun."""
-    is_wanted: bool = False
+    is_run_requested: bool = False
     """True if a caller waits for a run, even without a new entry."""
     seconds: float = 0.0
     """The duration of the last run."""
-    budget: _Budget = field(factory=_Budget)
+    budget: _TimeBudget = field(factory=_TimeBudget)
     callers: dict[_Caller, None] = field(factory=dict)
     new_callers: dict[_Caller, None] = field(factory=dict)
     """Those of the callers that are not known to have the `last` result."""
@@ -125,13 +127,15 @@ class _SharedWatch:
         if await trio.to_thread.run_sync(eq, last.fingerprint, update.fingerprint):
             update = update._replace(fingerprint=last.fingerprint)  # the callers have this object
         is_equal = {id(last.fingerprint): update.fingerprint is last.fingerprint}
-        for caller, seen in [(each, each.seen) for each in self.callers]:
-            if id(seen) not in is_equal:
-                is_equal[id(seen)] = await trio.to_thread.run_sync(eq, seen, update.fingerprint)
-            if is_equal[id(seen)]:
-                caller.seen = update.fingerprint
+        for caller, known_fingerprint in [(each, each.known_fingerprint) for each in self.callers]:
+            if id(known_fingerprint) not in is_equal:
+                is_equal[id(known_fingerprint)] = await trio.to_thread.run_sync(
+                    eq, known_fingerprint, update.fingerprint
+                )
+            if is_equal[id(known_fingerprint)]:
+                caller.known_fingerprint = update.fingerprint
             else:
-                caller.differing_run = self.runs
+                caller.differing_run = self.run_count
         self.last = _NO_RESULT
         return update
 
@@ -141,25 +145,29 @@ class _SharedWatch:
             self.new_callers = dict(self.callers)
         is_equal: dict[int, bool] = {}  # most callers have the same object, so compare it once
         for caller in list(self.new_callers):
-            if caller.differing_run == self.runs:
-                is_equal[id(caller.seen)] = False
-            elif id(caller.seen) not in is_equal:
-                is_equal[id(caller.seen)] = caller.seen == update.fingerprint
-            if is_equal[id(caller.seen)]:
+            if caller.differing_run == self.run_count:
+                is_equal[id(caller.known_fingerprint)] = False
+            elif id(caller.known_fingerprint) not in is_equal:
+                is_equal[id(caller.known_fingerprint)] = (
+                    caller.known_fingerprint == update.fingerprint
+                )
+            if is_equal[id(caller.known_fingerprint)]:
                 del self.new_callers[caller]
-            elif update.applied >= caller.index_min and self.runs >= caller.run_min:
+            elif update.applied >= caller.index_min and self.run_count >= caller.run_min:
                 caller.update = update
                 self.release(caller)
         self.last = update._replace(answer=_UNKNOWN)
         # Only the rows that were sent stay in memory, so prefer a caller's equal fingerprint.
-        current = next((each.seen for each in self.callers if each not in self.new_callers), None)
+        current = next(
+            (each.known_fingerprint for each in self.callers if each not in self.new_callers), None
+        )
         if isinstance(current, RowsFingerprint):
             self.last = self.last._replace(fingerprint=current)
 
     def base(self) -> Rows | None:
         """Return the result that most callers probably have."""
-        seen = next((caller.seen for caller in self.callers), None)
-        return seen.rows() if isinstance(seen, RowsFingerprint) else None
+        known_fingerprint = next((caller.known_fingerprint for caller in self.callers), None)
+        return known_fingerprint.rows() if isinstance(known_fingerprint, RowsFingerprint) else None
 
     def release(self, caller: _Caller) -> None:
         """End the wait of a caller."""
@@ -168,7 +176,7 @@ class _SharedWatch:
         self.used_at = trio.current_time()
         caller.woken.set()
 
-    def give_up(self) -> None:
+    def release_all(self) -> None:
         """Let each caller run the query itself, and so get an error of its own."""
         self.last = _NO_RESULT
         for caller in list(self.callers):
@@ -180,9 +188,11 @@ class Watches:
 
     def __init__(self, runner: QueryRunner) -> None:
         self.runner = runner
-        self._groups: dict[Hashable, _Group] = {}
+        self._groups: dict[Hashable, _WatchGroup] = {}
 
-    async def wait(self, key: Hashable, query: Query, seen: Any, after: Index = 0) -> Update | None:
+    async def wait(
+        self, key: Hashable, query: Query, known_fingerprint: Any, after: Index = 0
+    ) -> Update | None:
         """Wait for a result that differs from the caller's, and is not older than this call.
 
         Return None if the query has failed, or the server stops. The caller then runs the query.
@@ -190,17 +200,17 @@ class Watches:
         Args:
             key: equal for those calls of one function that always have equal results.
             query: the call.
-            seen: the `Update.fingerprint` of the caller's result.
+            known_fingerprint: the `Update.fingerprint` of the caller's result.
             after: the result must be from a later entry than this one.
 
         """
         loop, name = loop_of(self.runner.server), (query.path, query.code)
         loop.pending.raise_if_closed()
         if name not in self._groups:
-            self._groups[name] = _Group(self.runner, query, self._groups)
+            self._groups[name] = _WatchGroup(self.runner, query, self._groups)
             # The task serves many callers, so it must not inherit this one's context variables.
             Context().run(loop.nursery.start_soon, self._run_group, name)
-        caller = _Caller(seen, max(after + 1, loop.applier.index))
+        caller = _Caller(known_fingerprint, max(after + 1, loop.applier.index))
         await self._groups[name].wait(key, query, caller)
         return caller.update
 
@@ -212,26 +222,28 @@ class Watches:
             self._groups.pop(name).close()
 
 
-class _Group:
+class _WatchGroup:
     """The watches of one function, at one part of the object."""
 
-    def __init__(self, runner: QueryRunner, first: Query, groups: dict[Hashable, _Group]) -> None:
+    def __init__(
+        self, runner: QueryRunner, first: Query, groups: dict[Hashable, _WatchGroup]
+    ) -> None:
         self._runner, self._server, self._machine = runner, runner.server, runner.machine
         self._groups = groups
         self.watches: dict[Hashable, _SharedWatch] = {}
-        self._awake: set[_SharedWatch] = set()
+        self._active_watches: set[_SharedWatch] = set()
         """The watches that any entry may concern. All others sleep until a topic changes."""
-        self._sleepers: dict[Topic, set[_SharedWatch]] = {}
+        self._idle_by_topic: dict[Topic, set[_SharedWatch]] = {}
         self._listener = Listener(first.path, first.function, self._machine.state)
         if not self._machine.in_thread:
             self._machine.listeners.add(self._listener)
-        self._idle = trio.CancelScope()
+        self._idle_scope = trio.CancelScope()
         """Cancelled to make the task look at its watches without a new entry."""
         self._now = trio.lowlevel.current_clock().current_time
-        self.budget = _Budget()
-        self._planning = _Budget()
+        self.budget = _TimeBudget()
+        self._planning_budget = _TimeBudget()
         """Limits the time for finding the outdated watches, which is needed after each entry."""
-        self._busy: set[_SharedWatch] = set()
+        self._recently_due: set[_SharedWatch] = set()
         """The watches that have been due since the group last had time to spare."""
 
     async def wait(self, key: Hashable, query: Query, caller: _Caller) -> None:
@@ -241,10 +253,10 @@ class _Group:
         try:
             # The last result is never handed out. If the query reads a clock, the caller's may be
             # newer although no entry has been applied.
-            if self._is_outdated(watch) or watch.last.fingerprint != caller.seen:
-                caller.run_min, watch.is_wanted = watch.runs + 1, True
+            if self._is_outdated(watch) or watch.last.fingerprint != caller.known_fingerprint:
+                caller.run_min, watch.is_run_requested = watch.run_count + 1, True
                 self._wake(watch)
-                self._idle.cancel()
+                self._idle_scope.cancel()
             else:
                 del watch.new_callers[caller]
             await caller.woken.wait()
@@ -254,91 +266,91 @@ class _Group:
     async def run(self) -> None:
         """Keep the results current, until no watch is left."""
         while self.watches:
-            began = self._now()
-            while self._now() < began + UNUSED_SECONDS:
-                await self._run_round(deadline=began + UNUSED_SECONDS)
+            started_at = self._now()
+            while self._now() < started_at + UNUSED_SECONDS:
+                await self._run_round(deadline=started_at + UNUSED_SECONDS)
             for key, watch in list(self.watches.items()):
-                if not watch.callers and watch.used_at <= began:
+                if not watch.callers and watch.used_at <= started_at:
                     self._wake(watch)
-                    self._awake.remove(watch)
-                    self._busy.discard(watch)
+                    self._active_watches.remove(watch)
+                    self._recently_due.discard(watch)
                     del self.watches[key]
 
     def close(self) -> None:
         """Stop listening, and release all callers."""
         self._machine.listeners.discard(self._listener)
         for watch in self.watches.values():
-            watch.give_up()
+            watch.release_all()
 
     async def _run_round(self, deadline: float) -> None:
-        """Run the outdated queries that need not rest, and wait for a reason to do so again."""
+        """Run the outdated queries that are not throttled, and wait for a reason to do so again."""
         index, idle = self._server.applied_index, trio.CancelScope(deadline=deadline)
-        self._idle = idle
-        due = await self._plan()
+        self._idle_scope = idle
+        due = await self._find_due_watches()
         slice_ends = self._now() + SLICE_SECONDS
         for watch in due:
-            rests_until = min(watch.budget.rests_until, self.budget.rests_until)
-            if rests_until > self._now():
-                idle.deadline = min(idle.deadline, rests_until)
+            throttled_until = min(watch.budget.throttled_until, self.budget.throttled_until)
+            if throttled_until > self._now():
+                idle.deadline = min(idle.deadline, throttled_until)
             elif watch.callers:
                 await self._run(watch)
             if self._now() >= slice_ends:
                 await trio.lowlevel.checkpoint()
                 if (
                     index != self._server.applied_index
-                    and self._now() >= self._planning.rests_until
+                    and self._now() >= self._planning_budget.throttled_until
                 ):
                     return
                 slice_ends = self._now() + SLICE_SECONDS
         with idle:
             await self._server.wait_applied(index + 1)
 
-    async def _plan(self) -> list[_SharedWatch]:
+    async def _find_due_watches(self) -> list[_SharedWatch]:
         """Return the outdated watches, the cheapest first."""
-        if self._planning.rests_until > self._now():
-            await trio.sleep_until(self._planning.rests_until)
-        began = self._now()
+        if self._planning_budget.throttled_until > self._now():
+            await trio.sleep_until(self._planning_budget.throttled_until)
+        started_at = self._now()
         self._wake_changed()
-        due = [each for each in self._awake if each.callers and self._is_outdated(each)]
+        due = [each for each in self._active_watches if each.callers and self._is_outdated(each)]
         # The order of a set depends on addresses in memory, but a simulation must be repeatable.
         due.sort(key=attrgetter("seconds", "number"))
-        if self.budget.rests_until <= began:
-            self._busy.clear()
-        self._busy.update(due)
-        self._planning.spend(began, self._now(), self._share() / 2)
+        if self.budget.throttled_until <= started_at:
+            self._recently_due.clear()
+        self._recently_due.update(due)
+        self._planning_budget.spend(started_at, self._now(), self._time_share() / 2)
         return due
 
-    def _share(self) -> float:
+    def _time_share(self) -> float:
         """Return the part of the server's time that this group may take at present."""
         now = self._now()
         others = (each for each in self._groups.values() if each is not self)
-        return TIME_SHARE / (1 + sum(each.budget.rests_until > now for each in others))
+        return TIME_SHARE / (1 + sum(each.budget.throttled_until > now for each in others))
 
     def _is_outdated(self, watch: _SharedWatch) -> bool:
         """Return whether the result may have changed since the last run."""
         if watch.topics:
             return not watch.topics.isdisjoint(self._listener.changed)
-        return watch.is_wanted or watch.last.applied != self._server.applied_index
+        return watch.is_run_requested or watch.last.applied != self._server.applied_index
 
     async def _run(self, watch: _SharedWatch) -> None:
         """Refresh a watch, and charge the time to it and to the group."""
-        began = self._now()
+        started_at = self._now()
         try:
             await self._refresh(watch)
         except Exception:  # noqa: BLE001 - the query is the application's code
-            watch.give_up()
+            watch.release_all()
         except SystemExit:
             if current_thread() is main_thread():  # it may come from a signal handler
                 raise
-            watch.give_up()
-        ended, share = self._now(), self._share()
-        watch.seconds = ended - began
-        watch.budget.spend(began, ended, share / len(self._busy))
-        self.budget.spend(began, ended, share)
+            watch.release_all()
+        ended_at, share = self._now(), self._time_share()
+        watch.seconds = ended_at - started_at
+        watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
+        self.budget.spend(started_at, ended_at, share)
 
     async def _refresh(self, watch: _SharedWatch) -> None:
         query, index = watch.query, self._server.applied_index
-        watch.runs, watch.is_wanted = watch.runs + 1, False
+        watch.run_count, watch.is_run_requested = watch.run_count + 1, False
         with noting_reads() as topics:
             answer = await self._runner.answer(query)
             if isinstance(answer, Rows):
@@ -355,25 +367,25 @@ class _Group:
         watch.publish(update)
         # A caller that is still new has come during the run, and needs the result of a later one.
         if topics and not watch.new_callers and self._listener in self._machine.listeners:
-            self._put_to_sleep(watch, {EVERYTHING, *topics})
+            self._mark_idle(watch, {EVERYTHING, *topics})
 
-    def _put_to_sleep(self, watch: _SharedWatch, topics: set[Topic]) -> None:
-        self._awake.remove(watch)
+    def _mark_idle(self, watch: _SharedWatch, topics: set[Topic]) -> None:
+        self._active_watches.remove(watch)
         watch.topics = topics
         for topic in topics:
-            self._sleepers.setdefault(topic, set()).add(watch)
+            self._idle_by_topic.setdefault(topic, set()).add(watch)
 
     def _wake_changed(self) -> None:
         """Wake the watches whose topics have changed since the last round began."""
         for topic in self._listener.changed:
-            for watch in list(self._sleepers.get(topic, ())):
+            for watch in list(self._idle_by_topic.get(topic, ())):
                 self._wake(watch)
         self._listener.changed.clear()
 
     def _wake(self, watch: _SharedWatch) -> None:
         for topic in watch.topics:
-            self._sleepers[topic].remove(watch)
-            if not self._sleepers[topic]:
-                del self._sleepers[topic]
+            self._idle_by_topic[topic].remove(watch)
+            if not self._idle_by_topic[topic]:
+                del self._idle_by_topic[topic]
         watch.topics = set()
-        self._awake.add(watch)
+        self._active_watches.add(watch)

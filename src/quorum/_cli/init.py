@@ -15,7 +15,7 @@ import sys
 from argparse import ArgumentParser, Namespace
 
 from quorum.errors import QuorumError
-from quorum.storage._founding import init
+from quorum.storage._bootstrap import init
 
 
 def add_arguments(parser: ArgumentParser) -> None:

@@ -21,10 +21,10 @@ from quorum._core.effects import Persist, Trim
 from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage._disk import Disk, RealDisk, Source
 from quorum.storage._journal_files import STATE_FOLDER, read_segments
-from quorum.storage._record_bodies import Opening, unpack_body
-from quorum.storage._record_format import ChainEnd, Record, judge_tail, read_record
+from quorum.storage._record_bodies import SegmentHeader, unpack_body
+from quorum.storage._record_format import ChainEnd, Record, classify_tail, read_record
 from quorum.storage._recovery import Segment, chained_records, check_journal_format, recover
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorum.storage._snapshot_file import (
     check_snapshot,
     check_snapshot_format,
@@ -43,10 +43,10 @@ def describe(directory: Path, *, disk: Disk, each_record: bool = False) -> Itera
 
 def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterator[str]:
     names = disk.names(directory)
-    owner: Opening | None = None
+    owner: SegmentHeader | None = None
     for segment in read_segments(disk, directory):
-        opening = yield from _describe_segment(segment, each_record=each_record)
-        owner = owner or opening
+        header = yield from _describe_segment(segment, each_record=each_record)
+        owner = owner or header
     is_intact: dict[str, bool] = {}
     for name in names:
         if parse_snapshot_name(name) is not None:
@@ -63,12 +63,12 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
     except (CorruptJournal, ValueError) as error:
         yield f"damaged: {error}"
         return
-    outline = recovery.replay.outline
-    if outline.mark.index > 0 and not is_intact.get(name := snapshot_name(outline.mark)):
+    metadata = recovery.replay.metadata
+    if metadata.mark.index > 0 and not is_intact.get(name := snapshot_name(metadata.mark)):
         problem = "not intact" if name in names else "missing"
         yield f"damaged: {name}, which is active, is {problem}"
         return
-    yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_outline(outline)}"
+    yield f"server {owner.node!r} of cluster {owner.cluster!r}: {_describe_metadata(metadata)}"
     if recovery.dropped:
         yield f"a torn write of {recovery.dropped} bytes at the end is ignored"
     verdict = f"ok: {recovery.records} records, {len(recovered.entries)} entries"
@@ -79,8 +79,8 @@ def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterat
 
 def _describe_segment(
     segment: Segment, *, each_record: bool
-) -> Generator[str, None, Opening | None]:
-    """Yield lines about a segment, and return its opening, if it has one."""
+) -> Generator[str, None, SegmentHeader | None]:
+    """Yield lines about a segment, and return its header, if it has one."""
     data = segment.data
     first = read_record(data, 0)
     if first is None:
@@ -90,47 +90,53 @@ def _describe_segment(
     start = ChainEnd(first.chain_end.sequence - 1, first.previous)
     found = list(chained_records(data, 0, start))
     last = found[-1]
-    tail = judge_tail(data, last.stop, last.chain_end)
+    tail = classify_tail(data, last.stop, last.chain_end)
     yield (
         f"{segment.name}: {len(data)} bytes, records {first.chain_end.sequence} to "
         f"{last.chain_end.sequence} in {last.stop} bytes, then {tail.value}"
     )
-    opening = None
+    header = None
     for record in found:
-        what, opening = _describe_record(record, opening)
+        what, header = _describe_record(record, header)
         if each_record:
             yield f"  at {record.start}, {len(record.body)} bytes: {what}"
-    return opening
+    return header
 
 
-def _describe_record(record: Record, opening: Opening | None) -> tuple[str, Opening | None]:
+def _describe_record(
+    record: Record, header: SegmentHeader | None
+) -> tuple[str, SegmentHeader | None]:
     try:
         body = unpack_body(record.body)
     except ValueError as error:
-        return f"invalid: {error}", opening
-    if isinstance(body, Opening):
-        return f"opening of {body.node!r}, {_outline(body.outline)}", opening or body
-    return "; ".join(map(_order, body.orders)), opening
+        return f"invalid: {error}", header
+    if isinstance(body, SegmentHeader):
+        return f"opening of {body.node!r}, {_describe_metadata(body.metadata)}", header or body
+    return "; ".join(map(_describe_effect, body.effects)), header
 
 
-def _order(order: Persist | Trim) -> str:
-    if isinstance(order, Trim):
-        return f"trim to {order.first}, active snapshot {order.mark.index}"
-    if order.reset is not None:
-        return f"reset to snapshot {order.reset.index} of term {order.reset.term}"
-    if order.entries:
-        run = order.entries
+def _describe_effect(effect: Persist | Trim) -> str:
+    if isinstance(effect, Trim):
+        return f"trim to {effect.first}, active snapshot {effect.mark.index}"
+    if effect.reset is not None:
+        return f"reset to snapshot {effect.reset.index} of term {effect.reset.term}"
+    if effect.entries:
+        run = effect.entries
         size = sum(map(len, run.payloads))
         return f"entries {run.first} to {run.last}, terms up to {run.terms[-1]}, {size} bytes"
-    return f"term {order.term}, vote {order.vote or 'none'}"
+    return f"term {effect.term}, vote {effect.vote or 'none'}"
 
 
-def _outline(outline: Outline) -> str:
-    log = f"log {outline.first} to {outline.last}" if outline.last >= outline.first else "empty log"
-    voters = ", ".join(outline.mark.members.voters)
+def _describe_metadata(metadata: LogMetadata) -> str:
+    log = (
+        f"log {metadata.first} to {metadata.last}"
+        if metadata.last >= metadata.first
+        else "empty log"
+    )
+    voters = ", ".join(metadata.mark.members.voters)
     return (
-        f"term {outline.term}, vote {outline.vote or 'none'}, {log}, "
-        f"active snapshot {outline.mark.index}, whose voters were {voters}"
+        f"term {metadata.term}, vote {metadata.vote or 'none'}, {log}, "
+        f"active snapshot {metadata.mark.index}, whose voters were {voters}"
     )
 
 

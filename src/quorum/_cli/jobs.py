@@ -46,7 +46,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        answer = trio.run(_ask, options)
+        answer = trio.run(_request, options)
     except (QuorumError, TypeError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         if code_of(error) == ErrorCode.UNKNOWN_METHOD:
@@ -56,7 +56,7 @@ def run(options: Namespace) -> int:
     return 0
 
 
-async def _ask(options: Namespace) -> str:
+async def _request(options: Namespace) -> str:
     async with open_client(options) as client:
         schedules = client.part(attrgetter(options.field)) if options.field else client
         if options.run:

@@ -49,10 +49,10 @@ from quorum.storage._journal_files import (
     read_segments,
     unused_folder,
 )
-from quorum.storage._record_bodies import Opening
+from quorum.storage._record_bodies import SegmentHeader
 from quorum.storage._record_format import read_record
 from quorum.storage._recovery import corrupt, parse
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorumkit._net.addresses import parse_address
 
 
@@ -61,13 +61,13 @@ class Plan:
     """The state of a surviving server's directory, and the write that begins its recovery."""
 
     layout: Layout
-    found: Recovered
-    order: Persist
-    is_cut: bool = False
+    recovered: Recovered
+    effect: Persist
+    is_truncated: bool = False
     """True if the journal breaks off, and its damaged end is dropped."""
 
 
-def examine(
+def plan_recovery(
     directory: Path, members: Members, *, disk: Disk, first_index: Index | None = None
 ) -> Plan:
     """Read the directory and plan the recovery, without changing anything."""
@@ -78,32 +78,40 @@ def examine(
     except BlockingIOError:
         raise StorageError(f"a server runs on {directory}: stop it first") from None
     try:
-        owner = _owner(directory, disk)
-        layout, is_cut = Layout(directory, owner.node, owner.cluster), False
+        owner = _read_first_header(directory, disk)
+        layout, is_truncated = Layout(directory, owner.node, owner.cluster), False
         try:
-            found = JournalFiles(layout, Outline(), disk).check()
+            recovered = JournalFiles(layout, LogMetadata(), disk).check()
         except CorruptJournal as error:
-            layout, is_cut = evolve(layout, accepts_copy=True), error.file.startswith("journal-")
-            found = JournalFiles(layout, Outline(), disk).check()
+            layout, is_truncated = (
+                evolve(layout, accepts_copy=True),
+                error.file.startswith("journal-"),
+            )
+            recovered = JournalFiles(layout, LogMetadata(), disk).check()
     finally:
         lock.close()
-    return Plan(layout, found, begin_recovery(found, owner.node, members, first_index), is_cut)
+    return Plan(
+        layout, recovered, begin_recovery(recovered, owner.node, members, first_index), is_truncated
+    )
 
 
 def describe(plan: Plan) -> Iterator[str]:
     """Yield lines that describe the current state, the plan and the possible data loss."""
-    found, entry = plan.found, plan.order.entries
+    recovered, entry = plan.recovered, plan.effect.entries
     assert entry is not None, "a recovery appends a configuration"
-    log, after = Log(found.mark, found.entries, found.base_term), entry.payloads[0]
+    log, after = Log(recovered.mark, recovered.entries, recovered.base_term), entry.payloads[0]
     last, members = log.last_index, Members.from_bytes(after)
     kept = f"everything up to entry {last}" if last else "nothing: its log is empty"
     others = tuple(name for name in log.members.everyone if name != plan.layout.node)
     yield (
-        f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {found.term}, "
-        f"last entry {last} of term {log.last_term}, snapshot at {found.mark.index}"
+        f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {recovered.term}, "
+        f"last entry {last} of term {log.last_term}, snapshot at {recovered.mark.index}"
     )
-    yield f"active configuration, of entry {log.members_index}: {_names(log.members)}"
-    yield f"new configuration, at entry {last + 1} of term {plan.order.term}: {_names(members)}"
+    yield f"active configuration, of entry {log.members_index}: {_describe_members(log.members)}"
+    yield (
+        f"new configuration, at entry {last + 1} of term {plan.effect.term}: "
+        f"{_describe_members(members)}"
+    )
     yield f"new cluster ID: {members.cluster_id}"
     yield ""
     yield f"Kept: {kept}, whether or not a majority had it. All of it will count as committed,"
@@ -112,7 +120,7 @@ def describe(plan: Plan) -> Iterator[str]:
     yield "  whatever replaced entries of this log in a later term. That cannot be seen from here."
     yield "  If another survivor's last entry has a higher term, or the same and a higher index,"
     yield "  recover that one instead."
-    if plan.is_cut:
+    if plan.is_truncated:
         yield f"Also lost: whatever this server had after entry {last}. Its journal breaks off"
         yield "  there, because it was copied while the server ran, or is damaged."
     yield f"Never start again on their old disks: {', '.join(others) or 'nobody else'}."
@@ -141,29 +149,31 @@ def _special_files(folder: str, names: list[str]) -> list[str]:
 
 def perform(plan: Plan, *, disk: Disk) -> None:
     """Append the new configuration to the journal, durably, unless the journal has changed."""
-    files = JournalFiles(plan.layout, Outline(), disk)
-    found, _ = files.load()
+    files = JournalFiles(plan.layout, LogMetadata(), disk)
+    recovered, _ = files.load()
     try:
-        if found != plan.found:
+        if recovered != plan.recovered:
             raise StorageError("the journal has changed meanwhile")
-        if found.mark.index and not files.has_snapshot(found.mark):
-            files.save_snapshot(found.mark, [CHECKPOINT])  # the machine's own files have the state
-        files.persist([plan.order])
+        if recovered.mark.index and not files.has_snapshot(recovered.mark):
+            files.save_snapshot(
+                recovered.mark, [CHECKPOINT]
+            )  # the machine's own files have the state
+        files.persist([plan.effect])
     finally:
         files.close()
 
 
-def _owner(directory: Path, disk: Disk) -> Opening:
-    """Return the first segment's opening record, which names the journal's owner."""
+def _read_first_header(directory: Path, disk: Disk) -> SegmentHeader:
+    """Return the first segment's header, which names the journal's owner."""
     segment = next(read_segments(disk, directory))
     record = read_record(segment.data, 0)
-    opening = parse(segment.name, record) if record is not None else None
-    if not isinstance(opening, Opening):
+    header = parse(segment.name, record) if record is not None else None
+    if not isinstance(header, SegmentHeader):
         raise corrupt(segment.name, 0, "it does not begin with an opening")
-    return opening
+    return header
 
 
-def _names(members: Members) -> str:
+def _describe_members(members: Members) -> str:
     addresses = dict(members.addresses)
     voters = [
         f"{name} at {addresses[name]}" if name in addresses else name for name in members.voters
@@ -174,7 +184,7 @@ def _names(members: Members) -> str:
     return text + (f"; learners {', '.join(members.learners)}" if members.learners else "")
 
 
-def _members(text: str) -> Members:
+def _parse_members(text: str) -> Members:
     """Parse a member list such as `n1=host:port,n2`."""
     addresses: dict[str, str] = {}
     names = []
@@ -202,7 +212,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     )
     parser.add_argument(
         "--members",
-        type=_members,
+        type=_parse_members,
         required=True,
         metavar="NAME[=HOST:PORT],...",
         help="the voters of the new configuration, ideally just the survivor",
@@ -222,7 +232,7 @@ def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     directory, disk, write = options.directory, RealDisk(), sys.stdout.write
     try:
-        plan = examine(directory, options.members, disk=disk, first_index=options.first_index)
+        plan = plan_recovery(directory, options.members, disk=disk, first_index=options.first_index)
         for line in describe(plan):
             write(f"{line}\n")
         if not options.yes:

@@ -28,8 +28,8 @@ import trio
 from quorum._cli.options import add_servers, tls_of
 from quorum._core.messages import Members, NodeId
 from quorum._remote.core.cluster import KnownCluster
-from quorum._remote.core.connection import Greeting
-from quorum._remote.greetings import Answers, greet_all
+from quorum._remote.core.connection import HelloReply
+from quorum._remote.handshakes import HelloReplies, handshake_with_all
 from quorum._remote.protocol import NO_RELEASE
 from quorum.errors import TWO_VOTERS, QuorumError, Unavailable
 from quorumkit._library_status import describe_library_version
@@ -50,7 +50,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        members, answers = trio.run(_survey, options)
+        members, answers = trio.run(_query_members, options)
     except (QuorumError, ValueError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
@@ -61,78 +61,82 @@ def run(options: Namespace) -> int:
         sys.stdout.write("  ".join(map(str.ljust, row, widths)).rstrip() + "\n")
     ready = {row[0] for row in rows if row[-1].startswith(_READY)}
     sys.stdout.flush()
-    if greetings := _greetings_of_replicas(members, answers):
-        sys.stderr.write(f"{_library_status(members, greetings)}\n")
+    if hello_replies := _replies_of_replicas(members, answers):
+        sys.stderr.write(f"{_library_status(members, hello_replies)}\n")
     if len(members.voters) == 2:
         sys.stderr.write(f"Warning: {TWO_VOTERS}.\n")
     sys.stderr.write(f"{_describe_tolerance(members, ready)}\n")
     return 0 if all(row[-1] == _READY for row in rows) else 1
 
 
-def _greetings_of_replicas(members: Members, answers: Answers) -> list[Greeting]:
+def _replies_of_replicas(members: Members, answers: HelloReplies) -> list[HelloReply]:
     """Leave out servers with a `StateMachine` of the user's own, which has no library version."""
-    greetings = {each.server: each for each in answers.values() if isinstance(each, Greeting)}
-    found = (greetings[name] for name in members.everyone if name in greetings)
+    hello_replies = {each.server: each for each in answers.values() if isinstance(each, HelloReply)}
+    found = (hello_replies[name] for name in members.everyone if name in hello_replies)
     return [each for each in found if each.release != NO_RELEASE]
 
 
-def _library_status(members: Members, greetings: list[Greeting]) -> str:
-    supported = {each.server: each.supported_library_version for each in greetings}
-    leader = next((each for each in greetings if each.leader == each.server), None)
+def _library_status(members: Members, hello_replies: list[HelloReply]) -> str:
+    supported = {each.server: each.supported_library_version for each in hello_replies}
+    leader = next((each for each in hello_replies if each.leader == each.server), None)
     return describe_library_version(
-        max(each.library_version for each in greetings),
+        max(each.library_version for each in hello_replies),
         {name: supported.get(name) for name in members.everyone},
-        [each.server for each in greetings if leader and each.release != leader.release],
+        [each.server for each in hello_replies if leader and each.release != leader.release],
     )
 
 
 def _describe_tolerance(members: Members, ready: set[NodeId]) -> str:
     """Say how many servers may fail, whichever they are, so that a majority is still ready."""
 
-    def spare(voters: tuple[NodeId, ...]) -> int:
+    def tolerance(voters: tuple[NodeId, ...]) -> int:
         return len(ready.intersection(voters)) - (len(voters) // 2 + 1)
 
     # During a change of members, both the old and the new voters need their majority.
-    voters = min(members.voters, members.outgoing or members.voters, key=spare)
-    count = max(0, spare(voters))
+    voters = min(members.voters, members.outgoing or members.voters, key=tolerance)
+    count = max(0, tolerance(voters))
     return (
         f"The cluster can lose {count} {'server' if count == 1 else 'servers'} now (voters: "
         f"{len(voters)}, ready: {len(ready.intersection(voters))}, needed: {len(voters) // 2 + 1})."
     )
 
 
-async def _survey(options: Namespace) -> tuple[Members, Answers]:
-    """Ask the given servers for the members, and then greet all other members."""
+async def _query_members(options: Namespace) -> tuple[Members, HelloReplies]:
+    """Ask the given servers for the members, and then contact all other members."""
     cluster = KnownCluster(address_list(options.servers))
     tls = tls_of(options)
-    answers = await greet_all(cluster.names, cluster, tls, options.timeout)
-    greetings = [each for each in answers.values() if isinstance(each, Greeting)]
-    if not greetings:
-        raise Unavailable("; ".join(f"{format_address(at)}: {why}" for at, why in answers.items()))
-    members = max(greetings, key=_authority).members
+    answers = await handshake_with_all(cluster.names, cluster, tls, options.timeout)
+    hello_replies = [each for each in answers.values() if isinstance(each, HelloReply)]
+    if not hello_replies:
+        raise Unavailable(
+            "; ".join(f"{format_address(at)}: {reason}" for at, reason in answers.items())
+        )
+    members = max(hello_replies, key=_reply_rank).members
     if not members.everyone:
         raise Unavailable("this server belongs to no cluster yet: add it with `quorum members`")
     cluster.learn(members)
-    answers |= await greet_all(cluster.names.keys() - answers, cluster, tls, options.timeout)
+    answers |= await handshake_with_all(
+        cluster.names.keys() - answers, cluster, tls, options.timeout
+    )
     return members, answers
 
 
-def _authority(greeting: Greeting) -> tuple[bool, bool]:
+def _reply_rank(hello_reply: HelloReply) -> tuple[bool, bool]:
     """Prefer the members that a server with a leader names."""
-    return greeting.leader is not None, bool(greeting.members.everyone)
+    return hello_reply.leader is not None, bool(hello_reply.members.everyone)
 
 
-def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
+def _row(name: NodeId, members: Members, answers: HelloReplies) -> tuple[str, ...]:
     # A server that answers under its name counts, even if the members have another address for it.
     by_name = {
         each.server: format_address(address)
         for address, each in answers.items()
-        if isinstance(each, Greeting)
+        if isinstance(each, HelloReply)
     }
     address = by_name.get(name) or dict(members.addresses).get(name, "-")
     answer = {format_address(at): each for at, each in answers.items()}.get(address)
     role = "learner" if name in members.learners else "voter"
-    if not isinstance(answer, Greeting):
+    if not isinstance(answer, HelloReply):
         return name, address, role, "-", f"no answer: {answer or 'its address is not known'}"
     if answer.server != name:
         return name, address, role, "-", f"no answer: {answer.server} has this address"
@@ -142,15 +146,17 @@ def _row(name: NodeId, members: Members, answers: Answers) -> tuple[str, ...]:
     return name, address, "leader" if answer.leader == name else role, answer.release, readiness
 
 
-def _describe_readiness(greeting: Greeting, answers: Answers) -> str:
+def _describe_readiness(hello_reply: HelloReply, answers: HelloReplies) -> str:
     """Count only one of two followers that reach just the leader: they cannot elect another."""
-    if greeting.why_not_ready:
-        return f"not ready: {greeting.why_not_ready}"
+    if hello_reply.why_not_ready:
+        return f"not ready: {hello_reply.why_not_ready}"
     for other in answers.values():
-        if isinstance(other, Greeting) and not other.why_not_ready:
-            is_cut = other.server in greeting.unconnected and greeting.server in other.unconnected
-            if is_cut and other.server < greeting.server:
+        if isinstance(other, HelloReply) and not other.why_not_ready:
+            is_partitioned = (
+                other.server in hello_reply.unconnected and hello_reply.server in other.unconnected
+            )
+            if is_partitioned and other.server < hello_reply.server:
                 return f"no connection with {other.server}: check the network between the two"
-    if greeting.why_not_saved:
-        return f"{_READY}, but its state cannot be saved: {greeting.why_not_saved}"
+    if hello_reply.why_not_saved:
+        return f"{_READY}, but its state cannot be saved: {hello_reply.why_not_saved}"
     return _READY

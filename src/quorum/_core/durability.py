@@ -21,7 +21,7 @@ from attrs import define, field
 from quorum._core.effects import Send
 from quorum._core.events import Ticket
 from quorum._core.messages import Index
-from quorumkit._contract import HALF_DONE
+from quorumkit._contract import DISCARD_HINT
 
 HELD_MAX = 4096
 """The limit on messages that wait for the disk. Beyond it the oldest ones are dropped, which is
@@ -35,7 +35,7 @@ class _Write:
     ticket: Ticket
     last: Index
     """The log is durable up to this index once the write is confirmed."""
-    since: float
+    started_at: float
 
 
 @define
@@ -43,29 +43,30 @@ class DurabilityGate:
     """Tracks pending writes and the messages that wait for them."""
 
     durable: Index
-    issued: Ticket = 0
-    persisted: Ticket = 0
-    hard: Ticket = 0
+    issued_ticket: Ticket = 0
+    persisted_ticket: Ticket = 0
+    hard_state_ticket: Ticket = 0
     """The ticket that carried the newest change of term or vote."""
     _writes: deque[_Write] = field(factory=deque)
-    held: deque[tuple[Ticket, Send]] = field(factory=deque)
+    held_messages: deque[tuple[Ticket, Send]] = field(factory=deque)
 
     def issue(self, last: Index, now: float, *, hard: bool) -> Ticket:
         """Return a ticket for a `Persist` that makes our log durable up to `last`."""
-        self.issued += 1
+        self.issued_ticket += 1
         if hard:
-            self.hard = self.issued
-        self._writes.append(_Write(self.issued, last, now))
-        return self.issued
+            self.hard_state_ticket = self.issued_ticket
+        self._writes.append(_Write(self.issued_ticket, last, now))
+        return self.issued_ticket
 
     def persisted_up_to(self, ticket: Ticket) -> None:
         """Mark the write with this ticket, and all earlier ones, as durable."""
-        if not self.persisted < ticket <= self.issued:
+        if not self.persisted_ticket < ticket <= self.issued_ticket:
             raise ValueError(
                 f"Persisted({ticket}) is unknown, repeated or out of order: the last ticket is "
-                f"{self.issued}, and {self.persisted} was confirmed. {HALF_DONE}"
+                f"{self.issued_ticket}, and {self.persisted_ticket} was confirmed. "
+                f"{DISCARD_HINT}"
             )
-        self.persisted = ticket
+        self.persisted_ticket = ticket
         while self._writes and self._writes[0].ticket <= ticket:
             self.durable = self._writes.popleft().last
 
@@ -77,9 +78,9 @@ class DurabilityGate:
 
     def hold(self, ticket: Ticket, send: Send) -> None:
         """Hold a message until the write with this ticket is durable."""
-        self.held.append((ticket, send))
-        if len(self.held) > HELD_MAX:
-            self.held.popleft()
+        self.held_messages.append((ticket, send))
+        if len(self.held_messages) > HELD_MAX:
+            self.held_messages.popleft()
 
     def release(self) -> list[Send]:
         """Remove and return the messages whose writes are durable.
@@ -88,22 +89,22 @@ class DurabilityGate:
         newest write, and other messages only for the newest change of term or vote. Few messages
         are held, so a linear scan is enough.
         """
-        if not self.held:
+        if not self.held_messages:
             return []
-        free = []
-        for _ in range(len(self.held)):
-            ticket, send = pair = self.held.popleft()
-            if ticket <= self.persisted:
-                free.append(send)
+        released = []
+        for _ in range(len(self.held_messages)):
+            ticket, send = pair = self.held_messages.popleft()
+            if ticket <= self.persisted_ticket:
+                released.append(send)
             else:
-                self.held.append(pair)
-        return free
+                self.held_messages.append(pair)
+        return released
 
     def postpone(self, seconds: float) -> None:
         """Do not count this time against the pending writes."""
         for write in self._writes:
-            write.since += seconds
+            write.started_at += seconds
 
     def stalled_since(self) -> float:
         """Return the start time of the oldest pending write; `inf` if there is none."""
-        return self._writes[0].since if self._writes else inf
+        return self._writes[0].started_at if self._writes else inf

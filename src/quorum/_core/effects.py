@@ -54,7 +54,7 @@ class Refusal(Enum):
     PAUSED = "writes are paused while a migration is rehearsed"
     """Retry after the upgrade."""
     REHEARSAL_OUTDATED = "commands may have changed the state since the migration was rehearsed"
-    """Rehearse the migration again."""
+    """Repeat the migration's dry run."""
     PASSED = "the cluster is at a later version already"
     """A cluster cannot be downgraded."""
     NO_TAKEOVER = "the target was told to take over, but did not become leader in time"

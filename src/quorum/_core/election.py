@@ -29,7 +29,7 @@ def election_timeout(state: State) -> None:
     if lost_data := readiness.lost_majority(state):
         state.warn("majority_lost", f"finds that {describe_loss(lost_data)}")
     may_lead = membership.may_lead(state)
-    if state.outvoted:  # it may have the longest log, so it must be able to lead and hand over
+    if state.diverged:  # it may have the longest log, so it must be able to lead and hand over
         state.needs_state = False
     is_unfit = state.stalled or state.needs_state
     if is_unfit or not (may_lead or state.log.members.is_voter(state.id)):
@@ -51,10 +51,10 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
     """
     config = state.config
     if peer == state.leader and config.tuning.pre_vote:
-        state.heard = float("-inf")
-        turn = 1 + sum(peer != voter < state.id for voter in state.log.members.voters)
-        soon = state.now + turn * config.heartbeat / config.priority
-        state.election_deadline = min(state.election_deadline, soon)
+        state.last_leader_contact = float("-inf")
+        position = 1 + sum(peer != voter < state.id for voter in state.log.members.voters)
+        early_deadline = state.now + position * config.heartbeat / config.priority
+        state.election_deadline = min(state.election_deadline, early_deadline)
 
 
 def on_local_pause(state: State, seconds: float) -> None:
@@ -66,9 +66,9 @@ def on_local_pause(state: State, seconds: float) -> None:
     grace = state.random.uniform(0.75, 1) * state.config.election_timeout / state.config.priority
     postponed = min(state.election_deadline + seconds, state.now + grace)
     state.election_deadline = max(state.election_deadline, postponed)
-    state.heard = min(state.heard + seconds, state.now)
+    state.last_leader_contact = min(state.last_leader_contact + seconds, state.now)
     for peer in state.peers.values():
-        peer.contact = min(peer.contact + seconds, state.now)
+        peer.last_contact = min(peer.last_contact + seconds, state.now)
     state.gate.postpone(seconds)
 
 
@@ -79,14 +79,14 @@ def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     if not pre_vote:
         state.term += 1
         state.vote = state.id
-        state.hard_changed = True
-        state.because = "asked by the leader" if disrupt else "no leader was heard"
+        state.hard_state_changed = True
+        state.role_change_reason = "asked by the leader" if disrupt else "no leader was heard"
     state.pre_voting = pre_vote
     state.leader = None
-    reads.forget_asked(state)
-    forwarding.give_up(state)
+    reads.abort_requests(state)
+    forwarding.expire_requests(state)
     # Our own pre-vote counts at once, because it is never saved. Our real vote counts only when it
-    # is durable (see `own_vote_durable`).
+    # is durable (see `on_own_vote_durable`).
     state.votes = {state.id: True} if pre_vote else {}
     state.restart_election_timer()
     request = RequestVote(
@@ -99,14 +99,14 @@ def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     for peer in state.log.members.everyone:
         if peer != state.id and state.log.members.is_voter(peer):
             state.send(peer, request)
-    _count(state)
+    _tally_votes(state)
 
 
-def own_vote_durable(state: State) -> None:
+def on_own_vote_durable(state: State) -> None:
     """Count our own vote, now that it is durable."""
-    if state.role is Role.CANDIDATE and state.gate.hard <= state.gate.persisted:
+    if state.role is Role.CANDIDATE and state.gate.hard_state_ticket <= state.gate.persisted_ticket:
         state.votes[state.id] = True
-        _count(state)
+        _tally_votes(state)
 
 
 def on_request_vote(
@@ -115,8 +115,8 @@ def on_request_vote(
     """Receiver's side of RequestVote (Figure 2; §5.4.1 for what "up-to-date" means)."""
     # "If the logs have last entries with different terms, then the log with the later term is more
     # up-to-date. If the logs end with the same term, then whichever log is longer [...]"
-    mine = (state.log.last_term, state.log.last_index)
-    up_to_date = (request.last_term, request.last_index) >= mine
+    our_last_entry = (state.log.last_term, state.log.last_index)
+    up_to_date = (request.last_term, request.last_index) >= our_last_entry
     if request.pre_vote:
         # A pre-vote has the same conditions as a vote, but changes no term, vote or timer.
         granted = (
@@ -147,7 +147,7 @@ def on_request_vote(
     if granted:
         if state.vote is None:
             state.vote, state.vote_server_id = sender, server_id
-            state.hard_changed = True
+            state.hard_state_changed = True
         state.restart_election_timer()
     time = clock.latest(state) if request.last_term == state.log.last_term else 0
     state.send(sender, VoteReply(state.term, granted, time=time))
@@ -173,16 +173,16 @@ def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: Ser
         return
     if not state.log.members.may_vote(sender, server_id):
         return  # the configuration does not name this server ID for the voter
-    asking = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
+    is_campaigning = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
     # A granted pre-vote carries the voter's own term, which may be behind ours.
-    if asking and (reply.pre_vote or reply.term == state.term):
+    if is_campaigning and (reply.pre_vote or reply.term == state.term):
         if reply.granted:  # the voter compared its log with ours, which has not changed since
-            clock.learn(state, state.log.last_term, reply.time)
+            clock.observe(state, state.log.last_term, reply.time)
         state.votes[sender] = reply.granted
-        _count(state)
+        _tally_votes(state)
 
 
-def _count(state: State) -> None:
+def _tally_votes(state: State) -> None:
     members = state.log.members
     if won(members, state.votes):
         if state.pre_voting:
@@ -191,7 +191,7 @@ def _count(state: State) -> None:
                 campaign(state, pre_vote=False)
         elif state.role is Role.CANDIDATE:
             become_leader(state)
-            transfer.tell_predecessor(state)
+            transfer.notify_predecessor(state)
     elif lost(members, state.votes):
         state.pre_voting = False
         if state.role is Role.CANDIDATE:

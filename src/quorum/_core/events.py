@@ -93,8 +93,8 @@ class SearchEnded:
 
 
 @frozen
-class PartReceived:
-    """Part of a large message in transit between this server and `peer` has arrived.
+class ChunkReceived:
+    """A chunk of a large message in transit between this server and `peer` has arrived.
 
     No heartbeat can overtake the message, so its progress counts as contact. Like `PeerStopped`
     this is only a hint, which may be late or wrong.
@@ -146,7 +146,7 @@ class MembersProposed:
     expected: Index | None = None
 
 
-NOT_REHEARSED = 0
+NO_DRY_RUN = 0
 """The value of `UpgradeProposed.rehearsed` that asks only for a pause of commands."""
 
 
@@ -162,7 +162,7 @@ class UpgradeProposed:
     tag: Tag
     version: int
     rehearsed: Index | None = None
-    """The index at which the migrations were rehearsed successfully; None if there are none."""
+    """The index at which the migrations' dry run succeeded; None if there are none."""
     founding: bool = False
     """True in a new cluster, which does not wait for members that have never responded."""
 
@@ -256,14 +256,14 @@ class StateDiscarded:
 
 @frozen
 class StateBackedUp:
-    """An outvoted server's state has been backed up, so a repair may replace it.
+    """A diverged server's state has been backed up, so a repair may replace it.
 
     Provisional: this may change in any release.
     """
 
 
 @frozen
-class RoomChanged:
+class DiskFullChanged:
     """The disk has filled up or has space again. A leader with a full disk rejects commands.
 
     Provisional: this may change in any release.
@@ -274,7 +274,7 @@ class RoomChanged:
 
 @frozen
 class StateAccepted:
-    """An operator has declared an outvoted server's state authoritative.
+    """An operator has declared a diverged server's state authoritative.
 
     Provisional: this may change in any release.
     """
@@ -285,7 +285,7 @@ Event: TypeAlias = (
     | PeerStopped
     | LocalPause
     | SearchEnded
-    | PartReceived
+    | ChunkReceived
     | Persisted
     | EntriesApplied
     | Proposed
@@ -301,7 +301,7 @@ Event: TypeAlias = (
     | SnapshotSent
     | StateDiscarded
     | StateBackedUp
-    | RoomChanged
+    | DiskFullChanged
     | StateAccepted
 )
 """Any input that a driver passes to the core."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from quorum._core.effects import Admit, Refusal, Refuse
 from quorum._core.events import Proposed, Tag
 from quorum._core.messages import Forward, ForwardReply, Index, Kind, NodeId
-from quorum._core.state import Asked, State
+from quorum._core.state import PendingRequest, State
 
 SEEN_FORWARDS_MAX = 10_000
 """The number of forwarded requests that a leader remembers one by one, in order to drop duplicates.
@@ -46,43 +46,43 @@ def _send(
     kind: Kind = Kind.COMMAND,
     expected: Index | None = None,
 ) -> None:
-    context, deadline = state.new_context(), state.now + state.config.election_timeout
-    state.forwarded[context] = Asked((tag,), state.now, deadline)
+    context, deadline = state.new_request_id(), state.now + state.config.election_timeout
+    state.forward_requests[context] = PendingRequest((tag,), state.now, deadline)
     state.send(leader, Forward(state.term, context, payloads, kind, expected))
 
 
-def note_received(state: State, sender: NodeId, message: Forward) -> bool:
+def check_duplicate(state: State, sender: NodeId, message: Forward) -> bool:
     """Remember a follower's request; return whether it may have arrived before."""
     context = message.context
-    forgotten = state.forgotten_forwards.get((sender, context // SERIES_LENGTH), -1)
-    if context <= forgotten or (sender, context) in state.seen_forwards:
+    evicted = state.evicted_forwards.get((sender, context // SERIES_LENGTH), -1)
+    if context <= evicted or (sender, context) in state.seen_forwards:
         return True
     state.seen_forwards[sender, context] = None
     if len(state.seen_forwards) > SEEN_FORWARDS_MAX:
-        _forget_oldest(state)
+        _evict_oldest_request(state)
     return False
 
 
-def _forget_oldest(state: State) -> None:
+def _evict_oldest_request(state: State) -> None:
     sender, context = next(iter(state.seen_forwards))
     del state.seen_forwards[sender, context]
-    forgotten, series = state.forgotten_forwards, (sender, context // SERIES_LENGTH)
-    forgotten[series] = max(context, forgotten.pop(series, -1))
-    if len(forgotten) > SEEN_FORWARDS_MAX:
-        del forgotten[next(iter(forgotten))]
+    evicted, series = state.evicted_forwards, (sender, context // SERIES_LENGTH)
+    evicted[series] = max(context, evicted.pop(series, -1))
+    if len(evicted) > SEEN_FORWARDS_MAX:
+        del evicted[next(iter(evicted))]
 
 
 def on_forward(state: State, sender: NodeId, message: Forward) -> None:
     """Append a follower's commands, or refuse them."""
-    if note_received(state, sender, message):
+    if check_duplicate(state, sender, message):
         return
     if state.leader != state.id:
         refusal = Refusal.NOT_LEADER
-    elif state.is_handing_over:
+    elif state.is_transferring:
         refusal = Refusal.TRANSFERRING
     elif state.is_paused:
         refusal = Refusal.PAUSED
-    elif state.is_full:
+    elif state.is_disk_full:
         refusal = Refusal.DISK_FULL
     elif state.overloaded:
         refusal = Refusal.OVERLOADED
@@ -108,10 +108,10 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
     if reply.refusal == Refusal.NOT_LEADER.name:
         # It still receives our large commands, but that must no longer put off an election.
         state.leader_server_id = None
-    asked = state.forwarded.pop(reply.context, None)
-    if asked is None:
+    request = state.forward_requests.pop(reply.context, None)
+    if request is None:
         return
-    (tag,) = asked.tags
+    (tag,) = request.tags
     if reply.refusal == Refusal.NOT_LEADER.name:
         # It may have appended another copy of the request while it led, and forgotten that since.
         state.refuse(tag, Refusal.UNKNOWN)
@@ -121,12 +121,14 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
         # The entry was applied before the answer came, so its result is gone.
         state.refuse(tag, Refusal.UNKNOWN)
     else:
-        state.out.append(Admit(tag, reply.first, reply.term))
+        state.effects.append(Admit(tag, reply.first, reply.term))
 
 
-def give_up(state: State, *, before: float = float("inf")) -> None:
+def expire_requests(state: State, *, before: float = float("inf")) -> None:
     """Refuse requests whose responses are overdue: their outcome is unknown."""
-    late = [context for context, asked in state.forwarded.items() if asked.deadline <= before]
-    for context in late:
-        (tag,) = state.forwarded.pop(context).tags
+    expired = [
+        context for context, request in state.forward_requests.items() if request.deadline <= before
+    ]
+    for context in expired:
+        (tag,) = state.forward_requests.pop(context).tags
         state.refuse(tag, Refusal.UNKNOWN)

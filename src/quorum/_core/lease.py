@@ -48,7 +48,7 @@ CLOCK_RATIO_MAX = 1.25
 """A leader waits so many times the length of a lease, because the holder's clock may be slower."""
 
 UNKNOWN_HOLDERS = ("", "")
-"""Stands for the holders of older terms in `State.holders`. It acknowledges nothing."""
+"""Stands for the holders of older terms in `State.lease_holders`. It acknowledges nothing."""
 
 
 # The leader.
@@ -57,13 +57,13 @@ UNKNOWN_HOLDERS = ("", "")
 def await_older_leases(state: State) -> None:
     """Rule 1: on election, assume that some server has just received a lease."""
     if length := state.log.members.read_lease:
-        state.holders[UNKNOWN_HOLDERS] = state.now + CLOCK_RATIO_MAX * length
+        state.lease_holders[UNKNOWN_HOLDERS] = state.now + CLOCK_RATIO_MAX * length
 
 
 def committable(state: State, index: Index) -> Index:
     """Rule 2: return how far the leader may commit, if a majority has the entries up to `index`."""
-    for name, server_id in state.holders:
-        match = _acknowledged(state, name, server_id)
+    for name, server_id in state.lease_holders:
+        match = _acknowledged_index(state, name, server_id)
         state.note_awaited(name, match)  # it cannot use its lease until it learns of the commit
         index = min(index, match)
     return index
@@ -72,18 +72,22 @@ def committable(state: State, index: Index) -> Index:
 def grant(state: State, name: NodeId, server_id: ServerId) -> float:
     """Rule 3: grant a lease to a follower whose read is confirmed. Return its length, or 0."""
     length = grantable_length(state)
-    if not length or _acknowledged(state, name, server_id) < max(state.commit, state.replicated()):
+    if not length or _acknowledged_index(state, name, server_id) < max(
+        state.commit, state.majority_match()
+    ):
         return 0.0
-    state.holders[name, server_id] = state.now + CLOCK_RATIO_MAX * length
+    state.lease_holders[name, server_id] = state.now + CLOCK_RATIO_MAX * length
     return length
 
 
 def expire(state: State) -> None:
     """Forget the holders whose leases have expired."""
-    state.holders = {holder: end for holder, end in state.holders.items() if end > state.now}
+    state.lease_holders = {
+        holder: end for holder, end in state.lease_holders.items() if end > state.now
+    }
 
 
-def _acknowledged(state: State, name: NodeId, server_id: ServerId) -> Index:
+def _acknowledged_index(state: State, name: NodeId, server_id: ServerId) -> Index:
     peer = state.peers.get(name)
     return peer.match if peer is not None and peer.server_id == server_id else 0
 
@@ -91,10 +95,10 @@ def _acknowledged(state: State, name: NodeId, server_id: ServerId) -> Index:
 # The holder.
 
 
-def take(state: State, begun: float, length: float) -> None:
-    """Take the lease, if any, that came with the confirmation of a read that began at `begun`."""
+def acquire(state: State, started_at: float, length: float) -> None:
+    """Acquire the lease, if any, granted with a read that began at `started_at`."""
     if length:
-        state.lease = max(state.lease, (state.term, begun + length))
+        state.lease = max(state.lease, (state.term, started_at + length))
 
 
 def lease_end(state: State) -> float:
@@ -110,7 +114,7 @@ def lease_end(state: State) -> float:
 
 def readable_until(state: State) -> float:
     """Rule 4: return until when the state machine can be read as it is, or minus infinity."""
-    is_current = state.applied >= state.commit and not (state.outvoted or state.comparison.is_tied)
+    is_current = state.applied >= state.commit and not (state.diverged or state.comparison.is_tied)
     return lease_end(state) if is_current else -inf
 
 
@@ -120,16 +124,18 @@ def readable_until(state: State) -> float:
 def grantable_length(state: State) -> float:
     """Rule 5: return the length of new leases. It is 0 while the configuration is changing."""
     length = state.log.members.read_lease
-    return length if length and state.is_settled and length == _wanted_length(state) else 0.0
+    return (
+        length if length and state.is_config_committed and length == _wanted_length(state) else 0.0
+    )
 
 
 def update_length(state: State) -> None:
     """Rule 5: on the leader, append the length that the members want, once no lease is left."""
     members, wanted = state.log.members, _wanted_length(state)
     _, own_end = state.lease
-    if wanted == members.read_lease or state.holders or state.now < own_end:
+    if wanted == members.read_lease or state.lease_holders or state.now < own_end:
         return
-    if state.is_settled and not members.joint and not state.is_handing_over:
+    if state.is_config_committed and not members.joint and not state.is_transferring:
         append_configuration(state, evolve(members, read_lease=wanted))
 
 

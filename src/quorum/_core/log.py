@@ -1,6 +1,6 @@
 """A server's in-memory log, stored in columns.
 
-Appending a run costs one `extend` per column, and reading a run one slice per column. An entry
+Appending a batch costs one `extend` per column, and reading a batch one slice per column. An entry
 takes about 25 bytes in addition to its payload.
 
 Entries that a snapshot covers can be dropped (`compact`), and `base_term` remembers the term just
@@ -96,7 +96,7 @@ class Log:
         return next(version for at, version in reversed(self._versions) if at <= index)
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """True if the log proves that its first configuration was committed.
 
         Leaders append nothing but configurations before that (see `extensions.identity`).
@@ -121,8 +121,8 @@ class Log:
         return SnapshotMark(index, term, stamp, members, at, version)
 
     def append(self, entries: Entries) -> None:
-        """Append a run that starts right after the last entry."""
-        assert entries.first == self.last_index + 1, "a run continues the log"
+        """Append a batch that starts right after the last entry."""
+        assert entries.first == self.last_index + 1, "a batch continues the log"
         self._terms.extend(entries.terms)
         self._stamps.extend(entries.stamps)
         self._kinds.extend(entries.kinds)
@@ -150,7 +150,7 @@ class Log:
         self.members = self._members[-1][1]
 
     def slice(self, start: Index, stop: Index) -> Entries:
-        """Return the run from `start` up to, not including, `stop`."""
+        """Return the batch from `start` up to, not including, `stop`."""
         low, high = start - self.first, stop - self.first
         assert 0 <= low <= high <= len(self._terms), "a slice lies inside the log"
         return Entries(
@@ -165,15 +165,15 @@ class Log:
         """Return the payload bytes from `start` up to, not including, `stop`."""
         return sum(map(len, self._payloads[start - self.first : stop - self.first]))
 
-    def fit(self, start: Index, entries_max: int, bytes_max: int) -> Index:
-        """Return the end of a run from `start` whose message keeps both limits, or of one entry."""
+    def batch_stop(self, start: Index, entries_max: int, bytes_max: int) -> Index:
+        """Return the end of a batch from `start` within both limits, or of one entry."""
         stop = min(self.last_index + 1, start + entries_max)
         while stop - start > 1 and message_bytes(stop - start, self.size(start, stop)) > bytes_max:
             stop = start + (stop - start) // 2
         return stop
 
-    def agreement(self, entries: Entries) -> Index:
-        """Return the last index up to which this log matches the run (Log Matching).
+    def last_matching_index(self, entries: Entries) -> Index:
+        """Return the last index up to which this log matches the batch (Log Matching).
 
         The result is `entries.first - 1` if even the first entry differs or is missing.
         """
@@ -187,7 +187,7 @@ class Log:
         same = next(k for k, (a, b) in enumerate(zip(mine, theirs, strict=False)) if a != b)
         return entries.first - 1 + same
 
-    def last_within(self, index: Index, term: Term) -> Index:
+    def last_index_up_to_term(self, index: Index, term: Term) -> Index:
         """Return the highest index, at most `index`, whose term is at most `term`.
 
         Terms never decrease along a log, so no entry of a higher term can match the other log. This

@@ -49,20 +49,20 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.expected is not None and event.expected != log.members_index:
         state.refuse(event.tag, Refusal.CONFLICT)
-    elif log.members.joint or not state.is_settled:
+    elif log.members.joint or not state.is_config_committed:
         state.refuse(event.tag, Refusal.CHANGE_PENDING)
     elif not event.members.voters:
         state.refuse(event.tag, Refusal.UNFIT)
     elif outdated := _outdated_learners(state, event.members.voters):
         state.refuse(event.tag, Refusal.TOO_OLD, outdated)
-    elif not _can_count_majority(state, event.members.voters):
-        is_early = _can_count_majority(state, event.members.voters, grace=True)
+    elif not _has_reachable_majority(state, event.members.voters):
+        is_early = _has_reachable_majority(state, event.members.voters, grace=True)
         state.refuse(event.tag, Refusal.TOO_EARLY if is_early else Refusal.NO_MAJORITY)
-    elif _largest_size(_towards(log.members, event.members)) > MEMBERS_BYTES_MAX:
+    elif _encoded_bytes_max(_next_configuration(log.members, event.members)) > MEMBERS_BYTES_MAX:
         state.refuse(event.tag, Refusal.TOO_LARGE)
     else:
-        first = append_members(state, _towards(log.members, event.members))
-        state.out.append(Admit(event.tag, first, state.term))
+        first = append_members(state, _next_configuration(log.members, event.members))
+        state.effects.append(Admit(event.tag, first, state.term))
 
 
 def _outdated_learners(state: State, voters: tuple[NodeId, ...]) -> str:
@@ -74,7 +74,9 @@ def _outdated_learners(state: State, voters: tuple[NodeId, ...]) -> str:
     )
 
 
-def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool = False) -> bool:
+def _has_reachable_majority(
+    state: State, voters: tuple[NodeId, ...], *, grace: bool = False
+) -> bool:
     """Return whether these voters have a majority without those that are down or have a new disk.
 
     Without such a majority the change would stop the cluster, and no further change could undo it.
@@ -86,14 +88,14 @@ def _can_count_majority(state: State, voters: tuple[NodeId, ...], *, grace: bool
     lost = [
         name
         for name, peer in state.peers.items()
-        if peer.contact <= since
+        if peer.last_contact <= since
         or not (peer.has_answered or grace)
-        or (name in present and not peer.counts)
+        or (name in present and not peer.counts_for_quorum)
     ]
     return 2 * len({*voters} - {*lost}) > len(voters)
 
 
-def _largest_size(members: Members) -> int:
+def _encoded_bytes_max(members: Members) -> int:
     """Return the bytes to which a configuration can grow by server IDs, promotions and a lease."""
     names, longest = members.everyone, "0" * ID_LENGTH_MAX
     ids = [(name, longest) for name in names]
@@ -101,7 +103,7 @@ def _largest_size(members: Members) -> int:
     return len(evolve(grown, read_lease=float_info.max).to_bytes())
 
 
-def _towards(old: Members, new: Members) -> Members:
+def _next_configuration(old: Members, new: Members) -> Members:
     """Return the next configuration from `old` to `new`; it is joint if the voters differ."""
     addresses = {**dict(old.addresses), **dict(new.addresses)}
     outgoing = () if new.voters == old.voters else old.voters
@@ -112,13 +114,15 @@ def _towards(old: Members, new: Members) -> Members:
         voters=new.voters,
         outgoing=outgoing,
         learners=learners,
-        addresses=_of(wanted, addresses.items()),
+        addresses=_filter_by_name(wanted, addresses.items()),
         joining=joining,
-        replacing=[pair for pair in _of(joining, new.replacing) if pair[1] in new.voters],
+        replacing=[
+            pair for pair in _filter_by_name(joining, new.replacing) if pair[1] in new.voters
+        ],
     )
 
 
-def _of(names: Container[NodeId], pairs: Iterable[Pair]) -> tuple[Pair, ...]:
+def _filter_by_name(names: Container[NodeId], pairs: Iterable[Pair]) -> tuple[Pair, ...]:
     return tuple(pair for pair in pairs if pair[0] in names)
 
 
@@ -131,7 +135,9 @@ def append_members(state: State, members: Members) -> Index:
             if peer.server_id and not current.is_voter(name):
                 ids.setdefault(name, peer.server_id)
     voters = {*members.voters, *members.outgoing}
-    named = evolve(members, cluster_id=current.cluster_id, server_ids=_of(voters, ids.items()))
+    named = evolve(
+        members, cluster_id=current.cluster_id, server_ids=_filter_by_name(voters, ids.items())
+    )
     return append_configuration(state, evolve(named, read_lease=current.read_lease))
 
 
@@ -152,37 +158,41 @@ def adjust_peers(state: State) -> None:
         if peer != state.id
     }
     for name, peer in state.peers.items():
-        peer.counts = members.counts(name, peer.server_id)
-    state.beat = state.disks_changed = True
+        peer.counts_for_quorum = members.counts(name, peer.server_id)
+    state.heartbeat_due = state.server_ids_changed = True
 
 
 def _new_progress(state: State, server_id: ServerId) -> Progress:
     """Return a peer's initial progress: nextIndex is "leader last log index + 1"."""
     last = state.log.last_index
-    return Progress(next=last + 1, since=state.round, contact=state.now, server_id=server_id)
+    return Progress(
+        next=last + 1, first_round=state.round, last_contact=state.now, server_id=server_id
+    )
 
 
 def leave_joint(state: State) -> None:
     """Append C_new once C_old,new is committed, even if another leader began the change (§6)."""
     log = state.log
-    if log.members.joint and state.is_settled:
+    if log.members.joint and state.is_config_committed:
         kept = {*log.members.voters, *log.members.learners}
-        addresses = _of(kept, log.members.addresses)
+        addresses = _filter_by_name(kept, log.members.addresses)
         append_members(state, evolve(log.members, outgoing=(), addresses=addresses))
 
 
-def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
+def track_catch_up(state: State, name: NodeId, peer: Progress) -> None:
     """Measure how fast a joining learner catches up, in rounds (thesis 4.2.1).
 
     "Each round replicates all the log entries present in the leader's log at the start of the
     round"; when a round has taken less than an election timeout, the server will not hold up the
     cluster as a voter.
     """
-    if (peer.counts and name not in state.log.members.joining) or peer.match < peer.goal:
+    if (
+        peer.counts_for_quorum and name not in state.log.members.joining
+    ) or peer.match < peer.catch_up_goal:
         return
-    if peer.goal:
-        peer.caught_up = state.now - peer.goal_set < state.config.election_timeout
-    peer.goal, peer.goal_set = max(state.log.last_index, 1), state.now
+    if peer.catch_up_goal:
+        peer.caught_up = state.now - peer.catch_up_started_at < state.config.election_timeout
+    peer.catch_up_goal, peer.catch_up_started_at = max(state.log.last_index, 1), state.now
 
 
 def promote_learners(state: State) -> None:
@@ -200,14 +210,14 @@ def promote_learners(state: State) -> None:
     ready = tuple(
         name
         for name, peer in state.peers.items()
-        if name in members.joining and peer.caught_up and peer.contact > since
+        if name in members.joining and peer.caught_up and peer.last_contact > since
         if not versions.why_outdated(state, name)
     )
-    if ready and state.is_settled:
-        replaced = {old for _, old in _of(ready, members.replacing)}
+    if ready and state.is_config_committed:
+        replaced = {old for _, old in _filter_by_name(ready, members.replacing)}
         voters = tuple({*members.voters, *ready} - replaced)
-        if _can_count_majority(state, voters):
-            append_members(state, _towards(members, evolve(members, voters=voters)))
+        if _has_reachable_majority(state, voters):
+            append_members(state, _next_configuration(members, evolve(members, voters=voters)))
 
 
 def may_lead(state: State) -> bool:

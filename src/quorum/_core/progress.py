@@ -34,10 +34,10 @@ class Progress:
 
     next: Index
     """The next entry to send (nextIndex)."""
-    since: int
+    first_round: int
     """The leader's round when this peer was added. Replies to earlier rounds belong to a
     previous membership of the peer, and are ignored."""
-    contact: float
+    last_contact: float
     """The time of the peer's last answer, in seconds."""
     match: Index = 0
     """The highest entry known to be durable on the peer's disk (matchIndex)."""
@@ -45,26 +45,26 @@ class Progress:
     """The round in which `match` last grew. If a reply to a later round shows a shorter log, that
     reply is not merely delayed: the peer has lost entries."""
     mode: Mode = Mode.PROBE
-    acked: int = 0
+    acked_round: int = 0
     """The newest round that the peer has answered."""
     read_lease: float | None = None
     """The `Config.read_lease` that the peer has reported; None until it has (see `lease`)."""
-    told: int = 0
+    last_sent_round: int = 0
     """The newest round in which anything was sent to the peer."""
     commit: Index = 0
     """The commit index that the peer learns from our last message: no further than its entries."""
-    awaited: Index = 0
+    awaited_index: Index = 0
     """The newest entry for whose commit a caller at the peer waits, in order to read or write."""
-    last_request: float = float("-inf")
+    last_request_at: float = float("-inf")
     """The time at which the peer last sent a read or a command of its callers (see `thrift`)."""
     paused: bool = False
     """PROBE: a message is on its way; the next waits for an answer to it, or to a heartbeat."""
     inflight: deque[tuple[Index, int]] = field(factory=deque)
     """REPLICATE: the last index of each message that is not answered yet, and its bytes."""
     inflight_bytes: int = 0
-    goal: Index = 0
+    catch_up_goal: Index = 0
     """For a joining learner, our last index when its catch-up round began; 0 before the first."""
-    goal_set: float = 0.0
+    catch_up_started_at: float = 0.0
     """The time at which that round began."""
     caught_up: bool = False
     """True if a joining learner's last round took less than an election timeout."""
@@ -79,30 +79,30 @@ class Progress:
     stale_round: int = -1
     """The round in which the last rejection or snapshot was handled. Further rejections up to this
     round are out of date, and would only make the leader send the same entries twice."""
-    outvoted_code: int = 0
-    """See `Digests.outvoted_code`."""
-    is_outvoted: bool | None = None
+    diverged_code: int = 0
+    """See `Digests.diverged_code`."""
+    is_diverged: bool | None = None
     """True if the follower says that its state is wrong or missing; None until it has said."""
     state_needed_at: Index = 0
     """While it needs our state, the oldest snapshot that would do (see `extensions.repair`)."""
-    next_repair: float = float("-inf")
+    next_repair_at: float = float("-inf")
     """The earliest time at which that snapshot is sent again."""
     server_id: ServerId = ""
     """The peer's server ID: from its replies, or from the configuration until it has replied."""
-    counts: bool = True
+    counts_for_quorum: bool = True
     """True if the peer's answers count for majorities (see `quorum._core.extensions.identity`)."""
-    expected: Index = 0
+    expected_match: Index = 0
     """The index that `match` should reach by the next review (see `extensions.redundancy`)."""
-    why_behind: str = ""
+    lag_reason: str = ""
     """Why it was behind at the last review; empty if it was not."""
 
     @property
     def has_answered(self) -> bool:
         """True if the peer has answered this leader.
 
-        Until then, `contact` is the time at which the leader began to send to the peer.
+        Until then, `last_contact` is the time at which the leader began to send to the peer.
         """
-        return self.acked >= self.since
+        return self.acked_round >= self.first_round
 
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
         """Return True if entries may be sent now."""
@@ -110,7 +110,7 @@ class Progress:
             return len(self.inflight) < inflight_max and self.inflight_bytes < inflight_bytes_max
         return self.mode is _PROBE and not self.paused
 
-    def can_learn(self, commit: Index) -> bool:
+    def lacks_commit(self, commit: Index) -> bool:
         """Return True if a heartbeat with this commit index would tell the peer something new."""
         return self.commit < commit and self.commit < self.next - 1
 
@@ -125,15 +125,15 @@ class Progress:
 
     def matched(self, match: Index) -> bool:
         """Record that the peer has stored entries up to `match`; return True if `match` grew."""
-        news = match > self.match
-        if news:
+        has_advanced = match > self.match
+        if has_advanced:
             self.match = match
             if match >= self.next:
                 self.next = match + 1
         while self.inflight and self.inflight[0][0] <= match:
             self.inflight_bytes -= self.inflight.popleft()[1]
         if self.mode is _REPLICATE:
-            return news
+            return has_advanced
         if self.mode is _PROBE and match + 1 >= self.next:
             self.mode = Mode.REPLICATE
         elif self.mode is Mode.SNAPSHOT and match >= self.snapshot:
@@ -141,7 +141,7 @@ class Progress:
             # has installed the snapshot.
             self.probe(match + 1)
             self.mode = Mode.REPLICATE
-        return news
+        return has_advanced
 
     def probe(self, next: Index) -> None:
         """Find out step by step where the logs agree, from `next` on."""

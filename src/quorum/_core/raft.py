@@ -40,21 +40,21 @@ from quorum._core import (
 from quorum._core.durability import DurabilityGate
 from quorum._core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum._core.events import (
+    ChunkReceived,
     Compacted,
     Digested,
+    DiskFullChanged,
     EntriesApplied,
     Event,
     LocalPause,
     MembersProposed,
     NotCompacted,
-    PartReceived,
     PeerStopped,
     Persisted,
     Proposed,
     ReadRequested,
     Received,
     Recovered,
-    RoomChanged,
     SearchEnded,
     SnapshotArrived,
     SnapshotRequested,
@@ -69,12 +69,12 @@ from quorum._core.extensions import (
     clock,
     comparison,
     confirmation,
+    diverged,
     identity,
-    outvoted,
     readiness,
     redundancy,
     repair,
-    screening,
+    validation,
     versions,
 )
 from quorum._core.extensions.statistics import Statistics, statistics_of
@@ -104,9 +104,21 @@ from quorum._core.messages import (
     VoteReply,
     read_version,
 )
-from quorum._core.roles import become_follower, check_quorum, on_part_received, withdraw
-from quorum._core.state import Difference, State
-from quorumkit._contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
+from quorum._core.roles import (
+    become_follower,
+    check_quorum,
+    on_chunk_received,
+    suspend_while_stalled,
+)
+from quorum._core.state import Divergence, State
+from quorumkit._contract import (
+    DISCARD_HINT,
+    ROUNDING,
+    foreign,
+    invalid_time,
+    raise_unknown_type,
+)
+from quorumkit._renamed import renamed_arguments, renamed_attributes
 
 if TYPE_CHECKING:
     from random import Random
@@ -119,9 +131,11 @@ APPLY_AHEAD_MAX = 16_384
 _MESSAGES = frozenset(get_args(Message))
 
 
+@renamed_attributes(is_outvoted="is_diverged")
 class Raft:
     """One Raft server, as a deterministic, sans-IO state machine."""
 
+    @renamed_arguments(difference="divergence")
     def __init__(
         self,
         id: NodeId,
@@ -137,7 +151,7 @@ class Raft:
         searching: bool = False,
         applied: Index = 0,
         code: int = 0,
-        difference: Difference | None = None,
+        divergence: Divergence | None = None,
         agreed: Index = 0,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
@@ -152,11 +166,11 @@ class Raft:
         that index.
 
         If `code` identifies the application's code, the server is not ready until its state has
-        been compared. If `difference` records a divergence from before the restart, the server
-        starts out outvoted or tied. With `machine_has_digest`, a learner that runs another release
+        been compared. If `divergence` records a divergence from before the restart, the server
+        starts out diverged or tied. With `machine_has_digest`, a learner that runs another release
         becomes a voter only after its driver has reported `Digested`.
 
-        `code`, `difference`, `agreed`, `machine_release`, `machine_schemas` and
+        `code`, `divergence`, `agreed`, `machine_release`, `machine_schemas` and
         `machine_has_digest` are provisional, and may change in any release.
 
         Raises `ValueError` if `recovered` contradicts itself.
@@ -183,13 +197,13 @@ class Raft:
             applied=applied,
             applying=applied or log.mark.index,
         )
-        comparison.start(state, code, difference)
+        comparison.start(state, code, divergence)
         state.comparison.agreed_before_start = agreed
         if applied:
             state.unsnapshotted_bytes = log.size(log.mark.index + 1, applied + 1)
         elif log.mark.index:
-            state.out.append(Restore(log.mark))
-        identity.note_cluster(state)
+            state.effects.append(Restore(log.mark))
+        identity.update_cluster_id(state)
         state.restart_election_timer()
         # A short, but still random, wait avoids split votes. A sole voter can disturb nobody.
         if config.campaign_at_start or log.members.voters == (id,):
@@ -209,18 +223,18 @@ class Raft:
         elif not state.now - ROUNDING <= now < inf:
             raise invalid_time(now, state.now)
         match events:
-            case [event] if state.now < self.deadline and confirmation.try_short_step(state, event):
-                if state.mail:
-                    self._post()
+            case [event] if state.now < self.deadline and confirmation.try_fast_path(state, event):
+                if state.outbox:
+                    self._flush_outbox()
             case _:
                 for event in events:
-                    if not (state.outvoted and outvoted.refuses_caller(state, event)):
+                    if not (state.diverged and diverged.refuse_if_request(state, event)):
                         self._handle(event)
                 self._check_timers()
-                self._act()
-        if state.outvoted or state.comparison.is_tied:
-            outvoted.withhold(state)
-        effects, state.out = state.out, []
+                self._finish_step()
+        if state.diverged or state.comparison.is_tied:
+            diverged.withhold_effects(state)
+        effects, state.effects = state.effects, []
         return effects
 
     @property
@@ -228,15 +242,15 @@ class Raft:
         """The latest time at which `step` must be called again, even without events."""
         state = self._state
         if state.is_leader:
-            beat, notice = state.heartbeat_deadline, state.commit_notice
-            deadline = min(notice, beat)
-            if state.holders:
-                deadline = min(deadline, *state.holders.values())
-        elif not state.asked and not state.forwarded:
+            heartbeat, notice = state.heartbeat_deadline, state.commit_notice_at
+            deadline = min(notice, heartbeat)
+            if state.lease_holders:
+                deadline = min(deadline, *state.lease_holders.values())
+        elif not state.read_requests and not state.forward_requests:
             deadline = state.election_deadline
         else:
-            asked = (*state.asked.values(), *state.forwarded.values())
-            deadline = min([state.election_deadline, *[question.deadline for question in asked]])
+            requests = (*state.read_requests.values(), *state.forward_requests.values())
+            deadline = min([state.election_deadline, *[each.deadline for each in requests]])
         return min(deadline, state.transfer.deadline) if state.transfer else deadline
 
     @property
@@ -245,9 +259,9 @@ class Raft:
         return self._state.identity
 
     @property
-    def is_outvoted(self) -> bool:
+    def is_diverged(self) -> bool:
         """True while this server's state is known to be wrong."""
-        return self._state.outvoted
+        return self._state.diverged
 
     @property
     def member_schemas(self) -> Mapping[NodeId, bytes]:
@@ -280,22 +294,24 @@ class Raft:
         if type(event) is Received:
             if type(event.message) not in _MESSAGES:
                 raise foreign(event.message, "a message of quorum.core")
-            if screening.admits(state, event.sender, event.message, event.identity):
+            if validation.accepts_message(state, event.sender, event.message, event.identity):
                 self._receive(event.sender, event.message, event.identity)
         elif type(event) is ReadRequested:
             reads.on_read_requested(state, event)
         elif type(event) is Persisted:
             state.gate.persisted_up_to(event.ticket)
-            election.own_vote_durable(state)
+            election.on_own_vote_durable(state)
         elif type(event) is EntriesApplied:
             if event.index > state.applying:
-                raise self._not_given(event)
+                raise self._index_ahead_error(event)
             if event.index > state.applied:
                 state.applied = event.index
             reads.answer(state)
         elif type(event) is Proposed:
             if not event.commands or not isinstance(event.commands[0], bytes):
-                raise TypeError(f"`Proposed` needs a tuple of bytes that is not empty. {HALF_DONE}")
+                raise TypeError(
+                    f"`Proposed` needs a tuple of bytes that is not empty. {DISCARD_HINT}"
+                )
             replication.on_proposed(state, event)
         else:
             self._handle_rare(event)
@@ -315,7 +331,7 @@ class Raft:
             case Digested():
                 comparison.on_digested(state, event)
             case Compacted() if event.mark.index > state.applying:
-                raise self._not_given(event)
+                raise self._index_ahead_error(event)
             case Compacted():
                 snapshots.on_compacted(state, event)
             case NotCompacted():
@@ -329,8 +345,8 @@ class Raft:
                 election.on_local_pause(state, event.seconds)
             case SearchEnded():
                 identity.on_search_ended(state, event)
-            case PartReceived():
-                on_part_received(state, event.peer, event.server_id)
+            case ChunkReceived():
+                on_chunk_received(state, event.peer, event.server_id)
             case SnapshotArrived():
                 self._receive_snapshot(event)
             case SnapshotSent():
@@ -339,17 +355,17 @@ class Raft:
                 repair.on_state_discarded(state)
             case StateBackedUp():
                 state.comparison.is_backed_up = True
-            case RoomChanged():
-                state.is_full = event.is_full
+            case DiskFullChanged():
+                state.is_disk_full = event.is_full
             case StateAccepted():
                 comparison.on_state_accepted(state)
             case _ as never:
-                refuse_foreign(never, "an event of quorum.core")
+                raise_unknown_type(never, "an event of quorum.core")
 
-    def _not_given(self, event: EntriesApplied | Compacted) -> ValueError:
+    def _index_ahead_error(self, event: EntriesApplied | Compacted) -> ValueError:
         return ValueError(
             f"{event} is ahead of the entries that the state machine was given, which end at "
-            f"{self._state.applying}. {HALF_DONE}"
+            f"{self._state.applying}. {DISCARD_HINT}"
         )
 
     def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
@@ -361,7 +377,7 @@ class Raft:
             election.on_vote_reply(state, sender, message, server_id)
             return
         # All messages but votes obey the same rule on terms.
-        self._notice_term(sender, message.term)
+        self._step_down_if_newer_term(sender, message.term)
         if message.term < state.term:
             self._reject_stale(sender, message)
         elif type(message) is AppendReply:
@@ -408,28 +424,28 @@ class Raft:
     def _receive_snapshot(self, event: SnapshotArrived) -> None:
         message = InstallSnapshot(event.term, event.round, event.mark)
         origin = Identity(cluster_id=event.mark.members.cluster_id)
-        if screening.admits(self._state, event.sender, message, origin):
-            self._notice_term(event.sender, event.term)
+        if validation.accepts_message(self._state, event.sender, message, origin):
+            self._step_down_if_newer_term(event.sender, event.term)
             snapshots.on_snapshot_arrived(self._state, event)
 
     def _on_forwarded_change(self, sender: NodeId, message: Forward) -> None:
         """Handle a change of members or version that a follower has forwarded, and answer it."""
         state, (payload,) = self._state, message.commands
-        if forwarding.note_received(state, sender, message):
+        if forwarding.check_duplicate(state, sender, message):
             return
-        answers = len(state.out)
+        effect_count = len(state.effects)
         if message.kind is Kind.MEMBERS:
             members = Members.from_bytes(payload)
             membership.on_members_proposed(state, MembersProposed(0, members, message.expected))
         else:
             upgrade = UpgradeProposed(0, read_version(payload), message.expected)
             versions.on_upgrade_proposed(state, upgrade)
-        answer = state.out.pop()
-        assert len(state.out) == answers, "there is one answer to a request"
+        answer = state.effects.pop()
+        assert len(state.effects) == effect_count, "there is one answer to a request"
         assert isinstance(answer, Admit | Refuse)
         forwarding.reply(state, sender, message, answer)
 
-    def _notice_term(self, sender: NodeId, term: Term) -> None:
+    def _step_down_if_newer_term(self, sender: NodeId, term: Term) -> None:
         """Step down if a message has a newer term (Figure 2, All Servers).
 
         "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to
@@ -458,17 +474,17 @@ class Raft:
     def _check_timers(self) -> None:
         state = self._state
         if state.stalled:
-            withdraw(state)
-        if state.holders:
+            suspend_while_stalled(state)
+        if state.lease_holders:
             lease.expire(state)
         if not state.is_leader:
-            if state.asked or state.forwarded:
-                reads.expire_asked(state)
-                forwarding.give_up(state, before=state.now)
+            if state.read_requests or state.forward_requests:
+                reads.expire_requests(state)
+                forwarding.expire_requests(state, before=state.now)
             if state.now >= state.election_deadline:
                 election.election_timeout(state)
         elif state.now >= state.heartbeat_deadline:
-            state.beat = True
+            state.heartbeat_due = True
             check_quorum(state)
             if state.is_leader:
                 clock.stamp_if_idle(state)
@@ -476,39 +492,39 @@ class Raft:
                 redundancy.review_if_due(state)
                 lease.update_length(state)
 
-    def _act(self) -> None:
+    def _finish_step(self) -> None:
         """Emit the effects for all events of this step."""
         state = self._state
         if state.is_leader:
-            self._lead()
+            self._finish_leader_step()
         if state.transfer is not None:
-            transfer.pursue(state, state.transfer)
+            transfer.advance(state, state.transfer)
         if state.is_leader and membership.is_removed(state):
-            transfer.hand_over(state)
+            transfer.transfer_after_removal(state)
             become_follower(state, state.term, None, "removed from the cluster")
             state.removed = state.id not in state.log.members.everyone
         if not state.identity.cluster_id:
-            identity.note_cluster(state)
+            identity.update_cluster_id(state)
         if not state.caught_up:
-            readiness.note_catching_up(state)
-        readiness.note_pace(state)
+            readiness.update_caught_up(state)
+        readiness.track_apply_lag(state)
         state.announce()
         persist = self._persist()
-        if state.mail or state.gate.held:
-            self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
+        if state.outbox or state.gate.held_messages:
+            self._flush_outbox()  # send first, so the disk write runs in parallel (thesis 10.2.1)
         if persist is not None:
-            state.out.append(persist)
+            state.effects.append(persist)
         if state.commit > state.applying and not state.needs_state:
             self._apply()
 
-    def _lead(self) -> None:
+    def _finish_leader_step(self) -> None:
         """Do what a leader must do at the end of a step: commit, append, send and confirm reads."""
         state, log = self._state, self._state.log
         if state.commit < log.last_index:
             replication.advance_commit(state)
-        if state.founding:
-            identity.found(state)
-        if state.disks_changed:
+        if state.is_bootstrapping:
+            identity.bootstrap(state)
+        if state.server_ids_changed:
             identity.update_server_ids(state)
         if log.members.outgoing:
             membership.leave_joint(state)
@@ -526,16 +542,28 @@ class Raft:
     def _persist(self) -> Persist | None:
         """Return one write for all changes of this step."""
         state = self._state
-        if not state.hard_changed and state.unsaved is None and state.reset is None:
+        if (
+            not state.hard_state_changed
+            and state.first_unsaved_index is None
+            and state.installed_snapshot is None
+        ):
             return None
         last = state.log.last_index
-        ticket = state.gate.issue(last, state.now, hard=state.hard_changed)
-        entries = None if state.unsaved is None else state.cut(state.unsaved, last + 1)
-        persist = Persist(ticket, state.term, state.vote, entries, state.reset)
-        state.hard_changed, state.unsaved, state.reset = False, None, None
+        ticket = state.gate.issue(last, state.now, hard=state.hard_state_changed)
+        entries = (
+            None
+            if state.first_unsaved_index is None
+            else state.slice_log(state.first_unsaved_index, last + 1)
+        )
+        persist = Persist(ticket, state.term, state.vote, entries, state.installed_snapshot)
+        state.hard_state_changed, state.first_unsaved_index, state.installed_snapshot = (
+            False,
+            None,
+            None,
+        )
         return persist
 
-    def _post(self) -> None:
+    def _flush_outbox(self) -> None:
         """Send this step's messages, except those that must wait for the disk.
 
         Messages of an older term are dropped, because their leader or election is obsolete.
@@ -544,16 +572,16 @@ class Raft:
         gate = state.gate
         for send in gate.release():
             if send.message.term >= state.term:
-                state.out.append(send)
-        for send, durable in state.mail:
-            ticket = gate.issued if durable else gate.hard
+                state.effects.append(send)
+        for send, durable in state.outbox:
+            ticket = gate.issued_ticket if durable else gate.hard_state_ticket
             if send.message.term < state.term:
                 continue
-            if ticket <= gate.persisted:
-                state.out.append(send)
+            if ticket <= gate.persisted_ticket:
+                state.effects.append(send)
             else:
                 gate.hold(ticket, send)
-        state.mail.clear()
+        state.outbox.clear()
 
     def _apply(self) -> None:
         """Hand the state machine the entries that are committed, and durable on our own disk.
@@ -564,10 +592,10 @@ class Raft:
         state = self._state
         ready = min(state.commit, state.gate.durable, state.applied + APPLY_AHEAD_MAX)
         if ready > state.applying:
-            run = state.cut(state.applying + 1, ready + 1)
+            batch = state.slice_log(state.applying + 1, ready + 1)
             state.applying = ready
-            state.unsnapshotted_bytes += sum(map(len, run.payloads))
-            state.out.append(Apply(run))
+            state.unsnapshotted_bytes += sum(map(len, batch.payloads))
+            state.effects.append(Apply(batch))
             snapshots.take_if_due(state)
 
     def statistics(self) -> Statistics:

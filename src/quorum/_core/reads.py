@@ -23,14 +23,14 @@ from quorum._core.effects import Answer, Refusal
 from quorum._core.events import ReadRequested, Tag
 from quorum._core.majority import reached, won
 from quorum._core.messages import Index, NodeId, ReadIndex, ReadIndexReply, ServerId
-from quorum._core.state import Asked, Read, State
+from quorum._core.state import PendingRequest, Read, State
 
 
 def on_read_requested(state: State, event: ReadRequested) -> None:
     """Start a read for a local caller."""
-    confirmed_at, index = state.fresh
-    within_reach = index <= state.commit or state.leader is not None
-    if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
+    confirmed_at, index = state.last_confirmed_read
+    is_reachable = index <= state.commit or state.leader is not None
+    if is_reachable and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
         # This caller accepts a state that is `max_age` old, and an earlier read was confirmed
         # within that time. So the index of the earlier read is good enough.
         state.waiting_reads.append((index, (event.tag,)))
@@ -43,40 +43,42 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
     elif state.is_leader:
         begin(state, event.tag)
     else:
-        _ask(state, state.leader, event)
+        _request_read_index(state, state.leader, event)
 
 
-def begin(state: State, asker: Tag | tuple[NodeId, int], lease_for: ServerId | None = None) -> None:
+def begin(
+    state: State, requester: Tag | tuple[NodeId, int], lease_for: ServerId | None = None
+) -> None:
     """Do steps 1 and 2 on the leader. The next round does step 3."""
     if state.commit < state.term_start:
-        state.early_reads.append(asker)
+        state.early_reads.append(requester)
         return
     round_ = state.round + 1
-    if isinstance(asker, tuple):
-        peer, context = asker
+    if isinstance(requester, tuple):
+        peer, context = requester
         state.reads.append(Read(state.commit, round_, state.now, (), peer, context, lease_for))
         state.note_awaited(peer, state.commit)
         return
     newest = state.reads[-1] if state.reads else None
-    if newest is not None and newest.round == round_ and newest.asker is None:
-        newest.tags = (*newest.tags, asker)
+    if newest is not None and newest.round == round_ and newest.requester is None:
+        newest.tags = (*newest.tags, requester)
     else:
-        state.reads.append(Read(state.commit, round_, state.now, (asker,)))
+        state.reads.append(Read(state.commit, round_, state.now, (requester,)))
 
 
-def _ask(state: State, leader: NodeId, read: ReadRequested) -> None:
+def _request_read_index(state: State, leader: NodeId, read: ReadRequested) -> None:
     """Request a read index from the leader. All reads of one step share the request."""
     tag, wants_lease = read.tag, read.lease and state.log.members.read_lease > 0
-    newest = state.asked.get(state.context)
+    newest = state.read_requests.get(state.last_request_id)
     if (
         newest is not None
-        and state.mail
-        and state.mail[-1][0].message == ReadIndex(state.term, state.context, wants_lease)
+        and state.outbox
+        and state.outbox[-1][0].message == ReadIndex(state.term, state.last_request_id, wants_lease)
     ):
         newest.tags = (*newest.tags, tag)
         return
-    context, deadline = state.new_context(), state.now + state.config.election_timeout
-    state.asked[context] = Asked((tag,), state.now, deadline)
+    context, deadline = state.new_request_id(), state.now + state.config.election_timeout
+    state.read_requests[context] = PendingRequest((tag,), state.now, deadline)
     state.send(leader, ReadIndex(state.term, context, wants_lease))
 
 
@@ -128,22 +130,24 @@ def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bo
     - **Requests of an older term** never come here: `Raft` rejects them.
     """
     peer = state.peers.get(sender)
-    counts = peer is not None and peer.counts and peer.server_id == server_id
+    counts = peer is not None and peer.counts_for_quorum and peer.server_id == server_id
     return won(state.log.members, {state.id: True, sender: counts})
 
 
 def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
     """Handle the leader's reply with the read index."""
-    asked = state.asked.pop(reply.context, None)
-    if asked is None:
+    request = state.read_requests.pop(reply.context, None)
+    if request is None:
         return
     if reply.index is None:
-        for tag in asked.tags:
+        for tag in request.tags:
             state.refuse(tag, Refusal.NOT_LEADER)
     else:
-        state.fresh = max(state.fresh, (asked.begun, reply.index))
-        lease.take(state, asked.begun, reply.lease)
-        state.waiting_reads.append((reply.index, asked.tags))
+        state.last_confirmed_read = max(
+            state.last_confirmed_read, (request.started_at, reply.index)
+        )
+        lease.acquire(state, request.started_at, reply.lease)
+        state.waiting_reads.append((reply.index, request.tags))
         answer(state)
 
 
@@ -151,8 +155,8 @@ def start_early_reads(state: State) -> None:
     """Start the reads that waited for the first commit of this term (step 1)."""
     if state.commit >= state.term_start:
         early, state.early_reads = state.early_reads, []
-        for asker in early:
-            begin(state, asker)
+        for requester in early:
+            begin(state, requester)
 
 
 def confirm(state: State) -> None:
@@ -160,14 +164,14 @@ def confirm(state: State) -> None:
     confirmed = confirmed_round(state)
     while state.reads and state.reads[0].round <= confirmed:
         read = state.reads.popleft()
-        if (read.begun, read.index) > state.fresh:
-            state.fresh = read.begun, read.index
+        if (read.started_at, read.index) > state.last_confirmed_read:
+            state.last_confirmed_read = read.started_at, read.index
         if state.log.members.read_lease:
-            lease.take(state, read.begun, lease.grantable_length(state))
-        if read.asker is None:
+            lease.acquire(state, read.started_at, lease.grantable_length(state))
+        if read.requester is None:
             state.waiting_reads.append((read.index, read.tags))
         else:
-            _reply(state, read.asker, read.context, read.index, read.lease_for)
+            _reply(state, read.requester, read.context, read.index, read.lease_for)
     answer(state)
 
 
@@ -175,8 +179,8 @@ def confirmed_round(state: State) -> int:
     """Return the newest round that a majority has answered, or -1. The leader counts itself."""
     acked = {state.id: state.round}
     for name, peer in state.peers.items():
-        if peer.counts:
-            acked[name] = peer.acked
+        if peer.counts_for_quorum:
+            acked[name] = peer.acked_round
     return reached(state.log.members, acked, -1)
 
 
@@ -189,7 +193,7 @@ def answer(state: State) -> None:
         index, tags = waiting.popleft()
         if index <= state.applied:
             for tag in tags:
-                state.out.append(Answer(tag, index))
+                state.effects.append(Answer(tag, index))
         else:
             waiting.append((index, tags))
 
@@ -197,41 +201,43 @@ def answer(state: State) -> None:
 def refuse_all(state: State) -> None:
     """Refuse all unconfirmed reads after stepping down, because they could be stale."""
     for read in state.reads:
-        if read.asker is not None:
-            state.send(read.asker, ReadIndexReply(state.term, read.context, None))
+        if read.requester is not None:
+            state.send(read.requester, ReadIndexReply(state.term, read.context, None))
         for tag in read.tags:
             state.refuse(tag, Refusal.NOT_LEADER)
-    for asker in state.early_reads:
-        if isinstance(asker, tuple):
-            state.send(asker[0], ReadIndexReply(state.term, asker[1], None))
+    for requester in state.early_reads:
+        if isinstance(requester, tuple):
+            state.send(requester[0], ReadIndexReply(state.term, requester[1], None))
         else:
-            state.refuse(asker, Refusal.NOT_LEADER)
+            state.refuse(requester, Refusal.NOT_LEADER)
     state.reads.clear()
     state.early_reads.clear()
 
 
-def forget_asked(state: State) -> None:
+def abort_requests(state: State) -> None:
     """Refuse the reads that wait for a former leader, whose replies may never arrive.
 
     A read that has its index already is refused too, unless this server knows that the index is
     committed. Without a leader, the entries up to that index may never arrive.
     """
-    for asked in state.asked.values():
-        for tag in asked.tags:
+    for request in state.read_requests.values():
+        for tag in request.tags:
             state.refuse(tag, Refusal.NOT_LEADER)
-    state.asked.clear()
-    late = [read for read in state.waiting_reads if read[0] > state.commit]
-    if late:
-        near = (read for read in state.waiting_reads if read[0] <= state.commit)
-        state.waiting_reads = deque(near)
-        for _, tags in late:
+    state.read_requests.clear()
+    uncommitted = [read for read in state.waiting_reads if read[0] > state.commit]
+    if uncommitted:
+        committed = (read for read in state.waiting_reads if read[0] <= state.commit)
+        state.waiting_reads = deque(committed)
+        for _, tags in uncommitted:
             for tag in tags:
                 state.refuse(tag, Refusal.NOT_LEADER)
 
 
-def expire_asked(state: State) -> None:
+def expire_requests(state: State) -> None:
     """Refuse reads whose ReadIndex request has timed out."""
-    late = [context for context, asked in state.asked.items() if asked.deadline <= state.now]
-    for context in late:
-        for tag in state.asked.pop(context).tags:
+    expired = [
+        context for context, request in state.read_requests.items() if request.deadline <= state.now
+    ]
+    for context in expired:
+        for tag in state.read_requests.pop(context).tags:
             state.refuse(tag, Refusal.NOT_LEADER)

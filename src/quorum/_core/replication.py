@@ -1,6 +1,6 @@
 """Log replication (§5.3), the commit rule (§5.4.2) and pipelining (thesis 10.2).
 
-At the end of each step, the leader sends the new entries to every follower whose window has room,
+At the end of each step, the leader sends the new entries to every follower whose window is open,
 in parallel with its own disk write. It does not wait for the replies to earlier messages. When a
 follower rejects a message, the leader searches for the last entry that both logs share (probing),
 and goes back a whole term with each attempt. Entries are retransmitted only after a rejection,
@@ -43,17 +43,17 @@ def on_proposed(state: State, event: Proposed) -> None:
             forwarding.forward(state, state.leader, event)
         else:
             state.refuse(event.tag, Refusal.NOT_LEADER)
-    elif state.is_handing_over:
+    elif state.is_transferring:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif state.is_paused:
         state.refuse(event.tag, Refusal.PAUSED)
-    elif state.is_full:
+    elif state.is_disk_full:
         state.refuse(event.tag, Refusal.DISK_FULL)
     elif state.overloaded:
         state.refuse(event.tag, Refusal.OVERLOADED)
     else:
         first = state.append(Kind.COMMAND, event.commands)
-        state.out.append(Admit(event.tag, first, state.term))
+        state.effects.append(Admit(event.tag, first, state.term))
 
 
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
@@ -68,7 +68,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.send(sender, state.reply(message.round, 0))
         return
     if entries.first <= state.commit:
-        # Skip committed entries: `screening` has compared them with this log.
+        # Skip committed entries: `validation` has compared them with this log.
         if entries.last < state.commit:
             entries = Entries(state.commit + 1)
         else:
@@ -76,12 +76,12 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     elif log.term_at(message.previous_index) != message.previous_term:
         # "Reply false if log doesn't contain an entry at prevLogIndex whose term matches
         # prevLogTerm" (§5.3)
-        hint = log.last_within(message.previous_index - 1, message.previous_term)
+        hint = log.last_index_up_to_term(message.previous_index - 1, message.previous_term)
         hint = max(hint, state.commit)  # committed entries match the leader's for certain
         term = log.term_at(hint)
         state.send(sender, state.reply(message.round, None, hint, term or 0))
         return
-    agreed = log.agreement(entries)
+    agreed = log.last_matching_index(entries)
     if agreed < entries.last:
         # "If an existing entry conflicts with a new one (same index but different terms), delete
         # the existing entry and all that follow it". The log is truncated only at a conflict,
@@ -89,10 +89,10 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         if agreed < log.last_index:
             _truncate(state, agreed + 1)
         # "Append any new entries not already in the log"
-        news = entries.slice(agreed + 1, entries.last + 1)
-        log.append(news)
-        state.note_unsaved(news)
-    clock.learn(state, message.term, message.time)
+        new_entries = entries.slice(agreed + 1, entries.last + 1)
+        log.append(new_entries)
+        state.note_unsaved(new_entries)
+    clock.observe(state, message.term, message.time)
     # "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     match = entries.last
     if message.commit > state.commit and match > state.commit:
@@ -110,7 +110,7 @@ def follow(state: State, leader: NodeId) -> None:
     assert not state.is_leader, "Election Safety: at most one leader can be elected in a term"
     if state.leader != leader:
         become_follower(state, state.term, leader, f"{leader} leads")
-    state.heard = state.now
+    state.last_leader_contact = state.now
     state.removed = False  # a leader sends entries only to members, so we were added again
     state.restart_election_timer()
 
@@ -131,9 +131,9 @@ def _truncate(state: State, start: Index) -> None:
     assert start > state.commit, "a committed entry is never overwritten (State Machine Safety)"
     state.log.truncate(start)
     state.gate.truncated(start)
-    state.run = None
-    if state.unsaved is not None:
-        state.unsaved = min(state.unsaved, start)
+    state.cached_entries = None
+    if state.first_unsaved_index is not None:
+        state.first_unsaved_index = min(state.first_unsaved_index, start)
 
 
 def on_append_reply(
@@ -141,9 +141,9 @@ def on_append_reply(
 ) -> None:
     """Handle a follower's reply in our own term (Figure 2, Leaders)."""
     peer = state.peers.get(sender)
-    if peer is None or not state.is_leader or not peer.since <= reply.round <= state.round:
+    if peer is None or not state.is_leader or not peer.first_round <= reply.round <= state.round:
         return  # not from a peer, or it answers no message that was sent since the peer was added
-    if not identity.recognize(state, sender, peer, server_id):
+    if not identity.check_server_id(state, sender, peer, server_id):
         return
     if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
@@ -152,13 +152,13 @@ def on_append_reply(
         peer.release_index = state.log.last_index
     if reply.release != peer.release:
         schemas.on_release_changed(state, sender, reply.release)
-    peer.contact, peer.version, peer.release = state.now, reply.version, reply.release
+    peer.last_contact, peer.version, peer.release = state.now, reply.version, reply.release
     if reply.version == NO_VERSION:
         repair.on_state_needed(state, sender, peer)
     else:
         peer.state_needed_at = 0
-    if reply.round > peer.acked:
-        peer.acked = reply.round
+    if reply.round > peer.acked_round:
+        peer.acked_round = reply.round
     peer.read_lease = reply.read_lease
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
@@ -166,7 +166,7 @@ def on_append_reply(
                 peer.match_round = state.round
             if peer.mode is Mode.SNAPSHOT and peer.match + 1 >= state.log.first:
                 peer.skip_snapshot()
-            membership.watch_learner(state, sender, peer)
+            membership.track_catch_up(state, sender, peer)
     elif (
         peer.mode is Mode.SNAPSHOT
         or reply.hint_index < peer.match
@@ -177,7 +177,7 @@ def on_append_reply(
         # "If AppendEntries fails because of log inconsistency: decrement nextIndex and retry", by
         # whole terms: both sides skip entries that cannot match. This also covers lost entries that
         # were compacted before a heartbeat could detect the loss.
-        peer.probe(state.log.last_within(reply.hint_index, reply.hint_term) + 1)
+        peer.probe(state.log.last_index_up_to_term(reply.hint_index, reply.hint_term) + 1)
         peer.stale_round = state.round
 
 
@@ -188,34 +188,36 @@ def advance_commit(state: State) -> None:
     log[N].term == currentTerm: set commitIndex = N." Our own log counts as far as it is durable.
     Terms never decrease along a log, so the current term's entries begin at `term_start`.
     """
-    index = state.replicated()
-    if state.holders:
+    index = state.majority_match()
+    if state.lease_holders:
         index = lease.committable(state, index)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
         state.commit = index
-        state.commit_notice = min(state.commit_notice, state.now + state.config.commit_delay)
+        state.commit_notice_at = min(state.commit_notice_at, state.now + state.config.commit_delay)
 
 
 def replicate(state: State) -> None:
     """Send each follower the entries that fit into its window, or a heartbeat if one is due."""
-    notice = state.now >= state.commit_notice
+    notice = state.now >= state.commit_notice_at
     awaited = state.reads[-1].round if state.reads else 0  # the newest read needs this round
-    if state.beat:
+    if state.heartbeat_due:
         state.heartbeat_deadline = state.now + state.config.heartbeat
         awaited = state.round + 1
     if awaited <= state.round and not notice and not _any_peer_lags(state):
         return
-    recipients = state.begin_round(to_all=state.beat or notice)
-    runs: dict[Index, AppendEntries] = {}  # followers that need the same entries share one message
+    recipients = state.begin_round(to_all=state.heartbeat_due or notice)
+    message_cache: dict[
+        Index, AppendEntries
+    ] = {}  # followers that need the same entries share one message
     for name, peer in recipients.items():
         if peer.next <= state.log.last_index:
-            _send_entries(state, name, peer, runs)
-        if peer.told < awaited or (notice and peer.can_learn(state.commit)):
+            _send_entries(state, name, peer, message_cache)
+        if peer.last_sent_round < awaited or (notice and peer.lacks_commit(state.commit)):
             _send_heartbeat(state, name, peer)
-    state.beat = False
+    state.heartbeat_due = False
     if len(recipients) == len(state.peers) and _all_know_commit(state):
-        state.commit_notice = inf
+        state.commit_notice_at = inf
 
 
 def send_awaited_commits(state: State) -> None:
@@ -224,46 +226,46 @@ def send_awaited_commits(state: State) -> None:
     The other followers learn it with the next entries, or after `Config.commit_delay`.
     """
     for name, peer in state.peers.items():
-        if peer.commit < peer.awaited and peer.can_learn(state.commit):
+        if peer.commit < peer.awaited_index and peer.lacks_commit(state.commit):
             _send_heartbeat(state, name, peer)
 
 
 def _all_know_commit(state: State) -> bool:
-    return not any(peer.can_learn(state.commit) for peer in state.peers.values())
+    return not any(peer.lacks_commit(state.commit) for peer in state.peers.values())
 
 
 def _any_peer_lags(state: State) -> bool:
     last = state.log.last_index
     for peer in state.recipients.values():
-        if peer.next <= last and _takes_entries(state, peer):
+        if peer.next <= last and _can_send_entries(state, peer):
             return True
     return False
 
 
-def _takes_entries(state: State, peer: Progress) -> bool:
-    """Return whether the peer's window has room. A silent peer gets only heartbeats."""
+def _can_send_entries(state: State, peer: Progress) -> bool:
+    """Return whether the peer's window is open. A silent peer gets only heartbeats."""
     tuning = state.config.tuning
-    is_silent = state.now - peer.contact >= state.config.election_timeout
+    is_silent = state.now - peer.last_contact >= state.config.election_timeout
     return not is_silent and peer.ready(tuning.inflight_max, tuning.inflight_bytes_max)
 
 
 def _send_entries(
-    state: State, name: NodeId, peer: Progress, runs: dict[Index, AppendEntries]
+    state: State, name: NodeId, peer: Progress, message_cache: dict[Index, AppendEntries]
 ) -> None:
     log, config = state.log, state.config
-    while peer.next <= log.last_index and _takes_entries(state, peer):
-        message = runs.get(peer.next)
+    while peer.next <= log.last_index and _can_send_entries(state, peer):
+        message = message_cache.get(peer.next)
         if message is None:
             previous_term = log.term_at(peer.next - 1)
             if previous_term is None:
                 _send_snapshot(state, name, peer)
                 return
-            stop = log.fit(peer.next, config.tuning.entries_max, config.message_bytes_max)
-            run = state.cut(peer.next, stop)
-            message = runs[peer.next] = _append_entries(state, previous_term, run)
+            stop = log.batch_stop(peer.next, config.tuning.entries_max, config.message_bytes_max)
+            batch = state.slice_log(peer.next, stop)
+            message = message_cache[peer.next] = _append_entries(state, previous_term, batch)
         state.send(name, message)
         peer.sent(message.entries.last, sum(map(len, message.entries.payloads)))
-        peer.told, peer.commit = state.round, min(state.commit, message.entries.last)
+        peer.last_sent_round, peer.commit = state.round, min(state.commit, message.entries.last)
 
 
 def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
@@ -278,13 +280,15 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
         index, previous_term = state.log.first - 1, state.log.base_term
     else:
         index = peer.next - 1
-    peer.told, peer.commit = state.round, min(state.commit, peer.next - 1)
+    peer.last_sent_round, peer.commit = state.round, min(state.commit, peer.next - 1)
     state.send(name, _append_entries(state, previous_term, Entries(index + 1)))
 
 
-def _append_entries(state: State, previous_term: Term, run: Entries) -> AppendEntries:
-    previous, time = run.first - 1, state.stamp()
-    return AppendEntries(state.term, previous, previous_term, state.commit, state.round, run, time)
+def _append_entries(state: State, previous_term: Term, batch: Entries) -> AppendEntries:
+    previous, time = batch.first - 1, state.stamp()
+    return AppendEntries(
+        state.term, previous, previous_term, state.commit, state.round, batch, time
+    )
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
@@ -292,10 +296,10 @@ def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
 
     If the peer still receives an earlier snapshot, try again at the next heartbeat.
     """
-    if name in state.sending:
+    if name in state.snapshot_recipients:
         peer.paused = True
         return
     mark = state.log.mark
     peer.await_snapshot(mark.index)
-    state.sending[name] = None
-    state.out.append(SendSnapshot(name, state.term, state.round, mark))
+    state.snapshot_recipients[name] = None
+    state.effects.append(SendSnapshot(name, state.term, state.round, mark))

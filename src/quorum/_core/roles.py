@@ -20,39 +20,39 @@ ANSWER_TIMEOUTS_MAX = 60
 """Election timeouts for which a follower waits for an answer behind large messages."""
 
 
-def become_follower(state: State, term: Term, leader: NodeId | None, because: str) -> None:
+def become_follower(state: State, term: Term, leader: NodeId | None, reason: str) -> None:
     """Convert to follower (§5.1); `leader` is None if it is unknown."""
     assert term >= state.term, "terms never go back"
     if state.is_leader:
-        clock.learn(state, state.term, state.stamp())
+        clock.observe(state, state.term, state.stamp())
     if term > state.term:
         state.term = term
         state.vote = None  # only a new term allows a new vote
-        state.hard_changed = True
+        state.hard_state_changed = True
     if state.is_leader:
         _step_down(state)
     if leader != state.leader:
-        reads.forget_asked(state)
-        forwarding.give_up(state)
+        reads.abort_requests(state)
+        forwarding.expire_requests(state)
     state.role, state.is_leader = Role.FOLLOWER, False
     state.leader = leader
     state.pre_voting = False
     state.votes = {}
-    state.because = because
+    state.role_change_reason = reason
 
 
 def _step_down(state: State) -> None:
     """Clear the leader's state, and answer its pending requests."""
     state.leader = None
     reads.refuse_all(state)
-    state.founding = False
+    state.is_bootstrapping = False
     state.peers = {}
-    state.holders = {}
+    state.lease_holders = {}
     state.thrift = Thrift()
     state.seen_forwards.clear()
-    state.forgotten_forwards.clear()
-    state.beat = False
-    state.heartbeat_deadline = state.commit_notice = float("inf")
+    state.evicted_forwards.clear()
+    state.heartbeat_due = False
+    state.heartbeat_deadline = state.commit_notice_at = float("inf")
     state.uncommitted_bytes = 0
     state.restart_election_timer()
 
@@ -60,13 +60,16 @@ def _step_down(state: State) -> None:
 def become_leader(state: State) -> None:
     """Become leader: append a no-op entry (§8) and send it to all peers.
 
-    The first leader of a cluster begins its term with the configuration instead (`identity.found`).
+    The first leader of a cluster begins its term with the configuration instead
+    (`identity.bootstrap`).
     """
-    assert state.gate.hard <= state.gate.persisted, "a leader's own vote is durable"
+    assert state.gate.hard_state_ticket <= state.gate.persisted_ticket, (
+        "a leader's own vote is durable"
+    )
     state.role, state.is_leader = Role.LEADER, True
-    state.founding = bool(state.identity.server_id) and not state.log.is_founded
-    state.leader = None if state.founding else state.id  # no requests before the bootstrap
-    state.because = "elected"
+    state.is_bootstrapping = bool(state.identity.server_id) and not state.log.is_bootstrapped
+    state.leader = None if state.is_bootstrapping else state.id  # no requests before the bootstrap
+    state.role_change_reason = "elected"
     state.votes = {}
     state.term_start = state.log.last_index + 1
     lease.await_older_leases(state)
@@ -77,13 +80,13 @@ def become_leader(state: State) -> None:
     state.round += 1
     state.peers = {}
     membership.adjust_peers(state)
-    if not state.founding:
+    if not state.is_bootstrapping:
         state.append(Kind.NOOP, (b"",))
-    state.beat = True
+    state.heartbeat_due = True
 
 
-def on_part_received(state: State, name: NodeId, server_id: ServerId) -> None:
-    """Count the arrival of a part of a large message as contact with its peer.
+def on_chunk_received(state: State, name: NodeId, server_id: ServerId) -> None:
+    """Count the arrival of a chunk of a large message as contact with its peer.
 
     Heartbeats and responses queue behind a large message, so their absence does not mean that the
     peer has failed. Such contact confirms no round, so neither reads nor leases rely on it. A
@@ -96,33 +99,35 @@ def on_part_received(state: State, name: NodeId, server_id: ServerId) -> None:
     if state.is_leader:
         peer = state.peers.get(name)
         if peer is not None and peer.server_id in ("", server_id):
-            peer.contact = state.now
+            peer.last_contact = state.now
     elif name == state.leader and server_id == state.leader_server_id:
-        state.heard = state.now
+        state.last_leader_contact = state.now
         state.restart_election_timer()
         timeout = state.config.election_timeout
-        for asked in (*state.asked.values(), *state.forwarded.values()):
-            latest = asked.begun + ANSWER_TIMEOUTS_MAX * timeout
-            asked.deadline = max(asked.deadline, min(state.now + timeout, latest))
+        for request in (*state.read_requests.values(), *state.forward_requests.values()):
+            latest = request.started_at + ANSWER_TIMEOUTS_MAX * timeout
+            request.deadline = max(request.deadline, min(state.now + timeout, latest))
 
 
 def quorum_contact(state: State) -> float:
     """Return the latest time at which a majority was in contact with this leader."""
-    contacts = {name: peer.contact for name, peer in state.peers.items() if peer.counts}
+    contacts = {
+        name: peer.last_contact for name, peer in state.peers.items() if peer.counts_for_quorum
+    }
     contacts[state.id] = state.now
     return reached(state.log.members, contacts, float("-inf"))
 
 
-def withdraw(state: State) -> None:
+def suspend_while_stalled(state: State) -> None:
     """Neither lead nor follow while the disk is stalled, so that all requests are refused.
 
     This server also ignores messages meanwhile. To the other servers it looks as if it had crashed,
     which Raft tolerates.
     """
     if state.is_leader or state.leader is not None:
-        because = f"a write is under way for over {state.config.disk_grace} s"
-        state.warn("disk_stalled", f"refuses requests until its disk answers: {because}")
-        become_follower(state, state.term, None, because)
+        reason = f"a write is under way for over {state.config.disk_grace} s"
+        state.warn("disk_stalled", f"refuses requests until its disk answers: {reason}")
+        become_follower(state, state.term, None, reason)
     while state.waiting_reads:
         for tag in state.waiting_reads.popleft()[1]:
             state.refuse(tag, Refusal.STALLED)
@@ -131,9 +136,9 @@ def withdraw(state: State) -> None:
 def check_quorum(state: State) -> None:
     """Step down if no majority answers (thesis 6.2)."""
     if state.now - quorum_contact(state) < state.config.election_timeout:
-        state.leader = None if state.founding else state.id
+        state.leader = None if state.is_bootstrapping else state.id
     elif state.config.tuning.check_quorum:
         become_follower(state, state.term, None, "no contact with a majority")
     else:  # stay leader, but refuse requests so that callers do not wait for ever
-        state.leader, state.because = None, "no contact with a majority"
+        state.leader, state.role_change_reason = None, "no contact with a majority"
         reads.refuse_all(state)

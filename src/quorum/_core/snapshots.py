@@ -31,15 +31,15 @@ def take_if_due(state: State) -> None:
     """Order a snapshot when the log since the last one is large enough, or on request."""
     if state.snapshotting or state.applying == 0 or state.needs_state:
         return
-    is_due = _is_large(state) or _is_long(state)
+    is_due = _is_due_by_bytes(state) or _is_due_by_entries(state)
     # On request the same state is saved again: its file may be damaged.
     if state.snapshot_requested or (is_due and state.applying > state.log.mark.index):
         state.snapshotting, state.snapshot_requested = True, False
         state.unsnapshotted_bytes = 0
-        state.out.append(Snapshot(state.log.mark_at(state.applying)))
+        state.effects.append(Snapshot(state.log.mark_at(state.applying)))
 
 
-def _is_long(state: State) -> bool:
+def _is_due_by_entries(state: State) -> bool:
     """Return whether `Tuning.snapshot_entries`, which tests set, calls for a snapshot.
 
     Each server has its own index within the interval, so that the servers take turns.
@@ -47,28 +47,28 @@ def _is_long(state: State) -> bool:
     interval = state.config.tuning.snapshot_entries
     if interval is None:
         return False
-    turn = _share(state, interval)
-    return (state.applying - turn) // interval > (state.log.mark.index - turn) // interval
+    offset = _stagger_offset(state, interval)
+    return (state.applying - offset) // interval > (state.log.mark.index - offset) // interval
 
 
-def _is_large(state: State) -> bool:
+def _is_due_by_bytes(state: State) -> bool:
     """Return whether enough bytes were applied since the last snapshot to take another one.
 
     Each server has its own threshold, so that the servers are not all busy at the same time.
     """
     entries = state.applying - state.log.mark.index
-    left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
+    bytes_left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
     spread = state.config.snapshot_bytes // 2
-    return left <= spread and left <= _share(state, spread)
+    return bytes_left <= spread and bytes_left <= _stagger_offset(state, spread)
 
 
-def _share(state: State, whole: int) -> int:
-    """Return this server's place when all servers are spread evenly from 0 to `whole`."""
+def _stagger_offset(state: State, span: int) -> int:
+    """Return this server's place when all servers are spread evenly from 0 to `span`."""
     members = state.log.members
-    return whole * turn_of(state.id, members) // max(1, len(members.everyone))
+    return span * stagger_position(state.id, members) // max(1, len(members.everyone))
 
 
-def turn_of(server: NodeId, members: Members) -> int:
+def stagger_position(server: NodeId, members: Members) -> int:
     """Return the number of servers that take their snapshots before this one."""
     return members.everyone.index(server) if server in members.everyone else 0
 
@@ -81,7 +81,7 @@ def tail_length(state: State, start: Index, stop: Index) -> int:
     """
     log, config = state.log, state.config
     for peer in state.peers.values():
-        if peer.mode is Mode.REPLICATE and state.now - peer.contact < config.election_timeout:
+        if peer.mode is Mode.REPLICATE and state.now - peer.last_contact < config.election_timeout:
             start = min(start, peer.match + 1)
     length = min(config.tail_entries, stop - log.first, max(0, stop - start))
     while log.size(stop - length, stop) > config.snapshot_bytes:
@@ -104,7 +104,7 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
         start = max(peer.snapshot, peer.match) + 1
         will_need = peer.snapshot or name not in state.recipients
         since = state.now - (CATCH_UP_TIMEOUTS if peer.snapshot else 1) * config.election_timeout
-        if will_need and peer.contact > since and log.first <= start < stop:
+        if will_need and peer.last_contact > since and log.first <= start < stop:
             size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
             if size <= catch_up_bytes_max(config):
                 keep = max(keep, stop - start)
@@ -123,12 +123,12 @@ def on_compacted(state: State, event: Compacted) -> None:
     log, mark = state.log, event.mark
     if not event.keep_tail and mark.index >= log.mark.index:
         log.compact(mark, 0)
-        state.out.append(Trim(mark, log.first, log.base_term))
+        state.effects.append(Trim(mark, log.first, log.base_term))
     elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile
         stop = mark.index + 1
         tail = tail_length(state, event.tail_start, stop)
         log.compact(mark, entries_needed(state, stop, tail))
-        state.out.append(Trim(mark, log.first, log.base_term))
+        state.effects.append(Trim(mark, log.first, log.base_term))
     take_if_due(state)
 
 
@@ -145,7 +145,7 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
     """Treat the start of a snapshot transfer as a heartbeat."""
     follow(state, sender)
     if message.mark.index > state.commit:
-        readiness.fall_behind(state)
+        readiness.reset_catch_up(state)
     match = min(state.commit, state.gate.durable)
     state.acknowledge(sender, state.reply(message.round, match), durable=False)
 
@@ -165,7 +165,7 @@ def on_snapshot_arrived(state: State, event: SnapshotArrived) -> None:
         else:
             _install(state, mark)
     if state.needs_state:
-        repair.adopt(state, mark)
+        repair.restore_snapshot(state, mark)
     reply = state.reply(event.round, state.commit)
     state.acknowledge(event.sender, reply, durable=state.commit > state.gate.durable)
 
@@ -175,16 +175,16 @@ def _install(state: State, mark: SnapshotMark) -> None:
     state.log.reset(mark)
     state.gate.truncated(1)  # nothing of the old log counts any more
     state.commit = state.applying = mark.index
-    state.run, state.unsaved = None, None
+    state.cached_entries, state.first_unsaved_index = None, None
     state.unsnapshotted_bytes = 0
-    state.reset = mark
-    repair.note_replaced(state, mark)
-    state.out.append(Restore(mark))
+    state.installed_snapshot = mark
+    repair.on_state_replaced(state, mark)
+    state.effects.append(Restore(mark))
 
 
 def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
     """Resume replication to a follower after its snapshot transfer has finished."""
-    state.sending.pop(event.to, None)
+    state.snapshot_recipients.pop(event.to, None)
     peer = state.peers.get(event.to)
     if peer is not None and peer.mode is Mode.SNAPSHOT:
         peer.probe(event.mark.index + 1 if event.ok else peer.match + 1)

@@ -39,6 +39,7 @@ from quorum._core.messages import (
 )
 from quorum._core.progress import Progress
 from quorum.errors import SEARCHING
+from quorumkit._renamed import renamed_fields
 
 if TYPE_CHECKING:
     from random import Random
@@ -59,21 +60,21 @@ class Read:
 
     index: Index
     round: int
-    begun: float
+    started_at: float
     tags: tuple[Tag, ...]
     """The tags of the local callers; empty if a follower has asked for the read index."""
-    asker: NodeId | None = None
+    requester: NodeId | None = None
     context: int = 0
     lease_for: ServerId | None = None
     """The server ID of that follower, if it has asked for a lease."""
 
 
 @define
-class Asked:
+class PendingRequest:
     """A follower's pending request to the leader on behalf of its callers."""
 
     tags: tuple[Tag, ...]
-    begun: float
+    started_at: float
     deadline: float
 
 
@@ -90,7 +91,7 @@ class Transfer:
 
 @frozen
 class Pause:
-    """A leader refuses commands while a migration is rehearsed (see `extensions.versions`)."""
+    """A leader refuses commands during a migration's dry run (see `extensions.versions`)."""
 
     term: Term
     first: Index
@@ -98,8 +99,9 @@ class Pause:
     deadline: float
 
 
+@renamed_fields(outvoted="is_decided")
 @frozen
-class Difference:
+class Divergence:
     """A divergence between this server's state and others'. `str` describes it in a sentence."""
 
     first: Index
@@ -111,12 +113,12 @@ class Difference:
     """
     others: tuple[NodeId, ...]
     """The servers with the correct state or, in a tie, a different state."""
-    outvoted: bool = True
-    """False for a tie, in which the correct state is unknown."""
+    is_decided: bool = True
+    """True if this server's state is wrong; False for a tie, where the correct one is unknown."""
 
     def __str__(self) -> str:
         names = ", ".join(self.others)
-        others = f"the right one ({names})" if self.outvoted else f"that of {names}"
+        others = f"the right one ({names})" if self.is_decided else f"that of {names}"
         entries = f"one of the entries {self.first} to {self.last}"
         return f"its state differs from {others}, since {entries}"
 
@@ -125,49 +127,49 @@ class Difference:
 class Comparison:
     """The state digests of this server and of the others (see `comparison`)."""
 
-    own: dict[Index, Digest] = field(factory=dict)
+    own_digests: dict[Index, Digest] = field(factory=dict)
     """Our digests, oldest first."""
     environment: str = ""
-    others: dict[NodeId, ServerDigests] = field(factory=dict)
-    decided: Index = 0
+    peer_digests: dict[NodeId, ServerDigests] = field(factory=dict)
+    decided_index: Index = 0
     """The newest index at which the right state, or a tie, is known."""
-    agreed: Index = 0
+    agreed_index: Index = 0
     """The newest index at which our state was right."""
     agreed_before_start: Index = 0
-    difference: Difference | None = None
-    """The last finding. It stays after a repair; it holds while `State.outvoted` or `is_tied`."""
+    divergence: Divergence | None = None
+    """The last divergence. It outlasts a repair; it applies while `State.diverged` or `is_tied`."""
     is_tied: bool = False
     """True while our state differs from another one, and neither has a majority."""
-    is_chosen: bool = False
+    is_accepted: bool = False
     """True from an operator's choice of our state until a majority has that state."""
-    outvoted_code: int = 0
-    """The code of a server that is outvoted now; 0 if there is none."""
+    diverged_code: int = 0
+    """The code of a currently diverged server; 0 if there is none."""
     code: int = 0
     """The identity of our code; see `quorum._machine.code_identity`."""
     is_required: bool = False
     """True while this server is not ready, because no comparison since its start has shown that it
     has the state of the majority."""
-    ordered: tuple[Term, Index] = (0, 0)
+    last_compare_entry: tuple[Term, Index] = (0, 0)
     """The last entry with which we, as the leader, have ordered a comparison."""
     is_backed_up: bool = False
-    """True once the driver has saved the differing state, so that a repair may replace it."""
+    """True once the driver has saved the diverged state, so that a repair may replace it."""
     has_restarted: bool = False
-    """True if the finding is from before this start, and no repair has followed."""
+    """True if the divergence is from before this start, and no repair has followed."""
     repair_term: Term = 0
-    repaired_at: Index = 0
+    repair_index: Index = 0
     """The term of the last repair, and the index of its snapshot."""
     results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)
     """For each peer: our `Digest.start` and the peer's, the last index that was compared, and the
     difference between the two `Digest.results` at that index."""
     environments: dict[NodeId, str] = field(factory=dict)
     """The environment of each peer that was last compared with ours."""
-    next_exchange: float = float("-inf")
-    next_hand_over: float = float("-inf")
+    next_exchange_at: float = float("-inf")
+    next_transfer_at: float = float("-inf")
 
     @property
     def last_agreed(self) -> Index:
-        """The index after which a difference must have arisen, even before the first comparison."""
-        return self.agreed or self.agreed_before_start
+        """The index after which a divergence must have arisen, even before the first comparison."""
+        return self.agreed_index or self.agreed_before_start
 
 
 @define(kw_only=True, eq=False, repr=False)
@@ -216,7 +218,7 @@ class State:
     """True if the role is `Role.LEADER`. It is a field because each step reads it several times."""
     leader: NodeId | None = None
     """The leader of this term, if it is known; also None for a leader without a majority."""
-    heard: float = float("-inf")
+    last_leader_contact: float = float("-inf")
     """The time of the last message from this term's leader."""
     leader_server_id: ServerId | None = None
     """The server ID of that leader; None once it has said that it no longer leads."""
@@ -237,15 +239,15 @@ class State:
     term_start: Index = 0
     """The index of the first entry of our term. Only entries from here on may be committed by
     counting their replicas (§5.4.2)."""
-    founding: bool = False
+    is_bootstrapping: bool = False
     """Our term opens with the bootstrap of the cluster, which is not committed yet."""
-    disks_changed: bool = False
+    server_ids_changed: bool = False
     """A voter may have answered from a disk that the configuration does not name."""
     round: int = 0
     """The number of the heartbeat round. Replies echo the number, so the leader knows that a reply
     was sent after that round began."""
     heartbeat_deadline: float = float("inf")
-    commit_notice: float = float("inf")
+    commit_notice_at: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
     thrift: Thrift = field(factory=Thrift)
     uncommitted_bytes: int = 0
@@ -256,14 +258,14 @@ class State:
     pause: Pause | None = None
 
     # Readiness (see `readiness`)
-    answered: dict[NodeId, float] = field(factory=dict)
+    last_vote_reply_at: dict[NodeId, float] = field(factory=dict)
     """The time at which each voter last answered a RequestVote."""
-    supporters: dict[NodeId, ServerId] = field(factory=dict)
+    granting_server_ids: dict[NodeId, ServerId] = field(factory=dict)
     """The server ID of each voter that granted our last RequestVote, even if the vote did not count
     because the configuration names another server ID."""
-    warned: dict[str, float] = field(factory=dict)
+    last_warning_at: dict[str, float] = field(factory=dict)
     """The time at which each kind of warning was last logged."""
-    reviewed: float = float("-inf")
+    last_review_at: float = float("-inf")
     """The time at which this leader last looked for members that are behind (see `redundancy`)."""
     had_two_voters: bool = False
     """True if the cluster had two voters at that time."""
@@ -273,15 +275,15 @@ class State:
     """True once the state machine has applied `catch_up_goal`."""
     catch_up_goal: Index = 0
     """The index that must be applied to count as caught up; 0 if unknown."""
-    pace_goal: Index = 0
+    apply_target: Index = 0
     """The cluster's commit index when the state machine last reached this goal."""
-    pace_began: float = float("-inf")
-    """The time at which `pace_goal` was set."""
+    apply_target_set_at: float = float("-inf")
+    """The time at which `apply_target` was set."""
 
     # The comparison of replicas (see `comparison`)
     comparison: Comparison = field(factory=Comparison)
-    outvoted: bool = False
-    """True if a majority has another state (see `outvoted`)."""
+    diverged: bool = False
+    """True if a majority has another state (see `diverged`)."""
 
     # Reads
     reads: deque[Read] = field(factory=deque)
@@ -290,35 +292,35 @@ class State:
     """Leader: reads that wait for the first commit of this term (§8)."""
     waiting_reads: deque[tuple[Index, tuple[Tag, ...]]] = field(factory=deque)
     """Confirmed reads whose index is not applied yet."""
-    asked: dict[int, Asked] = field(factory=dict)
+    read_requests: dict[int, PendingRequest] = field(factory=dict)
     """Follower: the `ReadIndex` requests that the leader has not answered, by request ID."""
-    context: int = 0
-    """The newest request ID; see `new_context`."""
-    fresh: tuple[float, Index] = (float("-inf"), 0)
+    last_request_id: int = 0
+    """The newest request ID; see `new_request_id`."""
+    last_confirmed_read: tuple[float, Index] = (float("-inf"), 0)
     """The time and index of the newest confirmed read, for reads that accept stale state."""
 
     # Read leases (see `lease`)
     lease: tuple[Term, float] = (0, float("-inf"))
     """The term and the end of our own lease."""
-    holders: dict[tuple[NodeId, ServerId], float] = field(factory=dict)
+    lease_holders: dict[tuple[NodeId, ServerId], float] = field(factory=dict)
     """Leader: the other servers that may hold a lease, and the time by which each has ended."""
 
     # Forwarded proposals
-    forwarded: dict[int, Asked] = field(factory=dict)
+    forward_requests: dict[int, PendingRequest] = field(factory=dict)
     """Follower: the `Forward` requests that the leader has not answered, by request ID."""
     seen_forwards: dict[tuple[NodeId, int], None] = field(factory=dict)
     """Leader: the requests that followers forwarded in this term, oldest first."""
-    forgotten_forwards: dict[tuple[NodeId, int], int] = field(factory=dict)
+    evicted_forwards: dict[tuple[NodeId, int], int] = field(factory=dict)
     """Leader: the highest request ID that has left `seen_forwards`, by follower and series."""
 
     # Snapshots
     snapshotting: bool = False
     """A `Snapshot` was ordered, and neither `Compacted` nor `NotCompacted` has come yet."""
-    sending: dict[NodeId, None] = field(factory=dict)
+    snapshot_recipients: dict[NodeId, None] = field(factory=dict)
     """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
-    is_full: bool = False
-    """True while no snapshot makes room on the disk, so that a leader refuses commands."""
+    is_disk_full: bool = False
+    """True while no snapshot frees disk space, so that a leader refuses commands."""
     machine_schemas: bytes = b""
     member_schemas: dict[NodeId, bytes] = field(factory=dict)
     """The schemas of our commands, and those of the members that have others (see `schemas`)."""
@@ -328,26 +330,26 @@ class State:
     """Payload bytes that were applied since the last snapshot."""
 
     # Work deferred to the end of the step
-    out: list[Effect] = field(factory=list)
-    mail: list[tuple[Send, bool]] = field(factory=list)
+    effects: list[Effect] = field(factory=list)
+    outbox: list[tuple[Send, bool]] = field(factory=list)
     """The messages of this step, each with a flag: True if the message must wait until all entries
     that were appended so far are durable."""
-    hard_changed: bool = False
+    hard_state_changed: bool = False
     """Term or vote changed in this step."""
-    unsaved: Index | None = None
+    first_unsaved_index: Index | None = None
     """The first entry appended in this step."""
-    run: Entries | None = None
-    """The run that was last read from the log or appended to it."""
-    reset: SnapshotMark | None = None
+    cached_entries: Entries | None = None
+    """The batch that was last read from the log or appended to it."""
+    installed_snapshot: SnapshotMark | None = None
     """A snapshot that was installed in this step."""
-    beat: bool = False
+    heartbeat_due: bool = False
     """Send to every peer at the end of this step, even if there is nothing new."""
-    announced: tuple[Role, Term, NodeId | None] = (Role.FOLLOWER, -1, None)
-    because: str = ""
+    last_announcement: tuple[Role, Term, NodeId | None] = (Role.FOLLOWER, -1, None)
+    role_change_reason: str = ""
 
     def send(self, to: NodeId, message: Message, *, durable: bool = False) -> None:
         """Send a message; with `durable`, once all that was appended so far is on our disk."""
-        self.mail.append((Send(to, message), durable))
+        self.outbox.append((Send(to, message), durable))
 
     def reply(
         self, round: int, match: Index | None, hint: Index = 0, hint_term: Term = 0
@@ -363,20 +365,20 @@ class State:
         If the previous message of this step acknowledges no more entries than this one, it is
         dropped, because the leader would learn nothing from it.
         """
-        if self.mail:
-            last, needs = self.mail[-1]
+        if self.outbox:
+            last, was_durable = self.outbox[-1]
             previous = last.message
             if (
                 last.to == to
-                and needs <= durable
+                and was_durable <= durable
                 and type(previous) is AppendReply
                 and previous.term == reply.term
                 and previous.match is not None
                 and reply.match is not None
                 and previous.match <= reply.match
             ):
-                self.mail.pop()
-        self.mail.append((Send(to, reply), durable))
+                self.outbox.pop()
+        self.outbox.append((Send(to, reply), durable))
 
     def append(self, kind: Kind, payloads: tuple[bytes, ...]) -> Index:
         """Append entries with the current term and time; return the first index. Leaders only.
@@ -385,9 +387,9 @@ class State:
         """
         first, count = self.log.last_index + 1, len(payloads)
         terms, stamps = (self.term,) * count, (self.stamp(),) * count
-        run = Entries(first, terms, stamps, bytes((kind,)) * count, payloads)
-        self.log.append(run)
-        self.note_unsaved(run)
+        batch = Entries(first, terms, stamps, bytes((kind,)) * count, payloads)
+        self.log.append(batch)
+        self.note_unsaved(batch)
         self.uncommitted_bytes += sum(map(len, payloads))
         return first
 
@@ -397,45 +399,49 @@ class State:
         self.thrift.begin_round(self, to_all=to_all)
         return self.recipients
 
-    def replicated(self) -> Index:
+    def majority_match(self) -> Index:
         """Return the last entry that a majority has on its disks. Leaders only."""
         matches = {self.id: self.gate.durable}
         for name, peer in self.peers.items():
-            if peer.counts:
+            if peer.counts_for_quorum:
                 matches[name] = peer.match
         return reached(self.log.members, matches, 0)
 
     def note_awaited(self, follower: NodeId, index: Index) -> None:
         """Record that a caller at a follower waits for the commit of this entry. Leaders only."""
         peer = self.peers.get(follower)
-        if peer is not None and index > peer.awaited:
-            peer.awaited = index
+        if peer is not None and index > peer.awaited_index:
+            peer.awaited_index = index
 
-    def note_unsaved(self, run: Entries) -> None:
-        """Record that a run was appended in this step."""
-        if self.unsaved is None:
-            self.unsaved, self.run = run.first, run
+    def note_unsaved(self, batch: Entries) -> None:
+        """Record that a batch was appended in this step."""
+        if self.first_unsaved_index is None:
+            self.first_unsaved_index, self.cached_entries = batch.first, batch
 
-    def cut(self, start: Index, stop: Index) -> Entries:
-        """Return a run of the log; repeated calls for the same run return the same object.
+    def slice_log(self, start: Index, stop: Index) -> Entries:
+        """Return a batch of the log; repeated calls for the same batch return the same object.
 
-        So the run that goes to every follower and to our own disk is packed to bytes once.
+        So the batch that goes to every follower and to our own disk is packed to bytes once.
         """
-        if self.run is None or self.run.first != start or self.run.last != stop - 1:
-            self.run = self.log.slice(start, stop)
-        return self.run
+        if (
+            self.cached_entries is None
+            or self.cached_entries.first != start
+            or self.cached_entries.last != stop - 1
+        ):
+            self.cached_entries = self.log.slice(start, stop)
+        return self.cached_entries
 
-    def new_context(self) -> int:
+    def new_request_id(self) -> int:
         """Return a new ID for a request to the leader.
 
         IDs are not reused after a restart either, because a delayed reply must not match a newer
         request. So the first ID is random. The time is added to it, because a driver may use the
         same random seed for each start.
         """
-        if not self.context:
-            self.context = (self.random.getrandbits(62) + int(self.now * 1e9)) % 2**62
-        self.context += 1
-        return self.context
+        if not self.last_request_id:
+            self.last_request_id = (self.random.getrandbits(62) + int(self.now * 1e9)) % 2**62
+        self.last_request_id += 1
+        return self.last_request_id
 
     def refuse(self, tag: Tag, reason: Refusal, detail: str = "") -> None:
         """Tell a caller that nothing was done."""
@@ -443,25 +449,25 @@ class State:
             reason = Refusal.REMOVED
         elif reason is Refusal.NOT_LEADER and self.stalled:
             reason = Refusal.STALLED
-        elif reason is Refusal.NOT_LEADER and self.awaits_search:
+        elif reason is Refusal.NOT_LEADER and self.awaits_discovery:
             detail = SEARCHING
         leader = self.known_leader
-        self.out.append(Refuse(tag, reason, leader if leader != self.id else None, detail))
+        self.effects.append(Refuse(tag, reason, leader if leader != self.id else None, detail))
 
     def warn(self, event: str, text: str) -> None:
         """Emit a warning, unless one of this kind was emitted recently."""
-        if self.now >= self.warned.get(event, float("-inf")) + WARNING_SECONDS:
-            self.warned[event] = self.now
-            self.out.append(Report(event, text))
+        if self.now >= self.last_warning_at.get(event, float("-inf")) + WARNING_SECONDS:
+            self.last_warning_at[event] = self.now
+            self.effects.append(Report(event, text))
 
     def announce(self, *, always: bool = False) -> None:
         """Emit `Announce` if the role, term or leader has changed."""
-        role = Role.CANDIDATE if self.founding else self.role
+        role = Role.CANDIDATE if self.is_bootstrapping else self.role
         view = (role, self.term, self.leader if self.commit else self.known_leader)
-        if always or view != self.announced:
-            self.announced = view
-            self.out.append(Announce(*view, self.because))
-        self.because = ""
+        if always or view != self.last_announcement:
+            self.last_announcement = view
+            self.effects.append(Announce(*view, self.role_change_reason))
+        self.role_change_reason = ""
 
     def restart_election_timer(self) -> None:
         """Choose the next election timeout "from a fixed interval" at random (§5.2)."""
@@ -481,14 +487,14 @@ class State:
         return {name: peer for name, peer in self.peers.items() if name not in deferred}
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """True if the bootstrap of the cluster is known to be committed, if it needs one."""
-        return self.commit > 0 or not self.identity.server_id or self.log.is_founded
+        return self.commit > 0 or not self.identity.server_id or self.log.is_bootstrapped
 
     @property
     def known_leader(self) -> NodeId | None:
         """The leader as reported to callers; None until the bootstrap is committed."""
-        return self.leader if self.is_founded else None
+        return self.leader if self.is_bootstrapped else None
 
     @property
     def overloaded(self) -> bool:
@@ -507,22 +513,22 @@ class State:
 
     @property
     def is_paused(self) -> bool:
-        """True while this leader refuses commands, because a migration is being rehearsed."""
+        """True while this leader refuses commands, for the dry run of a migration."""
         pause = self.pause
         return pause is not None and pause.term == self.term and self.now < pause.deadline
 
     @property
-    def is_handing_over(self) -> bool:
+    def is_transferring(self) -> bool:
         """True if this leader accepts no commands, so that its successor has the whole log."""
         return self.transfer is not None or not self.log.members.is_voter(self.id)
 
     @property
-    def is_settled(self) -> bool:
+    def is_config_committed(self) -> bool:
         """True if this leader has committed its configuration, and an entry of its own term."""
         return self.commit >= max(self.term_start, self.log.members_index)
 
     @property
-    def awaits_search(self) -> bool:
+    def awaits_discovery(self) -> bool:
         """True if this initial member asks for no votes, because a cluster may exist already."""
         return self.searching and bool(self.log.members.voters) and not self.log.last_index
 
@@ -534,4 +540,4 @@ class State:
     @property
     def leader_alive(self) -> bool:
         """True if a leader contacted us within the minimum election timeout (thesis 4.2.3)."""
-        return self.now - self.heard < self.config.election_timeout
+        return self.now - self.last_leader_contact < self.config.election_timeout

@@ -20,15 +20,15 @@ def on_transfer_requested(state: State, event: TransferRequested) -> None:
     elif state.transfer is not None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.to == state.id and event.to in state.log.members.voters:
-        state.out.append(Answer(event.tag, state.commit))
-    elif event.to not in state.log.members.voters or not state.peers[event.to].counts:
+        state.effects.append(Answer(event.tag, state.commit))
+    elif event.to not in state.log.members.voters or not state.peers[event.to].counts_for_quorum:
         state.refuse(event.tag, Refusal.UNFIT)
     else:
         deadline = state.now + state.config.election_timeout
         state.transfer = Transfer(event.to, event.tag, deadline, state.term)
 
 
-def pursue(state: State, transfer: Transfer) -> None:
+def advance(state: State, transfer: Transfer) -> None:
     """Send TimeoutNow when the target is ready, and answer the caller when the outcome is known."""
     still_leads = state.is_leader and state.term == transfer.term
     if state.leader == transfer.to:
@@ -48,11 +48,11 @@ def pursue(state: State, transfer: Transfer) -> None:
 def note_leader(state: State, leader: NodeId) -> None:
     """Report success to the caller of a transfer if its target leads."""
     if state.transfer is not None and state.transfer.to == leader:
-        state.out.append(Answer(state.transfer.tag, state.commit))
+        state.effects.append(Answer(state.transfer.tag, state.commit))
         state.transfer = None
 
 
-def tell_predecessor(state: State) -> None:
+def notify_predecessor(state: State) -> None:
     """Tell the former leader that its transfer has succeeded, if it gets no heartbeats from us."""
     if state.predecessor is not None and state.predecessor not in state.peers:
         state.send(state.predecessor, ConfirmLeader(state.term, state.round))
@@ -67,11 +67,13 @@ def is_ready(state: State, transfer: Transfer) -> bool:
     return state.peers[transfer.to].match == state.log.last_index and not state.log.members.joint
 
 
-def hand_over(state: State) -> None:
+def transfer_after_removal(state: State) -> None:
     """Tell the most up-to-date voter to campaign: this leader was removed (thesis 4.2.2)."""
     if state.transfer is not None and state.transfer.sent:
         return
-    voters = [name for name in state.log.members.voters if state.peers[name].counts]
+    voters = [name for name in state.log.members.voters if state.peers[name].counts_for_quorum]
     if voters:
-        best = max(voters, key=lambda name: (state.peers[name].match, state.peers[name].contact))
+        best = max(
+            voters, key=lambda name: (state.peers[name].match, state.peers[name].last_contact)
+        )
         state.send(best, TimeoutNow(state.term))

@@ -25,7 +25,7 @@ from quorum._machine.source_files import hash_files, is_library
 _HASH: Final = "__quorum_files__"
 """The attribute in which a method or a module keeps the hash that its files had at the import."""
 
-_PROCESS: Final = token_hex()
+_PROCESS_NONCE: Final = token_hex()
 """Makes the identity of code without a file differ from that in any other process."""
 
 
@@ -37,16 +37,18 @@ def identity_of(roots: Iterable[object]) -> int:
 
 def is_stable(roots: Iterable[object]) -> bool:
     """Return whether another process with the same code computes the same `identity_of`."""
-    return not any(_PROCESS in part for root in roots for part in _describe(_definition(root)))
+    return not any(
+        _PROCESS_NONCE in part for root in roots for part in _describe(_definition(root))
+    )
 
 
-def note_import(method: Callable[..., Any]) -> None:
+def record_source_hash(method: Callable[..., Any]) -> None:
     """Record the current hash of a method's files, to survive module reloads."""
-    if is_own(method):
-        method.__dict__[_HASH] = _hash_of_module(method) or f"{_PROCESS} {token_hex()}"
+    if is_application_code(method):
+        method.__dict__[_HASH] = _hash_of_module(method) or f"{_PROCESS_NONCE} {token_hex()}"
 
 
-def is_own(code: object) -> bool:
+def is_application_code(code: object) -> bool:
     """Return whether a class or a function is a part of the application."""
     defined = _definition(code)
     if defined.__module__ == "builtins":  # `exec` gives its classes this module, too
@@ -63,12 +65,14 @@ def _describe(root: Any) -> Iterator[str]:
     if (release := declared_release(root)) is not None:
         yield f"release {release}"
         return
-    for code in filter(is_own, getattr(root, "__mro__", [root])):
+    for code in filter(is_application_code, getattr(root, "__mro__", [root])):
         # One file may define several classes or triggers, of which the application chooses some.
         yield code.__qualname__
         methods = filter(callable, vars(code).values())
-        noted = [vars(each)[_HASH] for each in methods if _HASH in getattr(each, "__dict__", ())]
-        yield from noted or [_hash_of_module(code) or f"{_PROCESS} {id(code)}"]
+        recorded_hashes = [
+            vars(each)[_HASH] for each in methods if _HASH in getattr(each, "__dict__", ())
+        ]
+        yield from recorded_hashes or [_hash_of_module(code) or f"{_PROCESS_NONCE} {id(code)}"]
 
 
 def _hash_of_module(code: object) -> str | None:

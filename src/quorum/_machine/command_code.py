@@ -17,12 +17,12 @@ class UnreadableCall(MachineTooOld):
     """The log has a call that this release cannot apply. The leader's state can replace it."""
 
     @classmethod
-    def because(cls, why: str) -> UnreadableCall:
-        """Return the error. `why` goes to the log, so it must quote no argument."""
+    def with_reason(cls, reason: str) -> UnreadableCall:
+        """Return the error. `reason` goes to the log, so it must quote no argument."""
         return cls(
-            f"{why}. This server keeps its data, and needs the state of a leader that has applied "
-            f"the call. If there is none, run the release that has it once, and stop that cleanly, "
-            f"so that the server saves its state and needs the call no more"
+            f"{reason}. This server keeps its data, and needs the state of a leader that has "
+            f"applied the call. If there is none, run the release that has it once, and stop that "
+            f"cleanly, so that the server saves its state and needs the call no more"
         )
 
 

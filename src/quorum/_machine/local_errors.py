@@ -56,19 +56,19 @@ def is_local(error: BaseException) -> bool:
 
 def _with_causes(error: Exception) -> Iterator[BaseException]:
     """Yield an exception, those that it was raised from or during, and the members of groups."""
-    waiting: list[BaseException] = [error]
+    to_visit: list[BaseException] = [error]
     seen = {id(error)}
-    while waiting:
-        each = waiting.pop()
+    while to_visit:
+        each = to_visit.pop()
         yield each
         members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
         for cause in (each.__cause__, each.__context__, *members):
-            if cause is not None and id(cause) not in seen and not _is_callers(cause):
+            if cause is not None and id(cause) not in seen and not _is_handled_by_caller(cause):
                 seen.add(id(cause))
-                waiting.append(cause)
+                to_visit.append(cause)
 
 
-def _is_callers(error: BaseException) -> bool:
+def _is_handled_by_caller(error: BaseException) -> bool:
     """Return whether a frame further up the stack is handling this exception.
 
     A command can be applied within the call that proposes it. If that call is in an `except` block,

@@ -60,7 +60,7 @@ def encode(value: object, *, bytes_max: int) -> bytes:
             list(value)
         )  # the usual batch needs no check of its parts
     else:
-        _room_after(value, bytes_max, DEPTH_MAX, bytes_max)
+        _bytes_left_after(value, bytes_max, DEPTH_MAX, bytes_max)
         try:
             data = cbor2.dumps(value, encoders=_ENCODERS)
         except UnicodeEncodeError:  # its message may differ between versions of Python
@@ -81,23 +81,23 @@ def decode(data: bytes) -> Any:
     return value
 
 
-def _room_after(value: Any, room: int, depth: int, bytes_max: int) -> int:
-    """Check that a value is plain, and return `room` minus a lower bound of its encoded size.
+def _bytes_left_after(value: Any, bytes_left: int, depth: int, bytes_max: int) -> int:
+    """Check that a value is plain, and return `bytes_left` minus a lower bound of its encoded size.
 
     So a list that contains one large object many times is refused before it is encoded.
     """
     kind = type(value)
-    room -= 1 + (len(value) if kind in (str, bytes) else 0)
-    if room < 0:
+    bytes_left -= 1 + (len(value) if kind in (str, bytes) else 0)
+    if bytes_left < 0:
         raise _too_large(bytes_max)
     if kind in (list, tuple, dict, Results):
         if depth == 0:
             raise ValueError(f"it has more than {DEPTH_MAX} containers within each other")
         for part in (*value, *value.values()) if kind is dict else value:
-            room = _room_after(part, room, depth - 1, bytes_max)
+            bytes_left = _bytes_left_after(part, bytes_left, depth - 1, bytes_max)
     elif kind not in _SCALARS and kind is not str and not _is_failure(value):
         raise ValueError(f"a {kind.__name__} is not a plain value")
-    return room
+    return bytes_left
 
 
 def _is_failure(value: Any) -> bool:

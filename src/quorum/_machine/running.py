@@ -67,7 +67,7 @@ NOW: Final = object.__new__(Moment)
 
 
 @attrs.define
-class Running:
+class RunningCommand:
     """The command that is being applied. Its sizes are equal on all servers, in any release."""
 
     moment: Moment
@@ -79,7 +79,7 @@ class Running:
     """Gets the topics that the command changes. None if no watch needs them."""
 
 
-RUNNING: ContextVar[Running | None] = ContextVar("running", default=None)
+RUNNING: ContextVar[RunningCommand | None] = ContextVar("running", default=None)
 
 IN_QUERY: ContextVar[bool] = ContextVar("in_query", default=False)
 """True while a query reads the object, which it must not change."""
@@ -88,7 +88,7 @@ _SERVERS: Final[list[Callable[[object], bool]]] = []
 """For each server in this process, a function that recognizes its object and the parts of that."""
 
 
-def context_of(running: Running) -> Context:
+def context_of(running: RunningCommand) -> Context:
     """Return the context of a command. It hides the process's variables, such as `decimal`'s."""
     context = Context()
     context.run(RUNNING.set, running)

@@ -1,10 +1,11 @@
 """The envelope that adds a session ID and a sequence number to a command.
 
-    magic 4s · request u8 · session u64 · sequence u64 · below u64 · payload
+    magic 4s · request u8 · session u64 · sequence u64 · first_unacked u64 · payload
 
-All numbers are little-endian. `below` acknowledges that the client has received the results of all
-its commands with lower sequence numbers. In an OPEN, `sequence` and `below` are 0, and the payload
-is the requested TTL in milliseconds, as u64. Only an OPEN and a COMMAND have a payload.
+All numbers are little-endian. `first_unacked` acknowledges that the client has received the results
+of all its commands with lower sequence numbers. In an OPEN, `sequence` and `first_unacked` are 0,
+and the payload is the requested TTL in milliseconds, as u64. Only an OPEN and a COMMAND have a
+payload.
 
 The first byte of the magic never occurs in UTF-8 and cannot start a CBOR item. Its last byte is the
 format's version. An application's command that starts with the magic must be sent in an envelope.
@@ -53,19 +54,19 @@ def open_request(session: int, ttl_ms: int = 0) -> bytes:
     """Encode a request to open a session with a `new_session_id`; the TTL 0 means the maximum.
 
     The answer is (session, ttl_ms, window): the session's ID, its TTL, and how far
-    sequence numbers may run ahead of `below`.
+    sequence numbers may run ahead of `first_unacked`.
     """
     return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
 
 
-def keep_alive_request(session: int, below: int) -> bytes:
+def keep_alive_request(session: int, first_unacked: int) -> bytes:
     """Encode a keepalive, whose result is None."""
-    return _header(Request.KEEP_ALIVE, session, 0, below)
+    return _header(Request.KEEP_ALIVE, session, 0, first_unacked)
 
 
-def command_request(session: int, sequence: int, below: int, command: bytes) -> bytes:
+def command_request(session: int, sequence: int, first_unacked: int, command: bytes) -> bytes:
     """Encode a command that is applied once, even if it is proposed repeatedly."""
-    return _header(Request.COMMAND, session, sequence, below) + command
+    return _header(Request.COMMAND, session, sequence, first_unacked) + command
 
 
 def close_request(session: int) -> bytes:
@@ -74,33 +75,33 @@ def close_request(session: int) -> bytes:
 
 
 def parse(data: bytes) -> tuple[Request, int, int, int]:
-    """Return the request type, session, sequence number and `below` of an envelope.
+    """Return an envelope's type, session, sequence number and `first_unacked`.
 
     Raise ValueError if the envelope is malformed or its fields are inconsistent.
     """
     if len(data) < HEADER_BYTES:
         raise ValueError(f"an envelope has {HEADER_BYTES} bytes or more, got {len(data)}")
-    magic, kind, session, sequence, below = _HEADER.unpack_from(data)
+    magic, kind, session, sequence, first_unacked = _HEADER.unpack_from(data)
     if magic != MAGIC:
         raise ValueError(f"an envelope starts with {MAGIC!r}, got {magic!r}")
     if kind == Request.COMMAND:
-        # `below` cannot exceed `sequence`, because the client still waits for this result.
-        if not (session and 1 <= below <= sequence):
+        # `first_unacked` cannot exceed `sequence`, because the client still waits for this result.
+        if not (session and 1 <= first_unacked <= sequence):
             raise ValueError("a command has a session, and a sequence number not below `below`")
-        return Request.COMMAND, session, sequence, below
+        return Request.COMMAND, session, sequence, first_unacked
     payload = len(data) - HEADER_BYTES
     match kind:
         case Request.OPEN:
-            sound = payload == _TTL.size and not (sequence or below)
+            is_valid = payload == _TTL.size and not (sequence or first_unacked)
         case Request.KEEP_ALIVE:
-            sound = bool(session and not sequence and below and not payload)
+            is_valid = bool(session and not sequence and first_unacked and not payload)
         case Request.CLOSE:
-            sound = bool(session and not (sequence or below or payload))
+            is_valid = bool(session and not (sequence or first_unacked or payload))
         case _:
             raise ValueError(f"there is no request {kind}")
-    if not sound:
+    if not is_valid:
         raise ValueError(f"the fields of this {Request(kind).name} are inconsistent")
-    return Request(kind), session, sequence, below
+    return Request(kind), session, sequence, first_unacked
 
 
 def parse_ttl(data: bytes) -> int:
@@ -114,5 +115,5 @@ def without_envelope(payload: bytes) -> bytes:
     return payload[HEADER_BYTES:] if payload.startswith(MAGIC) else payload
 
 
-def _header(request: Request, session: int, sequence: int, below: int) -> bytes:
-    return _HEADER.pack(MAGIC, request, session, sequence, below)
+def _header(request: Request, session: int, sequence: int, first_unacked: int) -> bytes:
+    return _HEADER.pack(MAGIC, request, session, sequence, first_unacked)

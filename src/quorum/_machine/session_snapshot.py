@@ -2,8 +2,8 @@
 
     magic · the size of the table, u64 little-endian · the table · the wrapped machine's snapshot
 
-The table is an `Image` in CBOR, in which each record is the list of its fields. Sessions are sorted
-by last activity and results by sequence number, so equal tables have equal bytes.
+The table is a `SessionTable` in CBOR, in which each record is the list of its fields. Sessions are
+sorted by last activity and results by sequence number, so equal tables have equal bytes.
 """
 
 from __future__ import annotations
@@ -40,30 +40,32 @@ class Limits:
 
 
 @frozen
-class Row:
+class SessionRow:
     """One session."""
 
     id: int
     ttl_ms: int
-    heard: int
-    below: int
+    last_contact: int
+    first_unacked: int
     results: tuple[tuple[int, bytes], ...]
     """Sequence number and encoded result, by number."""
 
 
 @frozen
-class Image:
+class SessionTable:
     """The decoded session table."""
 
     limits: Limits
     clock: int
-    rows: tuple[Row, ...]
+    rows: tuple[SessionRow, ...]
     """The sessions, least recently active first."""
 
 
-def pack(image: Image) -> bytes:
+def pack(image: SessionTable) -> bytes:
     """Encode the table."""
-    rows = [(row.id, row.ttl_ms, row.heard, row.below, row.results) for row in image.rows]
+    rows = [
+        (row.id, row.ttl_ms, row.last_contact, row.first_unacked, row.results) for row in image.rows
+    ]
     table = cbor2.dumps((astuple(image.limits), image.clock, rows))
     return _HEAD.pack(MAGIC, len(table)) + table
 
@@ -89,7 +91,7 @@ def wrapped_offset(head: bytes) -> int:
     return _HEAD.size + int(_HEAD.unpack_from(head)[1]) if has_table else 0
 
 
-def unpack(snapshot: bytes) -> tuple[Image, bytes]:
+def unpack(snapshot: bytes) -> tuple[SessionTable, bytes]:
     """Return the table and the bytes after it; raise ValueError if it is invalid."""
     if not snapshot.startswith(MAGIC):
         raise ValueError(
@@ -100,38 +102,46 @@ def unpack(snapshot: bytes) -> tuple[Image, bytes]:
     try:
         end = _HEAD.size + _HEAD.unpack_from(snapshot)[1]
         limits, clock, rows = cbor2.loads(snapshot[_HEAD.size : end], **STRICT)
-        sessions = tuple(Row(*fields, tuple(map(tuple, results))) for *fields, results in rows)  # type: ignore[call-arg]
-        image = Image(Limits(*limits), clock, sessions)
-        _check_table(image)
-        _check(pack(image) == snapshot[:end], "the table is not in its one valid encoding")
+        sessions = tuple(
+            SessionRow(*fields, tuple(map(tuple, results))) for *fields, results in rows
+        )  # type: ignore[call-arg]
+        session_table = SessionTable(Limits(*limits), clock, sessions)
+        _check_table(session_table)
+        _check(pack(session_table) == snapshot[:end], "the table is not in its one valid encoding")
     except (struct.error, cbor2.CBORDecodeError, TypeError, ValueError) as error:
         raise ValueError(f"{error}: this snapshot is damaged") from None
-    return image, snapshot[end:]
+    return session_table, snapshot[end:]
 
 
-def _check_table(image: Image) -> None:
-    rows = image.rows
-    _check(len(rows) <= image.limits.sessions_max, "there are too many sessions")
+def _check_table(session_table: SessionTable) -> None:
+    rows = session_table.rows
+    _check(len(rows) <= session_table.limits.sessions_max, "there are too many sessions")
     for row in rows:
-        _check_row(row, image.limits)
-        _check(row.heard <= image.clock <= row.heard + row.ttl_ms, "a session has already expired")
-    heard = [row.heard for row in rows]
-    _check(heard == sorted(heard), "sessions are not sorted by last activity")
+        _check_row(row, session_table.limits)
+        _check(
+            row.last_contact <= session_table.clock <= row.last_contact + row.ttl_ms,
+            "a session has already expired",
+        )
+    last_contact = [row.last_contact for row in rows]
+    _check(last_contact == sorted(last_contact), "sessions are not sorted by last activity")
     _check(len({row.id for row in rows}) == len(rows), "two sessions have the same id")
 
 
-def _check_row(row: Row, limits: Limits) -> None:
-    _check(row.id >= 1 and row.below >= 1, "ids and sequence numbers start at 1")
+def _check_row(row: SessionRow, limits: Limits) -> None:
+    _check(row.id >= 1 and row.first_unacked >= 1, "ids and sequence numbers start at 1")
     _check(1 <= row.ttl_ms <= limits.ttl_ms, "a session's TTL exceeds the limit")
     _check(len(row.results) <= limits.window_max, "a session has too many results")
-    lowest = row.below
+    lowest = row.first_unacked
     for number, data in row.results:
-        _check(lowest <= number < row.below + limits.window_max, "a result is out of its window")
+        _check(
+            lowest <= number < row.first_unacked + limits.window_max,
+            "a result is out of its window",
+        )
         is_batch = type(decode(data)) is Results
         _check(is_batch or len(data) <= limits.result_bytes_max, "a result has the wrong length")
         lowest = number + 1
 
 
-def _check(sound: bool, otherwise: str) -> None:  # noqa: FBT001 - an assertion for outside data
-    if not sound:
-        raise ValueError(otherwise)
+def _check(is_valid: bool, message: str) -> None:  # noqa: FBT001 - an assertion for outside data
+    if not is_valid:
+        raise ValueError(message)

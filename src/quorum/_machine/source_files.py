@@ -30,13 +30,13 @@ _PYC_HEADER_BYTES: Final = 16
 
 def is_library(module: str) -> bool:
     """Return whether the module of this name is a part of quorumkit or of Python."""
-    return _top(module) in _LIBRARIES and not _is_shadowed(_top(module))
+    return _top_level_package(module) in _LIBRARIES and not _is_shadowed(_top_level_package(module))
 
 
 @cache
 def _is_shadowed(library: str) -> bool:
     """Return whether the application has a module of this name, such as a shop's `catalog.py`."""
-    spec = _find(library)
+    spec = _find_spec(library)
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         return False
     folder = Path(spec.origin).parents[1 if spec.submodule_search_locations else 0]
@@ -54,10 +54,10 @@ def hash_files(namespace: Mapping[str, Any]) -> str | None:
             return None
         hashes.add(sha256(content).digest())
         for name in names - seen:
-            found = None if is_library(name) else _find(name)
+            found = None if is_library(name) else _find_spec(name)
             if found and found.origin:
                 is_installed = re.search("(site|dist)-packages", found.origin)
-                if _top(name) == _top(root.name) or not is_installed:
+                if _top_level_package(name) == _top_level_package(root.name) or not is_installed:
                     specs.append(found)
         seen |= names
     return sha256(b"".join(sorted(hashes))).hexdigest()
@@ -76,18 +76,24 @@ def _read(spec: ModuleSpec) -> tuple[bytes, set[str]]:
         if hasattr(sys, "frozen"):
             return _hash_of_bundle(), set()
         if extension := _extension_instead_of(spec):
-            return extension.read_bytes(), _neighbours(_top(spec.name), extension)
+            return extension.read_bytes(), _sibling_modules(
+                _top_level_package(spec.name), extension
+            )
         raise
     if file.endswith((".pyc", ".so", ".pyd")):
         start = _PYC_HEADER_BYTES if file.endswith(".pyc") else 0
-        return content[start:], _neighbours(spec.name, Path(file))
+        return content[start:], _sibling_modules(spec.name, Path(file))
     return content.replace(b"\r\n", b"\n"), _imports(content, spec.parent or "")
 
 
 def _extension_instead_of(spec: ModuleSpec) -> Path | None:
     """Find the file into which Nuitka has compiled a module, whose origin is its missing source."""
     folders = Path(spec.origin or "").parents[: spec.name.count(".") + 2]
-    files = (folder / f"{_top(spec.name)}{end}" for folder in folders for end in EXTENSION_SUFFIXES)
+    files = (
+        folder / f"{_top_level_package(spec.name)}{end}"
+        for folder in folders
+        for end in EXTENSION_SUFFIXES
+    )
     return next(filter(Path.exists, files), None)
 
 
@@ -97,15 +103,15 @@ def _hash_of_bundle() -> bytes:
         return file_digest(program, "sha256").digest()
 
 
-def _neighbours(name: str, file: Path) -> set[str]:
+def _sibling_modules(name: str, file: Path) -> set[str]:
     """Return what stands in for the imports of a compiled module: its package, or its folder."""
-    if "." not in name and not _folders(name):
+    if "." not in name and not _package_paths(name):
         return {module.name for module in iter_modules([str(file.parent)])}
-    return {_top(name), *_modules_in(_top(name))}
+    return {_top_level_package(name), *_modules_in(_top_level_package(name))}
 
 
 def _modules_in(package: str) -> Iterator[str]:
-    for module in iter_modules(_folders(package), f"{package}."):
+    for module in iter_modules(_package_paths(package), f"{package}."):
         yield module.name
         if module.ispkg:
             yield from _modules_in(module.name)
@@ -128,7 +134,7 @@ def _imports(source: bytes, package: str) -> set[str]:
     return {parent for name in names for parent in accumulate(name.split("."), "{}.{}".format)}
 
 
-def _find(name: str) -> ModuleSpec | None:
+def _find_spec(name: str) -> ModuleSpec | None:
     """Find a module, and import neither it nor its package."""
     namespace = getattr(sys.modules.get(name), "__dict__", {})
     if namespace.get("__file__"):
@@ -137,7 +143,7 @@ def _find(name: str) -> ModuleSpec | None:
     with suppress(ImportError, ValueError):
         if not package:
             return find_spec(name)
-        finders = filter(None, map(get_importer, _folders(package)))
+        finders = filter(None, map(get_importer, _package_paths(package)))
         return next(filter(None, (finder.find_spec(name) for finder in finders)), None)
     return None
 
@@ -147,9 +153,9 @@ def _spec_of(namespace: Mapping[str, Any]) -> ModuleSpec:
     return namespace.get("__spec__") or ModuleSpec(name, None, origin=file)  # a script has none
 
 
-def _folders(package: str) -> list[str]:
-    return list(getattr(_find(package), "submodule_search_locations", None) or ())
+def _package_paths(package: str) -> list[str]:
+    return list(getattr(_find_spec(package), "submodule_search_locations", None) or ())
 
 
-def _top(name: str) -> str:
+def _top_level_package(name: str) -> str:
     return name.partition(".")[0]

@@ -61,8 +61,8 @@ class StateMachine(ABC):
     in_thread: bool = False
     """Set to True to run a slow state machine in its own thread, so that heartbeats continue.
 
-    You must then read the state only through `Server.look`. While the state machine lags by more
-    than twice `Config.snapshot_bytes`, commands raise `Overloaded`.
+    You must then read the state only through `Server.read_stale`. While the state machine lags by
+    more than twice `Config.snapshot_bytes`, commands raise `Overloaded`.
     """
 
     @abstractmethod
@@ -145,7 +145,7 @@ class StateMachine(ABC):
 
         `Server.upgrade` pauses commands and calls the function in the thread that applies them. The
         function must not modify the state. If it raises, the cluster stays at its current version.
-        By default there is no rehearsal, and an error in `migrate` stops all servers.
+        By default there is no dry run, and an error in `migrate` stops all servers.
         """
         return None
 
@@ -257,11 +257,11 @@ VERSION_ENTRY: ContextVar[tuple[Index, int]] = ContextVar("version_entry", defau
 
 
 def switch_version(
-    machine: StateMachine, present: int, version: int, index: Index, stamp: int = 0
+    machine: StateMachine, current: int, version: int, index: Index, stamp: int = 0
 ) -> None:
     """Apply the version entry at `index`; raise `MachineTooOld` if the version is unsupported."""
     check_version(machine, version, index)
-    for each in range(present + 1, version + 1):
+    for each in range(current + 1, version + 1):
         # As for commands, an empty context hides context variables, such as that of `decimal`.
         Context().run(machine.upgrade, each)
         context = Context()
@@ -365,7 +365,7 @@ class Results(list[Any]):
 _PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # a look-up here is faster than `isinstance`
 
 
-def succeeded(result: Any) -> Any:
+def result_or_raise(result: Any) -> Any:
     """Return the result of a command, or raise the error that it represents."""
     if type(result) in _PLAIN_RESULTS or not isinstance(result, (Failed, WithoutResult)):
         return result
@@ -398,9 +398,9 @@ class CommandMachine(StateMachine):
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """See `StateMachine.apply`."""
-        return [self._attempt(entry) for entry in entries]
+        return [self._apply_or_fail(entry) for entry in entries]
 
-    def _attempt(self, entry: Entry) -> Any:
+    def _apply_or_fail(self, entry: Entry) -> Any:
         try:
             return self.command(entry)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result

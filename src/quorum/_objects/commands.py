@@ -32,17 +32,17 @@ from typing import (
 
 import cbor2
 
-from quorum._machine.code_identity import note_import
+from quorum._machine.code_identity import record_source_hash
 from quorum._machine.local_errors import raise_if_local
 from quorum._machine.running import NOW, RUNNING, Moment, is_served
-from quorum._objects.row_places import RowPlace, place_of_rows
+from quorum._objects.row_places import RowLocation, locate_rows
 from quorum._objects.transactions import in_transaction
 from quorum._values.cattrs_types import from_other_release
 from quorum._values.column_format import plain_of
 from quorum._values.columns import Columns
 from quorum._values.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum._values.interruptible import dumps
-from quorum._values.layouts import Unproven
+from quorum._values.layouts import NeedsRoundTrip
 from quorum._values.mismatches import TolerantForm
 from quorum._values.object_graph import (
     DEPTH_MAX,
@@ -53,9 +53,9 @@ from quorum._values.object_graph import (
     is_deeper,
     tables_as_dicts,
 )
-from quorum._values.records import filled
+from quorum._values.records import substitute_type_vars
 from quorum._values.schema import Schema
-from quorum._values.shared_objects import share, shared_places
+from quorum._values.shared_objects import restore_sharing, shared_paths
 from quorum._values.translation import (
     Purpose,
     Translator,
@@ -116,12 +116,12 @@ class CommandMethod:
         """The highest version that the decorator names."""
         self.wrapper = method
         """The function with which `@command` has replaced the method."""
-        self._held: Mapping[Any, Any] = {}
+        self._type_arguments: Mapping[Any, Any] = {}
 
-    def of(self, held: Mapping[Any, Any]) -> CommandMethod:
+    def of(self, type_arguments: Mapping[Any, Any]) -> CommandMethod:
         """Return a copy of this command, with the type variables of its generic class bound."""
         command = CommandMethod(self.method, self.name, self.version)
-        command._held, command.wrapper = held, self.wrapper
+        command._type_arguments, command.wrapper = type_arguments, self.wrapper
         return command
 
     def __str__(self) -> str:
@@ -137,7 +137,9 @@ class CommandMethod:
                 "import them outside `if TYPE_CHECKING`, and define them at the top of their "
                 "module"
             ) from None
-        return {name: filled(kind, self._held) for name, kind in hints.items()}
+        return {
+            name: substitute_type_vars(kind, self._type_arguments) for name, kind in hints.items()
+        }
 
     @cached_property
     def moment(self) -> str | None:
@@ -184,12 +186,12 @@ class CommandMethod:
         return Binder(self._signature)
 
     @cached_property
-    def _result(self) -> Form:
+    def _result_form(self) -> Form:
         return self._form("return")
 
     @cached_property
     def _result_columns(self) -> Columns:
-        _ = self._result  # if the type is unsupported, this error names the method
+        _ = self._result_form  # if the type is unsupported, this error names the method
         return Columns(self._hints.get("return", Any))
 
     @cached_property
@@ -209,7 +211,7 @@ class CommandMethod:
     @cached_property
     def _lacks_types(self) -> bool:
         """True if the result has type variables whose values are not known here."""
-        return bool(self._result_variables - self._held.keys())
+        return bool(self._result_variables - self._type_arguments.keys())
 
     @cached_property
     def arguments_schema(self) -> Schema:
@@ -222,9 +224,9 @@ class CommandMethod:
         return Schema.of_type(self._hints.get("return", Any))
 
     @cached_property
-    def row_place(self) -> RowPlace | None:
+    def row_location(self) -> RowLocation | None:
         """Where the result has its rows, so that a watch can send only the changed ones."""
-        return place_of_rows(self._hints.get("return", Any))
+        return locate_rows(self._hints.get("return", Any))
 
     @cached_property
     def has_renamed_fields(self) -> bool:
@@ -259,7 +261,7 @@ class CommandMethod:
 
     def check(self) -> None:
         """Raise ConfigError if the type of an argument or of the result cannot be serialized."""
-        _ = self._forms, self._result
+        _ = self._forms, self._result_form
 
     # The caller's side.
 
@@ -273,10 +275,10 @@ class CommandMethod:
         A fourth value says that the client lacks type arguments; see `check_untyped_client`.
         """
         arguments = self.bind(args, kwargs)
-        if (plain := self._pack_proven(arguments)) is None:
+        if (plain := self._pack_fast(arguments)) is None:
             # The client may send back an unknown member of an enum that it has read.
             with from_other_release():
-                plain = self._pack_checked(arguments)
+                plain = self._pack_with_round_trip(arguments)
         call = [self.name_at(path), plain, self._request_schema]
         return cbor2.dumps([*call, True] if self._lacks_types else call)
 
@@ -287,8 +289,8 @@ class CommandMethod:
     def plain_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Check and convert the arguments of a call."""
         arguments = self.bind(args, kwargs)
-        plain = self._pack_proven(arguments)
-        return self._pack_checked(arguments) if plain is None else plain
+        plain = self._pack_fast(arguments)
+        return self._pack_with_round_trip(arguments) if plain is None else plain
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return all arguments by name, with their defaults."""
@@ -297,28 +299,28 @@ class CommandMethod:
         except TypeError as error:
             raise with_code(TypeError(f"{self}: {error}"), ErrorCode.BAD_ARGUMENTS) from None
 
-    def _pack_proven(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
+    def _pack_fast(self, arguments: dict[str, Any]) -> dict[str, Any] | None:
         """Convert the arguments if their classes prove them right, and they share no object."""
         columns, plain = self._columns, {}
         seen: list[int] = []
         try:
             for name, value in arguments.items():
                 plain[name] = columns[name].row(value, seen)
-        except Unproven:
+        except NeedsRoundTrip:
             return None
         return plain if len(set(seen)) == len(seen) else None
 
-    def _pack_checked(self, arguments: dict[str, Any]) -> dict[str, Any]:
+    def _pack_with_round_trip(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Convert any arguments; raise TypeError if a decoded copy differs from them."""
-        forms, shared = self._forms, self._shared_places(arguments)
+        forms, shared = self._forms, self._shared_paths(arguments)
         for name, value in arguments.items():
             try:
-                arrives = forms[name].arrives(value)
+                decoded = forms[name].arrives(value)
             except Exception as error:
                 raise TypeError(
                     f"{self}: `{name}` cannot be serialized, {error!r:.200}; {TYPES_ADVICE}"
                 ) from error
-            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
+            if found := difference(value, decoded, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
                     f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation "
                     f"says, as docs/raft/types.md describes"
@@ -328,9 +330,9 @@ class CommandMethod:
             plain[_SHARED] = shared
         return plain
 
-    def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
+    def _shared_paths(self, arguments: dict[str, Any]) -> Sequence[object]:
         try:
-            return shared_places(arguments)
+            return shared_paths(arguments)
         except ValueError as error:
             raise TypeError(f"{self}: in its arguments {error}") from None
 
@@ -342,7 +344,7 @@ class CommandMethod:
             if data.startswith(_WITH_MISMATCHES):
                 return self._decode_mismatched(data)
             plain = loads_with_tuples(data)
-            return read_answer(plain, self._result.typed, lambda: self.result_schema)
+            return read_answer(plain, self._result_form.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
                 f"the result of {self} does not match its return annotation, {error!r:.200}: "
@@ -371,12 +373,12 @@ class CommandMethod:
 
     def _typed_result(self, plain: Any, data: bytes = b"") -> Any:
         """Convert a result that was decoded from `data`; raise if that changes a value's type."""
-        form = self._result
+        form = self._result_form
         if type(plain) in self._result_columns.scalars:
             return plain
         result = read_answer(plain, form.typed, lambda: self.result_schema)
-        if cbor2.dumps(kept := form.plain(result)) != data:
-            check_same_types(plain, loads_with_tuples(dumps_with_tuples(kept)))
+        if cbor2.dumps(reencoded := form.plain(result)) != data:
+            check_same_types(plain, loads_with_tuples(dumps_with_tuples(reencoded)))
         return result
 
     def _decode_mismatched(self, data: bytes) -> Any:
@@ -387,7 +389,7 @@ class CommandMethod:
 
     def check_untyped_client(self) -> None:
         """Raise TypeError if a client without the type arguments would get another result."""
-        for variable, kind in self._held.items():
+        for variable, kind in self._type_arguments.items():
             if variable in self._result_variables and not needs_no_type(kind):
                 raise TypeError(
                     f"{self} returns values of {kind!r:.100}, which this client cannot know: pass "
@@ -413,12 +415,12 @@ class CommandMethod:
             # Copy it, because the command may store it and change it later.
             typed[name] = deepcopy(self._signature.parameters[name].default)
         if _SHARED in plain:
-            share(typed, plain[_SHARED])
+            restore_sharing(typed, plain[_SHARED])
         return typed
 
     def plain_result(self, result: Any) -> Any:
         """Convert a result that `encode_result` has accepted."""
-        return self._result.plain(result)
+        return self._result_form.plain(result)
 
     def encode_result(self, result: Any) -> bytes:
         """Encode the result as its annotation says; raise TypeError if that would change it."""
@@ -426,9 +428,9 @@ class CommandMethod:
             return _NONE
         try:
             return cbor2.dumps(self._result_columns.row(result, []))
-        except Unproven:
+        except NeedsRoundTrip:
             pass  # keep it out of the traceback of a TypeError
-        return self._encode_checked(result, self._result)
+        return self._encode_checked(result, self._result_form)
 
     def encode_answer(self, result: Any) -> bytes:
         """Like `encode_result`, but values that do not match their annotations are labelled."""
@@ -478,10 +480,10 @@ class CommandMethod:
     def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
         try:
             data = dumps_with_tuples(form.plain(result))
-            arrives = form.typed(loads_with_tuples(data))
-            if not differ([result], [arrives], DEPTH_MAX):
+            decoded = form.typed(loads_with_tuples(data))
+            if not differ([result], [decoded], DEPTH_MAX):
                 return data
-            found = difference(result, arrives, DEPTH_MAX)
+            found = difference(result, decoded, DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError
             if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
                 raise_if_local(error)
@@ -545,36 +547,36 @@ def command(
                 "or a dict"
             )
         version = max(since, changed, *(added or {}).values())
-        return cast("F", _guarded(CommandMethod(method, name or method.__name__, version)))
+        return cast("F", _wrap_command(CommandMethod(method, name or method.__name__, version)))
 
     return mark if method is None else mark(method)
 
 
-def _guarded(known: CommandMethod) -> Callable[..., Any]:
+def _wrap_command(method_info: CommandMethod) -> Callable[..., Any]:
     """Return the wrapper that replaces a command's method, and refuses direct calls."""
     # `wraps` copies this mark to our wrapper, and to those of outer decorators.
-    known.method.__dict__[_MARK] = known
-    note_import(known.method)
+    method_info.method.__dict__[_MARK] = method_info
+    record_source_hash(method_info.method)
     class_cell = None
     # A table's own writes are frequent, and change nothing if they fail.
-    is_atomic = getattr(known.method, "__module__", "") == "quorum._objects.table"
+    is_atomic = getattr(method_info.method, "__module__", "") == "quorum._objects.table"
 
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         nonlocal class_cell  # see `_share_class_cell`
         running = RUNNING.get()
         if running is None and is_served(self):
             raise TypeError(
-                f"{known} was called directly on an object that a server holds, so the other "
-                f"servers would never see the change: write `replica.do({known}, ...)`"
+                f"{method_info} was called directly on an object that a server holds, so the other "
+                f"servers would never see the change: write `replica.do({method_info}, ...)`"
             )
         if is_atomic:
-            return known.method(self, *args, **kwargs)
-        if running is not None and known.moment is not None:
-            return in_transaction(self, known.call_within, running.moment, self, args, kwargs)
-        return in_transaction(self, known.method, self, *args, **kwargs)
+            return method_info.method(self, *args, **kwargs)
+        if running is not None and method_info.moment is not None:
+            return in_transaction(self, method_info.call_within, running.moment, self, args, kwargs)
+        return in_transaction(self, method_info.method, self, *args, **kwargs)
 
-    known.wrapper = wraps(known.method)(_share_class_cell(guarded, known.method))
-    return known.wrapper
+    method_info.wrapper = wraps(method_info.method)(_share_class_cell(guarded, method_info.method))
+    return method_info.wrapper
 
 
 def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[..., Any]:
@@ -592,22 +594,22 @@ def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[...,
     return FunctionType(wrapper.__code__, wrapper.__globals__, closure=closure)
 
 
-def marked(method: object) -> CommandMethod | None:
+def command_or_none(method: object) -> CommandMethod | None:
     """Return the `CommandMethod` of a method, or None if it is not marked."""
-    known = getattr(method, _MARK, None)
-    return known if isinstance(known, CommandMethod) else None
+    method_info = getattr(method, _MARK, None)
+    return method_info if isinstance(method_info, CommandMethod) else None
 
 
 def command_of(method: Callable[..., Any]) -> CommandMethod:
     """Return the `CommandMethod` of a method; raise TypeError if it is not marked."""
-    known = marked(method)
-    if known is None:
+    method_info = command_or_none(method)
+    if method_info is None:
         name = getattr(method, "__qualname__", repr(method))
         raise TypeError(f"{name} is not a command: mark it with `@command`")
-    return known
+    return method_info
 
 
 def encode(method: Callable[Concatenate[Any, P], Any], *args: P.args, **kwargs: P.kwargs) -> bytes:
     """Encode a call for `Replicated`, as a payload for `Server.propose` or the simulator."""
-    known = command_of(method)
-    return known.encode((), args, kwargs)
+    method_info = command_of(method)
+    return method_info.encode((), args, kwargs)

@@ -59,7 +59,7 @@ def details_for_client(failed: CommandFailed) -> bytes:
 
 
 def details_of(error: BaseException) -> bytes:
-    """Encode an exception for `as_own_type`."""
+    """Encode an exception for `as_original_type`."""
     classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]
     own: Any = type(error)
     names = (*vars(error), *(field_names(own) or ()))
@@ -67,9 +67,11 @@ def details_of(error: BaseException) -> bytes:
     attributes |= _slots(error)
     if isinstance(error, AttributeError):
         attributes.pop("obj", None)  # a part of the state, which the caller may not be meant to see
-    args = error.args if all(map(_arrives, error.args)) else ()
-    kept = {name: value for name, value in attributes.items() if _arrives(value)}
-    return cbor2.dumps([classes, args, kept], encoders=_ENCODERS)
+    args = error.args if all(map(_survives_round_trip, error.args)) else ()
+    serializable = {
+        name: value for name, value in attributes.items() if _survives_round_trip(value)
+    }
+    return cbor2.dumps([classes, args, serializable], encoders=_ENCODERS)
 
 
 def _slots(error: BaseException) -> dict[str, Any]:
@@ -83,7 +85,7 @@ def _slots(error: BaseException) -> dict[str, Any]:
     }
 
 
-def as_own_type(failed: CommandFailed) -> CommandFailed:
+def as_original_type(failed: CommandFailed) -> CommandFailed:
     """Return the error as an instance of the method's exception, or of its nearest known base."""
     if not failed.details:
         return failed
@@ -91,9 +93,9 @@ def as_own_type(failed: CommandFailed) -> CommandFailed:
     classes, args, attributes = cbor2.load(source, semantic_decoders=TUPLE_DECODERS)
     if rest := source.read():
         failed.__cause__ = ServerTraceback(cbor2.loads(rest))
-    for kind in reversed(_find(classes)):
+    for kind in reversed(_find_exception_classes(classes)):
         with suppress(Exception):  # its `__init_subclass__` or its `__new__` may raise anything
-            combined = _combined(kind)
+            combined = _combined_class(kind)
             error: CommandFailed = combined.__new__(combined)
             own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
             return _with_attributes(error, attributes | own | {"__cause__": failed.__cause__})
@@ -107,7 +109,7 @@ def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> Com
 
 
 def _reduce(error: Any) -> tuple[Any, ...]:
-    """Tell `pickle` and `copy` to rebuild the error with `as_own_type`, as a remote caller does."""
+    """Tell `pickle` and `copy` to rebuild the error with `as_original_type`, as a client does."""
     classes = [kind for kind in type(error).__mro__ if _is_importable(kind)]
     return _rebuild, (classes, {**vars(error), "args": error.args})
 
@@ -115,7 +117,7 @@ def _reduce(error: Any) -> tuple[Any, ...]:
 def _rebuild(_imported: object, attributes: Mapping[str, Any]) -> CommandFailed:
     """Return a copy of an error. The first argument only makes `pickle` import its classes."""
     failed = CommandFailed(attributes["_reason"], details=attributes["_encoded"])
-    return _with_attributes(as_own_type(failed), attributes)
+    return _with_attributes(as_original_type(failed), attributes)
 
 
 def _is_importable(kind: type) -> bool:
@@ -124,7 +126,7 @@ def _is_importable(kind: type) -> bool:
     return False
 
 
-def _arrives(value: Any) -> bool:
+def _survives_round_trip(value: Any) -> bool:
     """Return whether a value arrives unchanged, and is encoded alike on all servers."""
     try:
         if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
@@ -144,7 +146,7 @@ _SETS: Final = (set, frozenset, type(read_only(set, ())))
 _ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _refuse)}
 
 
-def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
+def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
     """Return those of the named exception classes that this process has, base classes first."""
     found: list[type[Exception]] = [Exception]
     if [Denied.__module__, Denied.__qualname__] in map(list, classes):
@@ -162,7 +164,7 @@ def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
 
 
 @cache
-def _combined(kind: type[Exception]) -> Any:
+def _combined_class(kind: type[Exception]) -> Any:
     """Return the subclass of an exception class and of `CommandFailed`."""
     namespace = {
         "__module__": kind.__module__,

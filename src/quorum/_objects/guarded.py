@@ -142,14 +142,14 @@ def check_call(call: Call) -> None:
         _require(partial(run_as, call, call.root._allows, call), f"call `{name}`")  # noqa: SLF001 - hidden from clients
 
 
-def is_open(state: object) -> bool:
+def is_access_control_off(state: object) -> bool:
     """Return whether this is a guarded object whose checks are currently disabled."""
     return isinstance(state, Guarded) and not state._checks_callers()  # noqa: SLF001 - hidden from clients
 
 
-def admitted(state: object, logged: str) -> str:
+def authorized_caller(state: object, logged: str) -> str:
     """Return the caller of a logged call; raise `Denied` if it had needed a check after all."""
-    if logged.startswith(WHILE_OPEN) and not is_open(state):
+    if logged.startswith(WHILE_OPEN) and not is_access_control_off(state):
         raise Denied("the servers have just begun to check callers: try again")
     return logged.removeprefix(WHILE_OPEN)
 

@@ -34,7 +34,7 @@ class Listener:
         self._path, self._is_tracked = path, function in TRACKED
         self._values = self._immutable_values(state)
 
-    def hear(self, topics: set[Topic], state: object) -> None:
+    def notify(self, topics: set[Topic], state: object) -> None:
         """Note the topics of some commands, which have led to this state."""
         self.changed |= topics
         is_incomplete = APPLICATION in topics if self._is_tracked else self._fields_differ(state)

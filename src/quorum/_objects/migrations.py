@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from quorum._machine.code_identity import note_import
+from quorum._machine.code_identity import record_source_hash
 from quorumkit._functions import is_deferred, signature_of
 
 F = TypeVar("F", bound=Callable[[Any], None])
@@ -24,8 +24,8 @@ def migration(version: int) -> Callable[[F], F]:
     this release. It must be deterministic, like a command. Keep it in all later releases: servers
     replay their logs, and a new cluster runs all migrations before its first command.
 
-    The leader first rehearses the migration on the real state and discards the changes. If the
-    rehearsal raises, the leader logs the error and the cluster stays at its old version. The
+    The leader first dry-runs the migration on the real state and discards the changes. If the
+    dry run raises, the leader logs the error and the cluster stays at its old version. The
     migration is retried after a restart.
 
     Raises:
@@ -42,7 +42,7 @@ def migration(version: int) -> Callable[[F], F]:
                 "`yield`, and take no argument but `self`"
             )
         method.__dict__[_MARK] = version
-        note_import(method)
+        record_source_hash(method)
         return method
 
     return mark

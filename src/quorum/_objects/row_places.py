@@ -25,15 +25,15 @@ _COLLECTIONS: Final[dict[Any, type]] = {list: list, tuple: tuple, dict: dict, Ma
 
 
 @frozen
-class RowPlace:
+class RowLocation:
     """A collection of rows, or a wrapper with collections inside. Either may be None instead."""
 
     kind: type
-    parts: tuple[tuple[Any, RowPlace], ...] = ()
+    parts: tuple[tuple[Any, RowLocation], ...] = ()
     """For a wrapper, each field name, key or position that leads to rows."""
 
     def __str__(self) -> str:
-        paths = ",".join(f"{step}.{place}" for step, place in self.parts)
+        paths = ",".join(f"{step}.{location}" for step, location in self.parts)
         return f"({paths})" if len(self.parts) > 1 else paths or self.kind.__name__
 
     def collections_in(self, value: Any) -> list[Collection[Any]] | None:
@@ -47,8 +47,8 @@ class RowPlace:
         if value is not None and plain_class(value) is not self.kind:
             return None
         found = []
-        for step, place in self.parts:
-            if (inner := place.collections_in(_part_at(value, step))) is None:
+        for step, location in self.parts:
+            if (inner := location.collections_in(_part_at(value, step))) is None:
                 return None
             found += inner
         return found
@@ -58,8 +58,8 @@ class RowPlace:
         if not self.parts:
             return _collection_like(value, next(collections))
         new = {}
-        for step, place in self.parts:
-            if (part := place.with_rows(_part_at(value, step), collections)) is not None:
+        for step, location in self.parts:
+            if (part := location.with_rows(_part_at(value, step), collections)) is not None:
                 new[step] = part
         return None if value is None else _with_parts(value, new)
 
@@ -98,24 +98,24 @@ def _with_parts(wrapper: Any, parts: dict[Any, Any]) -> Any:
     return copy
 
 
-def place_of_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowPlace | None:
+def locate_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowLocation | None:
     """Return where the results of this type have their rows; None if they must travel whole."""
     members = [each for each in members_of(annotation) if each is not NoneType]
     if len(members) != 1:  # `Sequence` is such a union, of a list and a tuple
-        options = {place_of_rows(each, outer) for each in members}
-        return RowPlace(list) if options == {RowPlace(list), RowPlace(tuple)} else None
+        options = {locate_rows(each, outer) for each in members}
+        return RowLocation(list) if options == {RowLocation(list), RowLocation(tuple)} else None
     kind, arguments = get_origin(members[0]) or members[0], get_args(members[0])
     if not isinstance(kind, type) or kind in outer or kind in CUSTOM_TYPES:
         return None
     if kind is tuple and arguments and ... not in arguments:
         types = dict(enumerate(arguments))
     elif kind in _COLLECTIONS or is_table_type(kind):
-        return RowPlace(_COLLECTIONS.get(kind, kind))
+        return RowLocation(_COLLECTIONS.get(kind, kind))
     else:
         types = _field_types(kind, members[0])
-    places = ((step, place_of_rows(each, (*outer, kind))) for step, each in types.items())
-    parts = tuple((step, place) for step, place in places if place is not None)
-    return RowPlace(dict if is_typeddict(kind) else kind, parts) if parts else None
+    locations = ((step, locate_rows(each, (*outer, kind))) for step, each in types.items())
+    parts = tuple((step, location) for step, location in locations if location is not None)
+    return RowLocation(dict if is_typeddict(kind) else kind, parts) if parts else None
 
 
 def _field_types(kind: Any, annotation: Any) -> dict[Any, Any]:

@@ -4,7 +4,7 @@ Rows are compared by identity, which is fast and finds exactly the changed ones 
 the objects that the state holds. That is sound only for immutable rows, so a server examines each
 row that is new to a result. If one is mutable, the result travels whole and is not kept.
 
-A *patch* consists of `quorumkit._differences` spans for each collection, and an ordinary response
+A *patch* consists of `quorumkit._deltas` spans for each collection, and an ordinary response
 containing only the new rows. It therefore needs no special encoding and works across releases of a
 class. The earlier result to which it applies is its *base*.
 """
@@ -21,18 +21,18 @@ import cbor2
 from attrs import define
 
 from quorum._objects.large_results import INLINE_VALUES_MAX
-from quorum._objects.row_places import RowPlace
+from quorum._objects.row_places import RowLocation
 from quorum._values.changes import has_changed
 from quorum._values.mutability import (
-    all_unshared,
+    defensive_copies,
+    defensive_copy,
     estimated_bytes,
     is_immutable,
     mutable_parts,
-    unshared,
 )
 from quorum._values.object_graph import field_names, has_more_values
 from quorumkit._caching import cached_property
-from quorumkit._differences import NEW, Span, apply_spans, new_items, spans_between
+from quorumkit._deltas import NEW, Span, apply_spans, new_items, spans_between
 
 Spans: TypeAlias = Sequence[Sequence[Span]]
 """The spans for each collection of a result."""
@@ -43,8 +43,8 @@ _PATCH: Final = b"\x1e"
 
 @define(eq=False, slots=False)
 class _SplitResult:
-    place: RowPlace
-    frame: Any
+    location: RowLocation
+    envelope: Any
     """The result without any row."""
     collections: tuple[tuple[Any, ...], ...]
     """The rows of each collection."""
@@ -57,7 +57,7 @@ class _SplitResult:
 
 @define(eq=False, slots=False)
 class Rows(_SplitResult):
-    """A result on a server. Its rows are not copied, so use them only if `examine` accepts them."""
+    """A result on a server. Its rows are not copied: use them only if `validate` accepts them."""
 
     sizes: Sequence[Sequence[int]] = ()
     """The estimated bytes of each row. Empty until the rows are known to be immutable."""
@@ -67,20 +67,20 @@ class Rows(_SplitResult):
     """The length of the last whole answer, plus the most that it may have grown since."""
 
     @classmethod
-    def of(cls, place: RowPlace, result: Any) -> Rows | None:
+    def of(cls, location: RowLocation, result: Any) -> Rows | None:
         """Take a result apart. Return None if a quick look shows that it must travel whole."""
-        if (found := place.collections_in(result)) is None:
+        if (found := location.collections_in(result)) is None:
             return None
-        frame = place.with_rows(result, repeat(()))
+        envelope = location.with_rows(result, repeat(()))
         first_rows = tuple(next(iter(rows), None) for rows in found)
-        if has_more_values(frame, INLINE_VALUES_MAX) or not is_immutable(first_rows):
+        if has_more_values(envelope, INLINE_VALUES_MAX) or not is_immutable(first_rows):
             return None
-        return cls(place, unshared(frame), tuple(map(tuple, found)))
+        return cls(location, defensive_copy(envelope), tuple(map(tuple, found)))
 
     @cached_property
-    def frame_bytes(self) -> int:
+    def envelope_bytes(self) -> int:
         """The estimated size of the frame."""
-        return estimated_bytes(self.frame)
+        return estimated_bytes(self.envelope)
 
     @cached_property
     def row_bytes(self) -> int:
@@ -94,7 +94,7 @@ class Rows(_SplitResult):
 
     def result(self, collections: Iterable[Iterable[Any]] | None = None) -> Any:
         """Return the result for encoding, optionally with other rows."""
-        return self.place.with_rows(self.frame, iter(collections or self.collections))
+        return self.location.with_rows(self.envelope, iter(collections or self.collections))
 
     def changes_since(self, base: Rows | None) -> tuple[Spans, Sequence[Sequence[Any]]]:
         """Return the spans that lead from `base` to this result, and each collection's new rows."""
@@ -104,7 +104,7 @@ class Rows(_SplitResult):
         spans = list(map(spans_between, old, new))
         return spans, list(map(new_items, spans, self.collections))
 
-    def examine(self, base: Rows | None, spans: Spans, new: Sequence[Sequence[Any]]) -> bool:
+    def validate(self, base: Rows | None, spans: Spans, new: Sequence[Sequence[Any]]) -> bool:
         """Return whether the new rows from `changes_since` are immutable. If so, set `sizes`."""
         if not all(map(is_immutable, chain.from_iterable(new))):
             return False
@@ -116,7 +116,7 @@ class Rows(_SplitResult):
         """Compare in bounded time: a result with many rebuilt rows counts as different."""
         if self is base:
             return True
-        if has_changed(base.frame, self.frame):
+        if has_changed(base.envelope, self.envelope):
             return False
         return all(map(_are_same, base.collections, self.collections))
 
@@ -149,8 +149,8 @@ def _identities(rows: Sequence[Any]) -> Iterable[Hashable]:
 
 def saves_bytes(spans: Spans) -> bool:
     """Return whether a patch is worth sending. Many short spans would save nothing."""
-    kept = [length for start, length in chain.from_iterable(spans) if start != NEW]
-    return bool(kept) and len(kept) <= sum(kept) // 2 + 1
+    reused_lengths = [length for start, length in chain.from_iterable(spans) if start != NEW]
+    return bool(reused_lengths) and len(reused_lengths) <= sum(reused_lengths) // 2 + 1
 
 
 class RowsFingerprint:
@@ -185,14 +185,14 @@ class Patch(NamedTuple):
         """Return whether a client with this result can read the patch."""
         return self.spans is None or base is self.base
 
-    def to_bytes(self, seen: bytes) -> bytes:
+    def to_bytes(self, client_digest: bytes) -> bytes:
         """Return the answer for a client whose last one had this digest.
 
         That is a part of the answer, so that its own digest again stands for the whole result.
         """
         if self.spans is None:
             return self.body
-        return _PATCH + cbor2.dumps([seen, *self.spans, self.body])
+        return _PATCH + cbor2.dumps([client_digest, *self.spans, self.body])
 
 
 # The client's side.
@@ -219,14 +219,16 @@ class ReceivedRows(_SplitResult):
     """False if callers need copies of the rows. A table's read-only lists arrive as plain ones."""
 
     @classmethod
-    def of(cls, place: RowPlace, result: Any, rows_min: int, *, is_shared: bool) -> Self | None:
+    def of(
+        cls, location: RowLocation, result: Any, rows_min: int, *, is_shared: bool
+    ) -> Self | None:
         """Take a result apart, unless it has too few rows. A shared result is immutable."""
-        found = place.collections_in(result)
+        found = location.collections_in(result)
         if found is None or sum(map(len, found)) < rows_min:
             return None
-        frame, collections = place.with_rows(result, repeat(())), tuple(map(tuple, found))
+        envelope, collections = location.with_rows(result, repeat(())), tuple(map(tuple, found))
         are_immutable = is_shared or all(map(is_immutable, chain.from_iterable(collections)))
-        return cls(place, frame, collections, are_immutable)
+        return cls(location, envelope, collections, are_immutable)
 
     @property
     def has_mutable_records(self) -> bool:
@@ -237,18 +239,19 @@ class ReceivedRows(_SplitResult):
     def result(self) -> Any:
         """Return a result that belongs to its caller."""
         collections = (
-            self.collections if self.are_immutable else map(all_unshared, self.collections)
+            self.collections if self.are_immutable else map(defensive_copies, self.collections)
         )
-        return self.place.with_rows(unshared(self.frame), iter(collections))
+        return self.location.with_rows(defensive_copy(self.envelope), iter(collections))
 
     def patched(self, spans: Spans, changes: ReceivedRows) -> ReceivedRows:
         """Return the later result; the reverse of `Rows.changes_since`."""
         collections = tuple(map(apply_spans, spans, self.collections, changes.collections))
         are_immutable = self.are_immutable and changes.are_immutable
-        return ReceivedRows(self.place, changes.frame, collections, are_immutable)
+        return ReceivedRows(self.location, changes.envelope, collections, are_immutable)
 
     def is_same(self, base: ReceivedRows) -> bool:
         """Return whether a watch has nothing to report."""
         return not (
-            has_changed(base.frame, self.frame) or has_changed(base.collections, self.collections)
+            has_changed(base.envelope, self.envelope)
+            or has_changed(base.collections, self.collections)
         )

@@ -35,10 +35,10 @@ def tracked(query: F) -> F:
     return query
 
 
-def note_read(battery: object, *piece: Hashable) -> None:
+def note_read(battery: object, *subtopic: Hashable) -> None:
     """Report that the running query depends on a piece of a battery."""
     if (topics := _READ.get()) is not None:
-        topics.add((id(battery), piece))
+        topics.add((id(battery), subtopic))
 
 
 def is_noting_reads() -> bool:
@@ -46,21 +46,21 @@ def is_noting_reads() -> bool:
     return _READ.get() is not None
 
 
-def note_change(battery: object, *piece: Hashable) -> None:
+def note_change(battery: object, *subtopic: Hashable) -> None:
     """Report that the running command changes a piece of a battery."""
-    announce((id(battery), piece))
+    note_topic_change((id(battery), subtopic))
 
 
-def note_changes(battery: object, pieces: Iterable[tuple[Hashable, ...]]) -> None:
+def note_changes(battery: object, subtopics: Iterable[tuple[Hashable, ...]]) -> None:
     """Like `note_change` for each piece, but faster."""
     running = RUNNING.get()
     if running is not None and running.changed is not None:
         owner = id(battery)
-        for piece in pieces:
-            running.changed.add((owner, piece))
+        for subtopic in subtopics:
+            running.changed.add((owner, subtopic))
 
 
-def announce(topic: Topic) -> None:
+def note_topic_change(topic: Topic) -> None:
     """Report that the running command changes a topic."""
     running = RUNNING.get()
     if running is not None and running.changed is not None:

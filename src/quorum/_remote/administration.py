@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorum._core.messages import Index
-from quorum._remote.gate import Gate
+from quorum._remote.gate import Authorizer
 from quorum._trio.server import (
     Server,
     open_current_snapshot,
@@ -23,8 +23,8 @@ from quorum.storage import CHUNK_BYTES, StoredSnapshot
 class Administration:
     """Serves the operators of one server."""
 
-    def __init__(self, server: Server, gate: Gate) -> None:
-        self._server, self._gate = server, gate
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+        self._server, self._authorizer = server, authorizer
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
 
@@ -32,16 +32,16 @@ class Administration:
         """Check the token of a request, and return its result."""
         match request:
             case ["change", str(old), str(new), str(address), str(token), bool(in_doubt)]:
-                await self._gate.check_operator(token)
-                return await self._change(old, new, address, in_doubt=in_doubt)
+                await self._authorizer.check_operator(token)
+                return await self._change_members(old, new, address, in_doubt=in_doubt)
             case ["transfer", str(to), str(token)]:
-                await self._gate.check_operator(token)
+                await self._authorizer.check_operator(token)
                 return await self._server.transfer_leadership(to or None)
             case ["upgrade", int(version), str(token)]:
-                await self._gate.check_operator(token)
+                await self._authorizer.check_operator(token)
                 return await self._server.upgrade(version)
             case ["backup", str(token)]:
-                await self._gate.check_operator(token)
+                await self._authorizer.check_operator(token)
                 return await self._begin_backup(connection)
             case ["backup_part", int(index), int(offset)] if offset >= 0:
                 # Only a connection whose backup was allowed has a snapshot to read.
@@ -75,17 +75,17 @@ class Administration:
         if connection in self._backups:
             self._backups.pop(connection)[1].close()
 
-    async def _change(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
+    async def _change_members(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
         """Change the members, unless an earlier attempt of the client has done so."""
         server = self._server
         await server.read_barrier()
-        now = server.statistics()
-        if now.members.joint or now.members_index > now.commit:
+        statistics = server.statistics()
+        if statistics.members.joint or statistics.members_index > statistics.commit:
             raise Overloaded("a membership change is in progress")
-        names = now.members.everyone
-        is_old_leaving = old not in names or (new, old) in now.members.replacing
+        names = statistics.members.everyone
+        is_old_leaving = old not in names or (new, old) in statistics.members.replacing
         if in_doubt and is_old_leaving and (not new or new in names):
-            return now.members_index
+            return statistics.members_index
         if not new:
             return await server.remove_member(old)
         if not old:

@@ -32,7 +32,7 @@ import cbor2
 import trio
 from attrs import define, field, frozen
 
-from quorum._calls.undo import Claim, Claims
+from quorum._calls.undo import UndoableCall, UndoableCalls
 from quorum._core.messages import Index, Members, NodeId, Term
 from quorum._log import log_event
 from quorum._objects.as_json import SHOW
@@ -42,11 +42,11 @@ from quorum._objects.large_results import digest_of_answer
 from quorum._objects.rows import ReceivedRows, is_patch, split_patch
 from quorum._remote.core.choice import LockedOut
 from quorum._remote.core.client import ClientCore
-from quorum._remote.core.cluster import KnownCluster, Servers, View
+from quorum._remote.core.cluster import ClusterView, KnownCluster, Servers
 from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum._remote.drivers.on_trio import TrioDriver, open_driver
-from quorum._remote.greetings import ask_greeting
+from quorum._remote.handshakes import handshake_with
 from quorum._remote.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._remote.methods import describe, describe_query
 from quorum._remote.protocol import AGE, TIMEOUT, UNCHANGED, WITH_BASE
@@ -64,9 +64,10 @@ from quorum.errors import (
 )
 from quorum.net._tls import BaseTls, Tls, choose_tls
 from quorum.storage._disk import Disk
-from quorumkit._dialler.on_trio import OpenStream
+from quorumkit._dialer.on_trio import OpenStream
 from quorumkit._errors import reason_of
 from quorumkit._net.addresses import address_list
+from quorumkit._renamed import renamed_attributes
 from quorumkit._system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
@@ -97,7 +98,7 @@ class Status:
 
 
 @define(eq=False)
-class OpenClient:
+class SharedClientState:
     """The state that a client shares with its parts, and with its facade for asyncio or threads."""
 
     servers: Servers
@@ -108,12 +109,12 @@ class OpenClient:
     cluster: KnownCluster
     random: Random | None = None
     idle_timeout: float = inf
-    view: View = field(factory=View)
+    view: ClusterView = field(factory=ClusterView)
     last_answers: LastAnswers = field(factory=LastAnswers)
     last_reads: LastReads = field(factory=LastReads)
-    watch_numbers: Iterator[int] = field(factory=count)
+    watch_ids: Iterator[int] = field(factory=count)
     driver: TrioDriver = field(init=False)
-    claims: Claims = field(init=False)
+    undoable_calls: UndoableCalls = field(init=False)
     direct_driver: ClientDriver | None = None
     """The driver with which a facade makes its calls outside the trio thread."""
 
@@ -127,7 +128,7 @@ class OpenClient:
         """Return a call that sends these plain values, and returns the server's raw answer."""
         return RemoteCall(operation, arguments, lambda answer: answer, self.view)
 
-    def connect_again(self) -> AbstractAsyncContextManager[Client]:
+    def reconnect_after_fork(self) -> AbstractAsyncContextManager[Client]:
         """Return another client with the same settings, for a forked process."""
         return connect(
             self.servers,
@@ -146,7 +147,7 @@ class EncodedQuery(NamedTuple):
     method: CommandMethod
     keys: tuple[bytes, ...]
     """The call with its token, and without it; see `LastAnswers`."""
-    client: OpenClient
+    client: SharedClientState
 
     @property
     def data(self) -> bytes:
@@ -161,7 +162,7 @@ class EncodedQuery(NamedTuple):
         call = RemoteCall(READ, self.data, decode, self.client.view)
         call.is_stale = is_stale
         if last is not None:
-            base = [self.data, last.digest, str(last.rows.place)]
+            base = [self.data, last.digest, str(last.rows.location)]
             call.data_with_base = WITH_BASE + cbor2.dumps(base)
         return call
 
@@ -172,11 +173,13 @@ class EncodedQuery(NamedTuple):
 
         Also return the base for the next answer, if the result has at least `rows_min` rows.
         """
-        (spans, body), place = split_patch(answer), self.method.row_place
+        (spans, body), location = split_patch(answer), self.method.row_location
         # The body of a patch must not displace the last whole result.
         keys = self.keys if spans is None else (b"patch " + self.keys[-1],)
         result, is_shared = self.client.last_answers.decode(keys, self.method.client_result, body)
-        rows = ReceivedRows.of(place, result, rows_min, is_shared=is_shared) if place else None
+        rows = (
+            ReceivedRows.of(location, result, rows_min, is_shared=is_shared) if location else None
+        )
         if spans is None:
             if rows is None or rows.has_mutable_records:
                 return result, None
@@ -193,13 +196,14 @@ class EncodedQuery(NamedTuple):
         result, rows = self.decode(base, answer, rows_min)
         if rows is not None:
             size = len(answer) + (last.size if last is not None and is_patch(answer) else 0)
-            is_shared = rows.are_immutable and is_shareable(result) and is_immutable(rows.frame)
+            is_shared = rows.are_immutable and is_shareable(result) and is_immutable(rows.envelope)
             shared = result if is_shared else None
             read = LastRead(digest_of_answer(answer), rows, size, shared)
             self.client.last_reads.keep(self.data, read)
         return result
 
 
+@renamed_attributes(look="read_stale", look_with_age="read_stale_with_age")
 class Client(Generic[S]):
     """A connection to a replicated object or one of its parts. Created by `connect`.
 
@@ -211,9 +215,9 @@ class Client(Generic[S]):
     """
 
     def __init__(
-        self, shared: OpenClient, path: Path = (), *, patient: bool = False, token: str = ""
+        self, shared: SharedClientState, path: Path = (), *, patient: bool = False, token: str = ""
     ) -> None:
-        self._shared, self._path, self._patient, self._token = shared, path, patient, token
+        self._shared, self._path, self._has_no_timeout, self._token = shared, path, patient, token
 
     async def do(
         self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -235,10 +239,12 @@ class Client(Generic[S]):
 
     def _write(self, command: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
         command_of(command)  # raises if it is not marked
-        known = describe(self._shared.state_type, self._path, command)
-        data = with_credential(self._token, known.encode_request(self._path, args, kwargs))
-        call = RemoteCall(WRITE, data, partial(_result_of_write, known), self._shared.view, known)
-        call.is_patient = self._patient
+        method_info = describe(self._shared.state_type, self._path, command)
+        data = with_credential(self._token, method_info.encode_request(self._path, args, kwargs))
+        call = RemoteCall(
+            WRITE, data, partial(_result_of_write, method_info), self._shared.view, method_info
+        )
+        call.has_no_timeout = self._has_no_timeout
         return call
 
     async def do_or_undo(
@@ -251,7 +257,7 @@ class Client(Generic[S]):
         Use this for commands that acquire something. Both functions run in trio, receive a client
         whose `do` has no timeout, and keep running in the background after the caller has given up.
         """
-        return await self._claim(act, undo).wait()
+        return await self._undoable_call(act, undo).wait()
 
     async def read(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -266,7 +272,7 @@ class Client(Generic[S]):
         """
         return await self._shared.driver.run(self._read(query, args, kwargs))
 
-    async def look(
+    async def read_stale(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Perform a stale read from one server's local state. Works even without a quorum.
@@ -274,24 +280,26 @@ class Client(Generic[S]):
         Unlike with `read`, the result may miss acknowledged writes, and may be older than a
         previous result from another server.
         """
-        result, _age = await self.look_with_age(query, *args, **kwargs)
+        result, _age = await self.read_stale_with_age(query, *args, **kwargs)
         return result
 
-    async def look_with_age(
+    async def read_stale_with_age(
         self, query: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> tuple[R, float]:
-        """Return the result of `look` and an upper bound on its staleness, in seconds.
+        """Return the result of `read_stale` and an upper bound on its staleness, in seconds.
 
         The result reflects every write older than this age. The age stays below about a second
         while the server can reach a quorum, and grows otherwise. It is infinite if unknown, as
         after a restart without a quorum.
         """
-        return await self._shared.driver.run(self._look(query, args, kwargs))
+        return await self._shared.driver.run(self._stale_read_call(query, args, kwargs))
 
     def _read(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[R]:
         return self._encode_query(query, args, kwargs).read(is_stale=False)
 
-    def _look(self, query: Callable[..., R], args: Any, kwargs: Any) -> RemoteCall[tuple[R, float]]:
+    def _stale_read_call(
+        self, query: Callable[..., R], args: Any, kwargs: Any
+    ) -> RemoteCall[tuple[R, float]]:
         return self._encode_query(query, args, kwargs).read(is_stale=True)
 
     def watch(
@@ -310,28 +318,28 @@ class Client(Generic[S]):
         return AsyncWatch(self._encode_query(query, args, kwargs), self._shared.driver.run)
 
     def _encode_query(self, query: Callable[..., R], args: Any, kwargs: Any) -> EncodedQuery:
-        known = describe_query(self._shared.state_type, self._path, query)
-        call = known.encode_request(self._path, args, kwargs)
+        method_info = describe_query(self._shared.state_type, self._path, query)
+        call = method_info.encode_request(self._path, args, kwargs)
         keys = (with_credential(self._token, call), call) if self._token else (call,)
-        return EncodedQuery(known, keys, self._shared)
+        return EncodedQuery(method_info, keys, self._shared)
 
     def with_token(self, token: str) -> Client[S]:
         """Return a client that presents this token to a `Guarded` class, on the same connection.
 
         Each of its methods raises `Denied` if the class does not allow the request.
         """
-        return Client(self._shared, self._path, patient=self._patient, token=token)
+        return Client(self._shared, self._path, patient=self._has_no_timeout, token=token)
 
     def part(self, choose: Callable[[S], R]) -> Client[R]:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
-        chosen = choose(cast("S", _Fields(self._path)))
-        if not isinstance(chosen, _Fields):
+        chosen = choose(cast("S", _PathRecorder(self._path)))
+        if not isinstance(chosen, _PathRecorder):
             raise TypeError("`part` needs a function that returns a field of its argument")
-        return Client(self._shared, chosen(), patient=self._patient, token=self._token)
+        return Client(self._shared, chosen(), patient=self._has_no_timeout, token=self._token)
 
     async def status(self) -> Status:
         """Return the leader and the members."""
-        leader, term, members = await self._ask("status")
+        leader, term, members = await self._request("status")
         status = Status(leader, term, Members.from_bytes(members))
         self._shared.cluster.learn(status.members)
         return status
@@ -346,8 +354,8 @@ class Client(Generic[S]):
         cluster.refresh()
         for address in cluster.given:
             with trio.move_on_after(READY_SECONDS):
-                greeting = await ask_greeting(address, cluster, shared.tls, shared.open_stream)
-                if not isinstance(greeting, str) and not greeting.why_not_ready:
+                hello_reply = await handshake_with(address, cluster, shared.tls, shared.open_stream)
+                if not isinstance(hello_reply, str) and not hello_reply.why_not_ready:
                     return True
         return False
 
@@ -357,7 +365,7 @@ class Client(Generic[S]):
         It is promoted to voter once it has caught up. Raises the same errors as
         `Server.add_member`.
         """
-        return await self._change("", name, address)
+        return await self._change_members("", name, address)
 
     async def remove_member(self, name: NodeId) -> Index:
         """Permanently remove a server from the cluster, and return the index of the change.
@@ -365,7 +373,7 @@ class Client(Generic[S]):
         Its vote no longer counts once this returns. Raises the same errors as
         `Server.remove_member`.
         """
-        return await self._change(name, "", "")
+        return await self._change_members(name, "", "")
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
         """Start replacing a server with a new one at `host:port`; return the change's index.
@@ -374,21 +382,21 @@ class Client(Generic[S]):
         """
         if not old or not new:
             raise ValueError("a server's name must not be empty")
-        return await self._change(old, new, address)
+        return await self._change_members(old, new, address)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to this voter, or by default to the most up-to-date one.
 
         Returns once the target is the leader, or raises `ChangeRefused` if it cannot take over.
         """
-        await self._ask("transfer", to or "", self._token)
+        await self._request("transfer", to or "", self._token)
 
     async def upgrade(self, version: int) -> None:
         """Irreversibly switch the cluster to this version of the class; see `Server.upgrade`.
 
         Raises `ChangeRefused` unless all members and learners support the version.
         """
-        await self._ask("upgrade", version, self._token)
+        await self._request("upgrade", version, self._token)
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
@@ -404,26 +412,30 @@ class Client(Generic[S]):
             await write_backup(FilePath(path), mark, snapshot, disk)
         return mark.index
 
-    def _claim(
+    def _undoable_call(
         self,
         act: Callable[[Client[S]], Awaitable[R]],
         undo: Callable[[Client[S], R], Awaitable[object]],
-    ) -> Claim[R]:
-        patient = Client(self._shared, self._path, patient=True, token=self._token)
-        return Claim(self._shared.claims, partial(act, patient), partial(undo, patient))
+    ) -> UndoableCall[R]:
+        without_timeout = Client(self._shared, self._path, patient=True, token=self._token)
+        return UndoableCall(
+            self._shared.undoable_calls,
+            partial(act, without_timeout),
+            partial(undo, without_timeout),
+        )
 
-    async def _change(self, old: str, new: str, address: str) -> Index:
-        index: Index = await self._ask("change", old, new, address, self._token)
+    async def _change_members(self, old: str, new: str, address: str) -> Index:
+        index: Index = await self._request("change", old, new, address, self._token)
         return index
 
-    async def _ask(self, operation: str, *arguments: object) -> Any:
+    async def _request(self, operation: str, *arguments: object) -> Any:
         return await self._shared.driver.run(self._shared.call(operation, *arguments))
 
 
 def with_own_view(client: Client[S]) -> Client[S]:
     """Return a client for a background task, which must not consume `ClusterRecovered`."""
     shared = copy(client._shared)  # noqa: SLF001 - of this module
-    shared.view = View()
+    shared.view = ClusterView()
     return Client(shared, client._path, token=client._token)  # noqa: SLF001 - as above
 
 
@@ -449,12 +461,12 @@ def _result_of_write(command: CommandMethod, answer: bytes) -> Any:
         raise AppliedWithoutResult(f"{command}: {error}") from error
 
 
-class _Received(NamedTuple):
+class _WatchUpdate(NamedTuple):
     """A decoded answer of a watch."""
 
     result: Any
     rows: ReceivedRows | None
-    is_news: bool
+    has_changed: bool
     """False for the last result again: another server knows nothing of the patches so far."""
 
 
@@ -464,10 +476,10 @@ class RemoteWatch(Generic[R]):
     The watch advances only when a caller takes a result, so a cancelled caller misses nothing.
     """
 
-    def __init__(self, query: EncodedQuery, run: Callable[[RemoteCall[_Received]], Any]) -> None:
+    def __init__(self, query: EncodedQuery, run: Callable[[RemoteCall[_WatchUpdate]], Any]) -> None:
         self._query, self._run = query, run
-        self._number, self._view = next(query.client.watch_numbers), View()
-        self._seen, self._seen_in = b"", ""
+        self._watch_id, self._view = next(query.client.watch_ids), ClusterView()
+        self._last_digest, self._last_cluster_id = b"", ""
         """The digest of the last answer, and the ID of the cluster that gave it."""
         self._rows: ReceivedRows | None = None
         """The last result, if a patch can be applied to it."""
@@ -478,13 +490,15 @@ class RemoteWatch(Generic[R]):
         return self._view.is_connected
 
     @contextmanager
-    def _next_call(self) -> Iterator[RemoteCall[_Received]]:
+    def _next_call(self) -> Iterator[RemoteCall[_WatchUpdate]]:
         """Yield the call for the next result. After a recovery, that is the current one."""
-        is_resumed = self._seen_in == self._view.cluster_id
-        seen, base = (self._seen, self._rows) if is_resumed else (b"", None)
-        place = self._query.method.row_place
-        offer = (self._number, str(place)) if place and (base or not seen) else ()
-        data = self._query.data, seen, *offer
+        is_resumed = self._last_cluster_id == self._view.cluster_id
+        last_digest, base = (self._last_digest, self._rows) if is_resumed else (b"", None)
+        location = self._query.method.row_location
+        patch_options = (
+            (self._watch_id, str(location)) if location and (base or not last_digest) else ()
+        )
+        data = self._query.data, last_digest, *patch_options
         call = RemoteCall(WATCH, data, partial(self._decode, base), self._view)
         try:
             yield call
@@ -492,14 +506,17 @@ class RemoteWatch(Generic[R]):
             self._advance(call, None)
             raise
 
-    def _decode(self, base: ReceivedRows | None, answer: bytes) -> _Received:
+    def _decode(self, base: ReceivedRows | None, answer: bytes) -> _WatchUpdate:
         """Decode an answer. This may run in another thread, and its caller may be cancelled."""
         result, rows = self._query.decode(base, answer)
-        return _Received(result, rows, not (base and rows and rows.is_same(base)))
+        return _WatchUpdate(result, rows, not (base and rows and rows.is_same(base)))
 
-    def _advance(self, call: RemoteCall[_Received], rows: ReceivedRows | None) -> None:
+    def _advance(self, call: RemoteCall[_WatchUpdate], rows: ReceivedRows | None) -> None:
         if call.answer is not None:
-            self._seen, self._seen_in = digest_of_answer(call.answer), self._view.cluster_id
+            self._last_digest, self._last_cluster_id = (
+                digest_of_answer(call.answer),
+                self._view.cluster_id,
+            )
             self._rows = rows
 
 
@@ -508,10 +525,10 @@ class AsyncWatch(RemoteWatch[R], AsyncIterator[R]):
 
     async def __anext__(self) -> R:
         while True:
-            with _resuming(), self._next_call() as call:
-                result, rows, is_news = await self._run(call)
+            with _suppress_retryable_errors(), self._next_call() as call:
+                result, rows, has_changed = await self._run(call)
                 self._advance(call, rows)
-                if is_news:
+                if has_changed:
                     return cast("R", result)
 
 
@@ -520,15 +537,15 @@ class BlockingWatch(RemoteWatch[R], Iterator[R]):
 
     def __next__(self) -> R:
         while True:
-            with _resuming(), self._next_call() as call:
-                result, rows, is_news = self._run(call)
+            with _suppress_retryable_errors(), self._next_call() as call:
+                result, rows, has_changed = self._run(call)
                 self._advance(call, rows)
-                if is_news:
+                if has_changed:
                     return cast("R", result)
 
 
 @contextmanager
-def _resuming() -> Iterator[None]:
+def _suppress_retryable_errors() -> Iterator[None]:
     """Suppress the errors after which a watch asks again."""
     try:
         yield
@@ -545,7 +562,7 @@ def _resuming() -> Iterator[None]:
 class _RemoteSnapshot:
     """A `StoredSnapshot` that a server has opened for the connection of this driver."""
 
-    shared: OpenClient
+    shared: SharedClientState
     driver: TrioDriver
     index: Index
     size: int
@@ -566,7 +583,7 @@ class _RemoteSnapshot:
         """Do nothing: the server closes it after the last part, or with the connection."""
 
 
-class _Fields:
+class _PathRecorder:
     """Finds the path in `lambda app: app.stock` by recording attributes.
 
     Calling it returns them.
@@ -575,8 +592,8 @@ class _Fields:
     def __init__(self, path: Path) -> None:
         self.__path = path
 
-    def __getattr__(self, name: str) -> _Fields:
-        return _Fields((*self.__path, name))
+    def __getattr__(self, name: str) -> _PathRecorder:
+        return _PathRecorder((*self.__path, name))
 
     def __call__(self) -> Path:
         return self.__path
@@ -643,16 +660,16 @@ async def connect(
     if open_stream is None:
         tls = choose_tls(tls, secret, secret_file)
     cluster = KnownCluster(servers, is_pinned=pin_cluster)
-    shared = OpenClient(
+    shared = SharedClientState(
         servers, state_type, tls, timeout, open_stream, cluster, random, idle_timeout
     )
     async with open_driver(shared.new_core(), shared.open_stream) as shared.driver:
-        shared.claims = Claims(shared.driver.nursery, timeout)
-        shared.claims.on_unseen_recovery = shared.view.tell_again
+        shared.undoable_calls = UndoableCalls(shared.driver.nursery, timeout)
+        shared.undoable_calls.on_unseen_recovery = shared.view.report_recovery_again
         try:
             yield Client(shared)
         finally:
-            await shared.claims.finish()
+            await shared.undoable_calls.finish()
             shared.driver.close()
             if shared.direct_driver is not None:
                 shared.direct_driver.close()

@@ -23,7 +23,7 @@ CLIENT_HOST: Final[ContextVar[str]] = ContextVar("client_host", default="")
 """The host of the client that the present task serves."""
 
 
-class Gate:
+class Authorizer:
     """The checks at one server. If it has no guarded object, they let everything pass."""
 
     def __init__(self, server: Server, machine: Replicated[Any] | None) -> None:
@@ -34,7 +34,7 @@ class Gate:
         """Return the `Call.caller` for a client's token."""
         return caller_of(token) if self._guarded else ""
 
-    async def screen(self, writes: list[Write | Exception]) -> list[Write | Exception]:
+    async def authorize_writes(self, writes: list[Write | Exception]) -> list[Write | Exception]:
         """Return the writes of a batch, with an error in place of each one that is denied."""
         if (machine := self._guarded) is None:
             return writes
@@ -45,9 +45,11 @@ class Gate:
         ]
         if None not in allowed:
             return [write for write in allowed if write is not None]
-        return await self._read(lambda: [_screened(machine, write, host) for write in writes])
+        return await self._read(
+            lambda: [_write_or_denial(machine, write, host) for write in writes]
+        )
 
-    async def check_session(self, sponsor: Write | None) -> None:
+    async def check_session(self, authorizing_write: Write | None) -> None:
         """Raise `Denied` unless a request for a session shows a write that is allowed.
 
         Otherwise anybody could fill the log, and push the sessions of others out of their table.
@@ -55,34 +57,36 @@ class Gate:
         """
         if self._guarded is None:
             return
-        if sponsor is None:
+        if authorizing_write is None:
             raise Denied("this class checks its callers: show a write in order to get a session")
-        await self._read(partial(self._guarded.check_write, sponsor, CLIENT_HOST.get()))
+        await self._read(partial(self._guarded.check_write, authorizing_write, CLIENT_HOST.get()))
 
     async def check_operator(self, token: str) -> None:
         """Raise `Denied` unless this is the token of an operator."""
         if self._guarded is not None:
             check = partial(check_operator, caller=caller_of(token), host=CLIENT_HOST.get())
-            await self._read(partial(self._guarded.look, check))
+            await self._read(partial(self._guarded.read_stale, check))
 
     async def hide_traceback(self, error: Exception, write: Write | Exception) -> None:
         """Remove the traceback from a command's error, unless the caller is an operator."""
         if self._guarded is not None:
             caller = write.caller if isinstance(write, Write) else caller_of("")
-            may_see = partial(self._guarded.look, partial(is_operator, caller=caller))
-            if not await self._server.look(may_see):
+            may_see = partial(self._guarded.read_stale, partial(is_operator, caller=caller))
+            if not await self._server.read_stale(may_see):
                 error.__cause__ = None
 
-    def censor(self, problem: str) -> str:
+    def redact(self, problem: str) -> str:
         """Return what any client may know of a problem whose text can quote stored values."""
         return "see the server's log" if problem and self._guarded else problem
 
     async def _read(self, function: Callable[[], R]) -> R:
         await self._server.read_barrier()
-        return await self._server.look(function)
+        return await self._server.read_stale(function)
 
 
-def _screened(machine: Replicated[Any], write: Write | Exception, host: str) -> Write | Exception:
+def _write_or_denial(
+    machine: Replicated[Any], write: Write | Exception, host: str
+) -> Write | Exception:
     try:
         if isinstance(write, Write):
             machine.check_write(write, host)

@@ -19,13 +19,13 @@ from quorum._core.messages import Members
 from quorum._log import log_event
 from quorum._remote.client import connect
 from quorum._remote.core.cluster import KnownCluster
-from quorum._remote.core.connection import Greeting
-from quorum._remote.greetings import Answers, greet_all
+from quorum._remote.core.connection import HelloReply
+from quorum._remote.handshakes import HelloReplies, handshake_with_all
 from quorum._trio.server import Server
 from quorum.errors import ConfigError, QuorumError, WrongCluster
 from quorum.net._tcp import TcpLinks
 from quorum.net._tls import BaseTls
-from quorumkit._dialler.policy import DialError
+from quorumkit._dialer.policy import DialError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import succeeds
 from quorumkit._tasks.nursery import background_tasks
@@ -33,7 +33,7 @@ from quorumkit._tasks.outage import Outage
 
 RETRY_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 15.0
-"""The wait for a greeting. It allows for a name server that is silent."""
+"""The handshake timeout. It allows for an unresponsive name server."""
 START_SECONDS_MAX: Final = 2.0
 """A silent seed delays a start by this time. It is asked again while the server runs."""
 
@@ -41,34 +41,40 @@ START_SECONDS_MAX: Final = 2.0
 async def check_seeds(seeds: Sequence[str], tls: BaseTls | None, ours: Members) -> bool:
     """Return whether a seed has a cluster. Raise `ConfigError` if they lead away from ours."""
     cluster = KnownCluster(seeds)
-    return bool(_compare(ours, await greet_all(cluster.names, cluster, tls, START_SECONDS_MAX)))
+    return bool(
+        _replies_from_own_cluster(
+            ours, await handshake_with_all(cluster.names, cluster, tls, START_SECONDS_MAX)
+        )
+    )
 
 
-def _compare(ours: Members, answers: Answers) -> list[Greeting]:
-    """Return the greetings from our cluster, or from any if we have none; see `check_seeds`.
+def _replies_from_own_cluster(ours: Members, answers: HelloReplies) -> list[HelloReply]:
+    """Return the replies from our cluster, or from any if we have none; see `check_seeds`.
 
     One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
     only if all seeds lead elsewhere, or if it was recovered from ours. The old servers of a
     recovered cluster never count.
     """
-    same: list[Greeting] = []
-    others: dict[Address, Members] = {}
+    own_replies: list[HelloReply] = []
+    foreign_clusters: dict[Address, Members] = {}
     for address, answer in answers.items():
-        if isinstance(answer, Greeting) and (their_id := answer.members.cluster_id):
+        if isinstance(answer, HelloReply) and (their_id := answer.members.cluster_id):
             if ours.cluster_id in ("", their_id):
-                same.append(answer)
+                own_replies.append(answer)
             elif not succeeds(ours.cluster_id, their_id):
-                others[address] = answer.members
-    for address, theirs in others.items():
-        is_stray = len(others) < len(answers) and len(theirs.everyone) < len(ours.everyone)
-        if not is_stray or succeeds(theirs.cluster_id, ours.cluster_id):
+                foreign_clusters[address] = answer.members
+    for address, theirs in foreign_clusters.items():
+        is_minority = len(foreign_clusters) < len(answers) and len(theirs.everyone) < len(
+            ours.everyone
+        )
+        if not is_minority or succeeds(theirs.cluster_id, ours.cluster_id):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
                 f"`join` leads to {_describe(theirs)} at {format_address(address)}. To join that "
                 f"cluster, move the directory aside; its data is not merged. Otherwise correct "
                 f"`join`, or stop that server"
             )
-    return same
+    return own_replies
 
 
 def _describe(members: Members) -> str:
@@ -81,63 +87,73 @@ class Joiner:
     def __init__(self, server: Server, links: TcpLinks, seeds: Sequence[str]) -> None:
         self._server, self._links, self._seeds = server, links, seeds
         self._has_been_member = False
-        self._adding = trio.Lock()
+        self._add_member_lock = trio.Lock()
 
     async def run(self) -> None:
         """Run until cancelled. Each seed has its own task, so a silent one delays no other."""
         async with background_tasks() as nursery:
             for seed in self._seeds:
-                nursery.start_soon(self._keep_asking, seed)
-            while self._seeds and not await self._is_confirmed():  # noqa: ASYNC110 - it asks others
+                nursery.start_soon(self._poll_seed, seed)
+            while self._seeds and not await self._seeds_match_cluster():  # noqa: ASYNC110 - it asks others
                 await trio.sleep(RETRY_SECONDS)
             await trio.sleep_forever()
 
-    async def _is_confirmed(self) -> bool:
+    async def _seeds_match_cluster(self) -> bool:
         """Return whether the seeds lead to our cluster. They may have been down at the start."""
-        now, cluster = self._server.statistics(), KnownCluster(self._seeds)
-        if not now.cluster_id:
+        statistics, cluster = self._server.statistics(), KnownCluster(self._seeds)
+        if not statistics.cluster_id:
             return False
-        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
-        same = _compare(now.members, answers)
-        return len(same) == len(answers) or any(each.server != now.id for each in same)
+        answers = await handshake_with_all(
+            cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX
+        )
+        own_replies = _replies_from_own_cluster(statistics.members, answers)
+        return len(own_replies) == len(answers) or any(
+            each.server != statistics.id for each in own_replies
+        )
 
-    async def _keep_asking(self, seed: str) -> None:
+    async def _poll_seed(self, seed: str) -> None:
         outage, name = Outage(), self._server.id
         while True:
-            now = self._server.statistics()
-            self._has_been_member |= bool(now.cluster_id)
+            statistics = self._server.statistics()
+            self._has_been_member |= bool(statistics.cluster_id)
             try:
-                is_founding = not now.cluster_id and now.members.voters == (name,)
-                if now.leader is None and not (now.removed or is_founding):
-                    await self._ask(seed)
+                is_bootstrapping = not statistics.cluster_id and statistics.members.voters == (
+                    name,
+                )
+                if statistics.leader is None and not (statistics.removed or is_bootstrapping):
+                    await self._join_through(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
-                why, causes = str(error), error.errors if isinstance(error, DialError) else ()
-                if not now.cluster_id and any(isinstance(each, WrongCluster) for each in causes):
-                    raise ConfigError(f"this server stops, as it cannot join: {why}") from error
-                if self._server.leader is None and outage.failed(why, trio.current_time()):
+                reason, causes = str(error), error.errors if isinstance(error, DialError) else ()
+                if not statistics.cluster_id and any(
+                    isinstance(each, WrongCluster) for each in causes
+                ):
+                    raise ConfigError(f"this server stops, as it cannot join: {reason}") from error
+                if self._server.leader is None and outage.failed(reason, trio.current_time()):
                     text = "%(server)s cannot join through %(address)s, and keeps trying: %(error)s"
-                    log_event(WARNING, "join_failed", text, server=name, address=seed, error=why)
+                    log_event(WARNING, "join_failed", text, server=name, address=seed, error=reason)
             await trio.sleep(RETRY_SECONDS)
 
-    async def _ask(self, seed: str) -> None:
+    async def _join_through(self, seed: str) -> None:
         """Tell the links where the members are, and add this server if it is new."""
         cluster = KnownCluster([seed])
         cluster.id = self._server.statistics().cluster_id
-        answers = await greet_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
-        ((address, greeting),) = answers.items()
-        if not isinstance(greeting, Greeting):
-            raise ConnectionError(greeting)
-        has_cluster = bool(greeting.members.cluster_id)
-        if greeting.server == self._server.id and (cluster.id or not has_cluster):
+        answers = await handshake_with_all(
+            cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX
+        )
+        ((address, hello_reply),) = answers.items()
+        if not isinstance(hello_reply, HelloReply):
+            raise ConnectionError(hello_reply)
+        has_cluster = bool(hello_reply.members.cluster_id)
+        if hello_reply.server == self._server.id and (cluster.id or not has_cluster):
             return  # all machines may have the same seeds
-        if not greeting.server or not has_cluster:
+        if not hello_reply.server or not has_cluster:
             raise ConnectionError("that server belongs to no cluster yet")
-        own_address = await self._links.announcer.address_towards(greeting.server, address)
-        if greeting.leader is not None:  # otherwise the addresses that it stores may be outdated
-            cluster.learn(greeting.members)
-        for known, name in (cluster.names | {address: greeting.server}).items():
+        own_address = await self._links.announcer.own_address_seen_by(hello_reply.server, address)
+        if hello_reply.leader is not None:  # otherwise the addresses that it stores may be outdated
+            cluster.learn(hello_reply.members)
+        for known, name in (cluster.names | {address: hello_reply.server}).items():
             self._links.look_for(name, known)
-        async with self._adding:
+        async with self._add_member_lock:
             if not self._has_been_member:
                 await self._add_itself(seed, format_address(own_address))
                 self._has_been_member = True

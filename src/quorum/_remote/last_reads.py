@@ -12,7 +12,7 @@ ROWS_MIN: Final = 100
 
 ROWS_MAX: Final = 50_000
 BYTES_MAX: Final = 16 << 20
-"""The limits for all kept results, and for their encoded sizes. The oldest ones make room."""
+"""The limits for all kept results, and for their encoded sizes. The oldest are evicted first."""
 
 
 class LastRead(NamedTuple):

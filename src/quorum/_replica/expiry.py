@@ -31,12 +31,12 @@ async def expire_while_leading(
     cluster time in seconds.
     """
     with suppress(QuorumError):
-        seen = await server.wait_role_change()
+        announcement = await server.wait_role_change()
         while True:
             async with background_tasks() as nursery:
                 if server.is_leader:
                     nursery.start_soon(expire_on_time, server, next_expiry, tick)
-                seen = await server.wait_role_change(seen)
+                announcement = await server.wait_role_change(announcement)
 
 
 async def expire_on_time(
@@ -52,8 +52,8 @@ async def expire_on_time(
                 await server.wait_applied(server.applied_index + 1)
                 continue
         try:
-            began = trio.current_time()
-            offset = began - await tick()
+            started_at = trio.current_time()
+            offset = started_at - await tick()
         except (Indeterminate, Unavailable):
             pass
         except CommandFailed as error:

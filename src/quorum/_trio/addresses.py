@@ -16,47 +16,61 @@ from quorum.errors import QuorumError
 from quorum.net._announcer import Announcer
 
 POLL_SECONDS = 0.1
-"""Seconds between two looks at the configuration, while the server is behind or misses a voter."""
+"""Seconds between two checks of the configuration, while the server is behind or misses a voter."""
 
-SETTLED_POLL_SECONDS = 0.5
-"""The same at other times. Ten looks a second would double the CPU time of an idle follower."""
+STABLE_POLL_SECONDS = 0.5
+"""The same at other times. Ten checks a second would double the CPU time of an idle follower."""
 
 STORE_SECONDS_MAX = 2.0
 """Seconds after which a change of the address that has got no answer is given up, and repeated."""
 
 
-async def keep_address(loop: Loop, announcer: Announcer, nursery: trio.Nursery) -> None:
+async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.Nursery) -> None:
     """Announce this server's address to the members, and store it whenever it is new."""
     # An address is stored at most once in a term. Otherwise two servers that were started from
     # copies of one directory would overwrite each other's address for ever.
-    claimed: tuple[Term, str] | None = None
+    last_stored: tuple[Term, str] | None = None
     while True:
-        now = loop.core.statistics()
-        announcer.follow(now.members, now.members_index)
+        statistics = loop.core.statistics()
+        announcer.update_membership(statistics.members, statistics.members_index)
         # A cluster that stores no addresses gets them from elsewhere, as a registry does by gossip.
-        has_addresses = bool(now.members.addresses)
-        if (has_addresses or not now.members.everyone) and not (now.searching or now.removed):
-            announcer.call_members()
-        if has_addresses and now.leader is not None and now.caught_up:
+        has_addresses = bool(statistics.members.addresses)
+        if (has_addresses or not statistics.members.everyone) and not (
+            statistics.searching or statistics.removed
+        ):
+            announcer.dial_members()
+        if has_addresses and statistics.leader is not None and statistics.caught_up:
             announcer.probe_members(nursery)
-            if now.members.everyone == (now.id,):
-                announcer.probe_itself(nursery, now.server_id)
+            if statistics.members.everyone == (statistics.id,):
+                announcer.probe_itself(nursery, statistics.server_id)
             address = announcer.new_own_address()
-            if address and _may_store(now) and claimed != (now.term, address):
+            if (
+                address
+                and _may_store_address(statistics)
+                and last_stored != (statistics.term, address)
+            ):
                 with trio.move_on_after(STORE_SECONDS_MAX), suppress(QuorumError):
-                    await _store(loop, now, address)
-                    claimed = now.term, address
-        is_settled = now.leader is not None and now.caught_up and not announcer.unconnected_voters()
-        await trio.sleep(SETTLED_POLL_SECONDS if is_settled else POLL_SECONDS)
+                    await _store_address(loop, statistics, address)
+                    last_stored = statistics.term, address
+        is_stable = (
+            statistics.leader is not None
+            and statistics.caught_up
+            and not announcer.unconnected_voters()
+        )
+        await trio.sleep(STABLE_POLL_SECONDS if is_stable else POLL_SECONDS)
 
 
-def _may_store(now: Statistics) -> bool:
+def _may_store_address(statistics: Statistics) -> bool:
     """Return whether this data directory owns the server's name, and no change is under way."""
-    return (now.vote_counts or now.id in now.members.learners) and not now.members.joint
+    return (
+        statistics.vote_counts or statistics.id in statistics.members.learners
+    ) and not statistics.members.joint
 
 
-async def _store(loop: Loop, now: Statistics, address: str) -> None:
-    moved = evolve(now.members, addresses=[(now.id, address)])  # the leader keeps the others
-    await loop.pending.change(moved, now.members_index).wait()
+async def _store_address(loop: Loop, statistics: Statistics, address: str) -> None:
+    new_members = evolve(
+        statistics.members, addresses=[(statistics.id, address)]
+    )  # the leader keeps the others
+    await loop.pending.change(new_members, statistics.members_index).wait()
     text = "%(server)s has told the cluster that its address is now %(address)s"
-    log_event(INFO, "address_changed", text, server=now.id, address=address)
+    log_event(INFO, "address_changed", text, server=statistics.id, address=address)

@@ -47,7 +47,7 @@ from quorum.pending._futures import MakeError
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.storage._worker_thread import Job
 
-Order: TypeAlias = Apply | Restore | Snapshot
+MachineEffect: TypeAlias = Apply | Restore | Snapshot
 """The effects for the state machine."""
 
 SLOW_SECONDS = 0.1
@@ -64,14 +64,14 @@ An entry above the byte limit is a slice of its own. The bytes are limited too, 
 entry often contains many commands.
 """
 
-GATHER_SECONDS = 0.05
+BATCHING_SECONDS = 0.05
 """How long entries are collected for a state machine in a thread, while no caller waits for them.
 
 A follower then needs fewer calls to the thread, and the state machine fewer transactions.
 """
 
 
-class _Started(NamedTuple):
+class _RunningApply(NamedTuple):
     """A run that the state machine's thread is applying."""
 
     entries: Entries
@@ -110,14 +110,14 @@ class Applier:
         """The state machine has applied all entries up to this one."""
         self.has_state: bool = True
         """False from `discard_state` until the leader's snapshot is restored."""
-        self.is_settled: bool = True
+        self.matches_index: bool = True
         """False while the state machine is being changed and so does not match `index`."""
         self._recorder = recorder
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
-        self._gathering: trio.CancelScope | None = None
+        self._batching_scope: trio.CancelScope | None = None
         self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
-        self._is_caught_up, self._next_warning = is_caught_up, -inf
+        self._is_caught_up, self._next_warning_at = is_caught_up, -inf
         self.version: int = 1
         """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
@@ -125,71 +125,71 @@ class Applier:
         self._inbox = inbox
         self._snapshots = snapshots
         self._clock = trio.lowlevel.current_clock()
-        self._seconds = 0.0
+        self._apply_seconds = 0.0
         """The time spent applying commands since the last report to the snapshot schedule."""
         self._digests = digests
-        self._effects: deque[Order | _Started | _Pause | DigestTaker] = deque()
+        self._effects: deque[MachineEffect | _RunningApply | _Pause | DigestTaker] = deque()
         """The queued effects, oldest first.
 
         A `DigestTaker` in the queue means "take a digest now".
         """
         self._has_effects = trio.Event()
-        self._watchers: list[tuple[Index, int, Waiter]] = []
+        self._index_waiters: list[tuple[Index, int, Waiter]] = []
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
-        self._watcher_numbers = count()
+        self._waiter_ids = count()
 
-    def perform(self, order: Order) -> Sequence[EntriesApplied]:
+    def perform(self, effect: MachineEffect) -> Sequence[EntriesApplied]:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         if (
             self._effects
             or not self.has_state
-            or (self._is_threaded and not self._is_awaited)
-            or type(order) is not Apply
-            or not _is_one_slice(order.entries)
-            or (self._digests and self._digests.due_after(order.entries))
+            or (self._is_threaded and not self._has_waiters)
+            or type(effect) is not Apply
+            or not _is_one_slice(effect.entries)
+            or (self._digests and self._digests.due_after(effect.entries))
         ):
-            self._enqueue(order)
+            self._enqueue(effect)
             return ()
         try:
-            return self._apply_at_once(order.entries)
+            return self._apply_inline(effect.entries)
         except UnreadableCall as error:
             self._on_unreadable_call(error)
             return ()
 
-    def _apply_at_once(self, entries: Entries) -> Sequence[EntriesApplied]:
-        self._begin_change()
+    def _apply_inline(self, entries: Entries) -> Sequence[EntriesApplied]:
+        self._begin_state_change()
         if self._host.thread is None:
-            results = self._results(entries)
+            results = self._apply_entries(entries)
         else:
-            job = self._host.thread.start(partial(self._apply_in_place, entries))
+            job = self._host.thread.start(partial(self._apply_on_host, entries))
             if not job.ends_within(SHORT_SECONDS):
-                self._enqueue(_Started(entries, job))
+                self._enqueue(_RunningApply(entries, job))
                 return ()
             results = job.result_now()
-        self._report(entries, results)
+        self._record_applied(entries, results)
         return (EntriesApplied(self.index),)
 
-    def hurry(self) -> None:
+    def flush_batch(self) -> None:
         """Apply the entries that are being collected now, because a caller may need them."""
-        if self._gathering is not None:
-            self._gathering.cancel()
+        if self._batching_scope is not None:
+            self._batching_scope.cancel()
 
     @property
-    def _is_awaited(self) -> bool:
-        return bool(len(self._pending) or self._watchers)
+    def _has_waiters(self) -> bool:
+        return bool(len(self._pending) or self._index_waiters)
 
-    def _enqueue(self, order: Order | _Started | _Pause) -> None:
+    def _enqueue(self, effect: MachineEffect | _RunningApply | _Pause) -> None:
         """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
         effects = self._effects
-        under_way = 1 if self._gathering is None else 0
-        if self._is_threaded and len(effects) > under_way:
-            match effects[-1], order:
+        in_progress = 1 if self._batching_scope is None else 0
+        if self._is_threaded and len(effects) > in_progress:
+            match effects[-1], effect:
                 case Apply(first), Apply(second) if _is_one_slice(first):
                     effects.pop()
-                    order = Apply(_joined(first, second))
-        effects.append(order)
-        if self._gathering is not None and not self._has_room():
-            self.hurry()
+                    effect = Apply(_concatenate(first, second))
+        effects.append(effect)
+        if self._batching_scope is not None and not self._batch_has_capacity():
+            self.flush_batch()
         self._has_effects.set()
 
     async def resume(self, mark: SnapshotMark) -> None:
@@ -199,13 +199,15 @@ class Applier:
         if self._digests is not None:
             self._digests.restored(mark)
 
-    async def replay(self, found: Recovered) -> None:
+    async def replay(self, recovered: Recovered) -> None:
         """Restore a storage's snapshot, and apply its whole log, committed or not."""
-        if kept := self._host.mark_in(found):
-            await self.resume(kept)
-        elif found.mark.index:
-            await self._restore(found.mark)
-        await self._apply_slices(found.entries.slice(self.index + 1, found.entries.last + 1))
+        if on_disk_mark := self._host.applied_mark(recovered):
+            await self.resume(on_disk_mark)
+        elif recovered.mark.index:
+            await self._restore(recovered.mark)
+        await self._apply_slices(
+            recovered.entries.slice(self.index + 1, recovered.entries.last + 1)
+        )
 
     async def restore(self, mark: SnapshotMark) -> None:
         """Before the server starts: restore the storage's current snapshot, if it has one."""
@@ -245,23 +247,23 @@ class Applier:
         if self.index >= index:
             await trio.lowlevel.checkpoint()
             return
-        watcher = (index, next(self._watcher_numbers), Waiter())
-        insort(self._watchers, watcher)
-        self.hurry()
+        index_waiter = (index, next(self._waiter_ids), Waiter())
+        insort(self._index_waiters, index_waiter)
+        self.flush_batch()
         try:
-            await watcher[2].wait()
+            await index_waiter[2].wait()
         except trio.Cancelled:
-            at = bisect_left(self._watchers, watcher)
+            at = bisect_left(self._index_waiters, index_waiter)
             # The watcher is already gone if its entry was applied meanwhile.
-            if watcher in self._watchers[at : at + 1]:
-                del self._watchers[at]
+            if index_waiter in self._index_waiters[at : at + 1]:
+                del self._index_waiters[at]
             raise
 
     def close(self, error: MakeError) -> None:
         """Fail all callers of `wait` with this error: nothing more will be applied."""
-        for _, _, waiter in self._watchers:
+        for _, _, waiter in self._index_waiters:
             waiter.fail(error())
-        self._watchers.clear()
+        self._index_waiters.clear()
         for effect in self._effects:
             if isinstance(effect, _Pause):
                 effect.begun.set()
@@ -271,10 +273,10 @@ class Applier:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._snapshots.schedule.run)
             if self._digests is not None:
-                self._digests.start(nursery, partial(self._order_digest, self._digests))
+                self._digests.start(nursery, partial(self._enqueue_digest, self._digests))
             while True:
                 await self._has_effects.wait()
-                await self._gather()
+                await self._wait_for_batch()
                 while self._effects:
                     try:
                         await self._perform_oldest(nursery)
@@ -291,11 +293,11 @@ class Applier:
                 self._snapshots.skip(mark)
             case Apply(entries):
                 await self._apply_slices(entries)
-            case _Started(entries, job):
-                self._report(entries, await job.result())
+            case _RunningApply(entries, job):
+                self._record_applied(entries, await job.result())
                 self._inbox.put(EntriesApplied(self.index))
             case Restore(mark):
-                await self._install(mark)
+                await self._install_snapshot(mark)
             case Snapshot(mark):
                 if self._recorder is not None:
                     self._recorder.snapshot_begun()
@@ -306,19 +308,19 @@ class Applier:
             case DigestTaker() as digests:
                 await digests.take()
 
-    async def _gather(self) -> None:
+    async def _wait_for_batch(self) -> None:
         """Wait for more entries, if a thread is to get a short run that nobody waits for."""
-        if self._is_threaded and not self._is_awaited and self._has_room():
-            with trio.move_on_after(GATHER_SECONDS) as self._gathering:
+        if self._is_threaded and not self._has_waiters and self._batch_has_capacity():
+            with trio.move_on_after(BATCHING_SECONDS) as self._batching_scope:
                 await trio.sleep_forever()
-            self._gathering = None
+            self._batching_scope = None
 
-    def _has_room(self) -> bool:
+    def _batch_has_capacity(self) -> bool:
         """Return whether more entries can be gathered: the queue is one run of at most a slice."""
         first = self._effects[0]
         return len(self._effects) == 1 and type(first) is Apply and _is_one_slice(first.entries)
 
-    def _order_digest(self, digests: DigestTaker) -> None:
+    def _enqueue_digest(self, digests: DigestTaker) -> None:
         if not self._effects:
             self._effects.append(digests)
             self._has_effects.set()
@@ -338,30 +340,30 @@ class Applier:
             await self._apply(entries)
 
     async def _apply(self, entries: Entries) -> None:
-        self._begin_change()
-        apply = partial(self._apply_in_place, entries)
-        self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
+        self._begin_state_change()
+        apply = partial(self._apply_on_host, entries)
+        self._record_applied(entries, await self._host.call(apply, is_awaited=self._has_waiters))
 
-    def _begin_change(self) -> None:
+    def _begin_state_change(self) -> None:
         if self._recorder is not None:
             self._recorder.take_deferred_digest()
-        self.is_settled = False
+        self.matches_index = False
 
-    def _apply_in_place(self, entries: Entries) -> Sequence[Any]:
+    def _apply_on_host(self, entries: Entries) -> Sequence[Any]:
         """Apply entries, and update `host.index`. Call this in the thread of the state machine."""
-        results = self._results(entries)
+        results = self._apply_entries(entries)
         self._host.index = entries.last
         return results
 
-    def _report(self, entries: Entries, results: Sequence[Any]) -> None:
+    def _record_applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Record that these entries are applied, and give the results to the waiting callers."""
-        self.index, self.is_settled = entries.last, True
-        self._snapshots.schedule.applied(entries.last, len(results), self._seconds)
-        self._seconds = 0.0
+        self.index, self.matches_index = entries.last, True
+        self._snapshots.schedule.applied(entries.last, len(results), self._apply_seconds)
+        self._apply_seconds = 0.0
         if self._digests is not None:
             self._digests.applied(entries, results)
         if self._recorder is not None:
-            self._recorder.applied(entries, is_awaited=self._is_awaited)
+            self._recorder.applied(entries, is_awaited=self._has_waiters)
         if self._host.observer is not None:
             self._host.observer.applied(self._machine, entries, results)
         self._pending.applied(entries, results)
@@ -369,9 +371,9 @@ class Applier:
             for index, payload in entries.of_kind(Kind.MEMBERS):
                 if not Members.from_bytes(payload).joint:
                     self._pending.configured(index)
-        self._wake_watchers()
+        self._wake_index_waiters()
 
-    def _results(self, entries: Entries) -> Sequence[Any]:
+    def _apply_entries(self, entries: Entries) -> Sequence[Any]:
         """Apply entries, and return one result for each.
 
         Entries that are not commands give None.
@@ -395,10 +397,10 @@ class Applier:
         return results
 
     def _switch_version(self, version: int, index: Index, stamp: int) -> None:
-        began = self._clock.current_time()
+        started_at = self._clock.current_time()
         try:
             switch_version(self._machine, self.version, version, index, stamp)
-            self._seconds += self._clock.current_time() - began
+            self._apply_seconds += self._clock.current_time() - started_at
             self._host.sync(index)
             self.version = version
         except MachineFailed:
@@ -410,8 +412,8 @@ class Applier:
             ) from error
 
     def _apply_commands(self, run: Entries) -> Sequence[Any]:
-        began = perf_counter()  # not trio's clock: it stands still in simulations
-        began_by_trio = self._clock.current_time()
+        started_at = perf_counter()  # not trio's clock: it stands still in simulations
+        trio_started_at = self._clock.current_time()
         try:
             # This may run in a caller's task, whose context variables must not reach the machine.
             results = Context().run(self._machine.apply, run)
@@ -430,18 +432,18 @@ class Applier:
                 f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
                 f"restart it"
             )
-        self._seconds += self._clock.current_time() - began_by_trio
-        seconds = perf_counter() - began
+        self._apply_seconds += self._clock.current_time() - trio_started_at
+        seconds = perf_counter() - started_at
         if seconds > SLOW_SECONDS and not self._is_threaded:
-            self._warn_of_slow_run(run, seconds)
+            self._warn_of_slow_apply(run, seconds)
         return results
 
-    def _warn_of_slow_run(self, run: Entries, seconds: float) -> None:
+    def _warn_of_slow_apply(self, run: Entries, seconds: float) -> None:
         """Stay silent during a catch-up, whose runs are long even if each command is quick."""
         now = self._clock.current_time()
-        if now < self._next_warning or not self._is_caught_up():
+        if now < self._next_warning_at or not self._is_caught_up():
             return
-        self._next_warning = now + SLOW_WARNING_SECONDS
+        self._next_warning_at = now + SLOW_WARNING_SECONDS
         log_event(
             WARNING,
             "slow_apply",
@@ -459,13 +461,13 @@ class Applier:
             await self._host.call(partial(resume_version, self._machine, mark.version, mark.index))
             self.version = mark.version
 
-    async def _install(self, mark: SnapshotMark) -> None:
+    async def _install_snapshot(self, mark: SnapshotMark) -> None:
         """Perform a `Restore`, once the log has durably adopted the snapshot if that matters.
 
         A state machine on disk, and the record of applied entries, have files of their own. After a
         crash, those files must not be ahead of the log.
         """
-        is_repair = not self.has_state or (self._recorder and self._recorder.difference)
+        is_repair = not self.has_state or (self._recorder and self._recorder.divergence)
         if self._wait_durable and (self._host.directory is not None or is_repair):
             await self._wait_durable(mark)
         await self._restore(mark)
@@ -473,7 +475,7 @@ class Applier:
             await self._recorder.begin()
 
     async def _restore(self, mark: SnapshotMark) -> None:
-        self._begin_change()
+        self._begin_state_change()
         is_on_disk = self._host.directory is not None
         await self._resume_version(mark)
         try:
@@ -484,9 +486,9 @@ class Applier:
             raise
         try:
             await self._host.check_restorable(mark, snapshot)
-            began = trio.current_time()
-            await self._put_in_place(mark, snapshot)
-            self._snapshots.schedule.restored(trio.current_time() - began)
+            started_at = trio.current_time()
+            await self._load_snapshot(mark, snapshot)
+            self._snapshots.schedule.restored(trio.current_time() - started_at)
         except (StorageError, MachineFailed):
             raise
         except Exception as error:
@@ -504,7 +506,7 @@ class Applier:
         self._pending.skipped(mark.index, mark.term)
         if not mark.members.joint:
             self._pending.configured(mark.index)
-        self.index, self.has_state, self.is_settled = mark.index, True, True
+        self.index, self.has_state, self.matches_index = mark.index, True, True
         if self._digests is not None:
             self._digests.restored(mark)
         if self._recorder is not None:
@@ -512,40 +514,40 @@ class Applier:
         if self._host.observer is not None:
             self._host.observer.restored(self._machine, mark.index)
         self._inbox.put(EntriesApplied(mark.index))
-        self._wake_watchers()
+        self._wake_index_waiters()
 
-    async def _put_in_place(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
+    async def _load_snapshot(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
         def chunks() -> Iterator[bytes]:
             for offset in range(0, snapshot.size, CHUNK_BYTES):
                 yield trio.from_thread.run(snapshot.read, offset, CHUNK_BYTES)
 
         def finish() -> None:
-            put_in_place()
+            install_state()
             self._host.sync(mark.index)
 
         machine = self._machine
         if type(machine).restore_chunks is not StateMachine.restore_chunks:
-            put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
+            install_state = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
         else:  # the machine decodes nothing in advance, so a thread would not help
-            put_in_place = partial(machine.restore, await snapshot.read(0, snapshot.size))
+            install_state = partial(machine.restore, await snapshot.read(0, snapshot.size))
         await self._host.call(finish)
 
     def _skip_to_next_restore(self) -> bool:
         """Drop the effects between the current `Restore` and the next one, if there is one."""
-        orders = self._effects
-        if sum(isinstance(order, Restore) for order in orders) <= 1:
+        effects = self._effects
+        if sum(isinstance(effect, Restore) for effect in effects) <= 1:
             return False
-        while not isinstance(skipped := orders[1], Restore):
-            del orders[1]
+        while not isinstance(skipped := effects[1], Restore):
+            del effects[1]
             if isinstance(skipped, Snapshot):
                 self._snapshots.skip(skipped.mark)
             elif isinstance(skipped, _Pause):
-                orders.append(skipped)
+                effects.append(skipped)
         return True
 
-    def _wake_watchers(self) -> None:
-        while self._watchers and self._watchers[0][0] <= self.index:
-            self._watchers.pop(0)[2].settle(self.index)
+    def _wake_index_waiters(self) -> None:
+        while self._index_waiters and self._index_waiters[0][0] <= self.index:
+            self._index_waiters.pop(0)[2].settle(self.index)
 
 
 def _slices(entries: Entries) -> Iterator[Entries]:
@@ -565,7 +567,7 @@ def _slice_end(entries: Entries, start: int) -> int:
     return start + max(1, bisect_right(list(sizes), SLICE_BYTES_MAX))
 
 
-def _joined(first: Entries, second: Entries) -> Entries:
+def _concatenate(first: Entries, second: Entries) -> Entries:
     return Entries(
         first.first,
         (*first.terms, *second.terms),

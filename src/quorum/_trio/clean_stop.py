@@ -26,22 +26,24 @@ The journal cannot interrupt a write of the snapshot that hangs in the operating
 """
 
 
-async def save_state(loop: Loop, stored: SnapshotMark) -> None:
-    """Replace the log of a stopped loop by a snapshot, unless the `stored` one is still current.
+async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
+    """Replace the log of a stopped loop by a snapshot, unless the stored one is still current.
 
     If that fails, the next start is the same as after a crash, so the error is only logged.
     """
     recorder, statistics = loop.recorder, loop.core.statistics()
     if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
         return
-    if loop.core.is_outvoted:
+    if loop.core.is_diverged:
         return  # a wrong state must not replace the log
     index = loop.applier.index
-    if not (loop.applier.is_settled and statistics.snapshot_index <= index <= statistics.durable):
+    if not (
+        loop.applier.matches_index and statistics.snapshot_index <= index <= statistics.durable
+    ):
         return  # the stop has interrupted a command, or the installation of the leader's snapshot
-    if loop.led_term and (index >= statistics.commit or _answers_alone(statistics)):
+    if loop.led_term and (index >= statistics.commit or _is_only_serving_member(statistics)):
         recorder.write(led_term=loop.led_term)
-    if index == stored.index:
+    if index == stored_mark.index:
         return
     try:
         await _replace_log(loop, loop.core.mark_at(index), await _snapshot(loop))
@@ -57,16 +59,16 @@ async def save_state(loop: Loop, stored: SnapshotMark) -> None:
         )
 
 
-def _answers_alone(statistics: Statistics) -> bool:
-    """Return whether this server is the only voter, or all other members are outvoted."""
+def _is_only_serving_member(statistics: Statistics) -> bool:
+    """Return whether this server is the only voter, or all other members have diverged."""
     members = statistics.members
-    answering = set(members.everyone).difference(statistics.outvoted)
-    return members.voters == (statistics.id,) or answering == {statistics.id}
+    serving = set(members.everyone).difference(statistics.diverged)
+    return members.voters == (statistics.id,) or serving == {statistics.id}
 
 
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:
     # In a tie no snapshot is sent, so a server that is behind needs our log to catch up.
-    base = loop.core.snapshot_mark if loop.core.statistics().difference else mark
+    base = loop.core.snapshot_mark if loop.core.statistics().divergence else mark
     with trio.move_on_after(SAVE_SECONDS_MAX):
         await loop.storage.save_snapshot(mark, data)
         (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log

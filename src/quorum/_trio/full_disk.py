@@ -19,7 +19,7 @@ from pathlib import Path
 import trio
 
 from quorum._config import Config
-from quorum._core.events import RoomChanged
+from quorum._core.events import DiskFullChanged
 from quorum._core.raft import Raft
 from quorum._log import log_event
 from quorum._trio.applier import Applier
@@ -29,7 +29,7 @@ from quorum.errors import DiskFull, ProposalError, SnapshotFailed
 from quorum.storage import COMPACTIONS_MAX
 
 POLL_SECONDS = 1.0
-"""A server without room looks this often whether there is some."""
+"""The interval at which a server with a full disk checks for free space."""
 
 FREED_BYTES_MIN = 1 << 20
 """When so much space has become free, the next snapshot is tried at once."""
@@ -39,7 +39,7 @@ RETRY_SECONDS = 60.0
 
 
 class FullDisk:
-    """Makes room for the writes of one server, or refuses commands until there is some."""
+    """Reclaims disk space for a server's writes, or refuses commands while the disk is full."""
 
     def __init__(
         self,
@@ -49,23 +49,23 @@ class FullDisk:
         inbox: Inbox,
         config: Config,
         *,
-        refuses: bool,
+        refuses_commands: bool,
     ) -> None:
-        """`refuses` is false for an on-disk state machine, which knows what needs disk space."""
+        """`refuses_commands` is false for an on-disk state machine, which decides for itself."""
         self._core, self._applier, self._snapshots, self._inbox = core, applier, snapshots, inbox
-        self._config, self._refuses = config, refuses
-        self._ran_out = trio.Event()
+        self._config, self._refuses_commands = config, refuses_commands
+        self._disk_filled = trio.Event()
 
-    async def make_room(self, full: DiskFull, failures: int) -> None:
+    async def reclaim_space(self, error: DiskFull, failures: int) -> None:
         """Return when a write that has failed `failures` times is worth retrying."""
         if failures <= COMPACTIONS_MAX:
             await self._compact_log()
         elif failures == COMPACTIONS_MAX + 1:
             text = "%(server)s cannot make room: %(error)s"
-            log_event(ERROR, "no_room", text, server=self._core.statistics().id, error=str(full))
-            if self._refuses:
-                self._inbox.put(RoomChanged(is_full=True))
-                self._ran_out.set()
+            log_event(ERROR, "no_room", text, server=self._core.statistics().id, error=str(error))
+            if self._refuses_commands:
+                self._inbox.put(DiskFullChanged(is_full=True))
+                self._disk_filled.set()
         else:
             await trio.sleep(POLL_SECONDS)
 
@@ -89,27 +89,29 @@ class FullDisk:
         if self._applier.index and await self._try_snapshot():
             await trio.sleep(config.heartbeat)  # the core orders the trim in the loop's next turn
 
-    async def run(self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]) -> None:
+    async def run(
+        self, folder: Path | None, transfer_leadership: Callable[[], Awaitable[None]]
+    ) -> None:
         """Accept commands again once a snapshot fits. `folder` locates the real disk, if any."""
         while True:
-            await self._ran_out.wait()
+            await self._disk_filled.wait()
             with trio.move_on_after(RETRY_SECONDS):
-                await self._wait_for_space(folder, hand_over)
+                await self._wait_for_space(folder, transfer_leadership)
             if await self._try_snapshot():
-                self._ran_out = trio.Event()
-                self._inbox.put(RoomChanged(is_full=False))
+                self._disk_filled = trio.Event()
+                self._inbox.put(DiskFullChanged(is_full=False))
 
     async def _wait_for_space(
-        self, folder: Path | None, hand_over: Callable[[], Awaitable[None]]
+        self, folder: Path | None, transfer_leadership: Callable[[], Awaitable[None]]
     ) -> None:
         """Return when space has become free. Meanwhile try once to let another server lead."""
-        least, has_tried = await _free_bytes(folder), False
-        while (free := await _free_bytes(folder)) < least + FREED_BYTES_MIN:
-            least = min(least, free)
-            if self._core.statistics().match and not has_tried:
-                has_tried = True
+        free_min, has_tried_transfer = await _free_bytes(folder), False
+        while (free := await _free_bytes(folder)) < free_min + FREED_BYTES_MIN:
+            free_min = min(free_min, free)
+            if self._core.statistics().match and not has_tried_transfer:
+                has_tried_transfer = True
                 with suppress(ProposalError):
-                    await hand_over()
+                    await transfer_leadership()
             await trio.sleep(POLL_SECONDS)
 
     async def _try_snapshot(self) -> bool:

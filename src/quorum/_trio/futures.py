@@ -30,8 +30,8 @@ class Waiter(Future):
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
-        if self._early is not None:
-            return _after_checkpoint(self._early)
+        if self._early_outcome is not None:
+            return _after_checkpoint(self._early_outcome)
         self._task = task = current_task()
         task.custom_sleep_data = self
         # `wait` is not a coroutine itself, because that would make each request 5 % slower.
@@ -47,13 +47,13 @@ class Waiter(Future):
         elif self._callback is not None:
             self._callback(result)
         else:
-            self._early = result
+            self._early_outcome = result
 
 
 class SharedWaiter(SharedFuture):
     """One result for several tasks. That is cheaper than a `Waiter` for each task."""
 
-    _early: Any = None
+    _early_outcome: Any = None
     """The outcome, kept for a caller whose request ended before it called `wait`."""
 
     def __init__(self) -> None:
@@ -61,8 +61,8 @@ class SharedWaiter(SharedFuture):
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
-        if self._early is not None:
-            return _after_checkpoint(self._early)
+        if self._early_outcome is not None:
+            return _after_checkpoint(self._early_outcome)
         task = current_task()
         task.custom_sleep_data = self
         self._tasks.append(task)
@@ -71,7 +71,7 @@ class SharedWaiter(SharedFuture):
     def settle(self, result: object) -> None:
         """Deliver this result to all callers."""
         SharedFuture.settle(self, result)
-        self._early = shared = self._result
+        self._early_outcome = shared = self._result
         for task in self._tasks:
             # Skip a task that a cancellation has already woken.
             if task.custom_sleep_data is self:
@@ -80,7 +80,7 @@ class SharedWaiter(SharedFuture):
     def fail(self, error: MakeError) -> None:
         """Fail all callers with this error."""
         SharedFuture.fail(self, error)
-        self._early = outcome.Error(error())
+        self._early_outcome = outcome.Error(error())
         for task in self._tasks:
             if task.custom_sleep_data is self:
                 reschedule(task, outcome.Error(error()))

@@ -28,10 +28,10 @@ class Inbox:
         self._events: list[Event] = []
         self.has_work: bool = False
         """True if there are events, or other work, that the loop has not taken yet."""
-        self._taker: trio.lowlevel.Task | None = None
+        self._waiting_task: trio.lowlevel.Task | None = None
         self._deadline = inf
         self._alarm = trio.CancelScope()
-        self._armed = inf
+        self._alarm_deadline = inf
         """The deadline of `_alarm`. It is never later than `_deadline`."""
 
     def put(self, event: Event) -> None:
@@ -47,9 +47,9 @@ class Inbox:
     def wake(self) -> None:
         """Wake the loop, for events in this queue or for requests in `quorum.pending`."""
         self.has_work = True
-        if self._taker is not None:
-            trio.lowlevel.reschedule(self._taker, NO_RESULT)
-            self._taker = None
+        if self._waiting_task is not None:
+            trio.lowlevel.reschedule(self._waiting_task, NO_RESULT)
+            self._waiting_task = None
 
     async def wait(self) -> None:
         """Sleep until there is work, or the deadline has come.
@@ -59,20 +59,23 @@ class Inbox:
         if self.has_work:
             await trio.lowlevel.checkpoint()
         else:
-            self._taker = trio.lowlevel.current_task()
+            self._waiting_task = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def set_alarm(self, deadline: float, now: float) -> None:
         """Replace the time, on trio's clock, at which `run` wakes the loop."""
         self._deadline = deadline
-        if deadline < self._armed or self._armed - now < deadline - self._armed:
-            self._alarm.deadline = self._armed = deadline
+        if (
+            deadline < self._alarm_deadline
+            or self._alarm_deadline - now < deadline - self._alarm_deadline
+        ):
+            self._alarm.deadline = self._alarm_deadline = deadline
 
     async def run(self) -> None:
         """Wake the loop at its deadlines, until cancelled."""
         while True:
-            self._armed = self._deadline
-            with trio.CancelScope(deadline=self._armed) as self._alarm:
+            self._alarm_deadline = self._deadline
+            with trio.CancelScope(deadline=self._alarm_deadline) as self._alarm:
                 await trio.sleep_forever()
             if self._deadline <= trio.current_time():
                 self._deadline = inf
@@ -85,5 +88,5 @@ class Inbox:
         return events
 
     def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._taker = None
+        self._waiting_task = None
         return trio.lowlevel.Abort.SUCCEEDED

@@ -28,8 +28,8 @@ class LeaseReads:
         self._core = core
         self._clock = trio.lowlevel.current_clock()
         self._index: Index = 0
-        self._until = -inf
-        self._reads = 0
+        self._valid_until = -inf
+        self._read_count = 0
         self._closed = False
         self.publish: Callable[[float], None] | None = None
         """See `Server.publish_lease`."""
@@ -37,21 +37,21 @@ class LeaseReads:
     def read(self) -> Index | None:
         """Return the read's index, or None if the read must go through the core."""
         now = self._clock.current_time()
-        if self._reads == 0 and not self._closed:
+        if self._read_count == 0 and not self._closed:
             self._index, lease_end = self._core.leased_index()
-            self._until = min(lease_end, now + SECONDS_MAX)
-        self._reads += 1
-        return self._index if now < self._until and self._reads <= READS_MAX else None
+            self._valid_until = min(lease_end, now + SECONDS_MAX)
+        self._read_count += 1
+        return self._index if now < self._valid_until and self._read_count <= READS_MAX else None
 
     def stepped(self) -> None:
         """Discard the cached answer, renew the budget and publish the lease, after each step."""
-        self._reads = 0
+        self._read_count = 0
         if self.publish is not None:
             self.publish(self._core.leased_index()[1])
 
     def close(self) -> None:
         """Stop serving reads, because the server is shutting down."""
-        self._closed, self._until = True, -inf
+        self._closed, self._valid_until = True, -inf
         publish, self.publish = self.publish, None
         if publish is not None:
             publish(-inf)

@@ -33,16 +33,16 @@ from quorum._core.effects import (
     Trim,
 )
 from quorum._core.events import (
+    ChunkReceived,
     Event,
     LocalPause,
-    PartReceived,
     PeerStopped,
     Received,
     SearchEnded,
     SnapshotArrived,
     StateDiscarded,
 )
-from quorum._core.extensions.comparison import VERDICTS
+from quorum._core.extensions.comparison import DIVERGENCE_EVENTS
 from quorum._core.extensions.schemas import SCHEMAS_CHANGED
 from quorum._core.messages import (
     Entries,
@@ -56,13 +56,13 @@ from quorum._core.messages import (
     Term,
 )
 from quorum._core.raft import Raft
-from quorum._core.snapshots import turn_of
+from quorum._core.snapshots import stagger_position
 from quorum._log import log_event
 from quorum._machine.command_code import CommandCode, UnreadableCall
 from quorum._machine.state_machine import SnapshotData
-from quorum._trio.applier import Applier, Order
+from quorum._trio.applier import Applier, MachineEffect
 from quorum._trio.counters import Counters
-from quorum._trio.digest_taker import DigestTaker, Trial
+from quorum._trio.digest_taker import DigestTaker, SnapshotCheck
 from quorum._trio.full_disk import FullDisk
 from quorum._trio.futures import PendingTasks
 from quorum._trio.inbox import Inbox
@@ -83,7 +83,7 @@ DURABLE_POLL_SECONDS = 0.01
 """Seconds between two checks whether the log has durably adopted the leader's snapshot."""
 
 SEARCH_TIMEOUTS = 3
-"""Election timeouts for which a founder with an empty log listens for its former cluster.
+"""Election timeouts for which an initial voter with an empty log listens for its former cluster.
 
 A leader calls it at each heartbeat, and a voter without a leader within two election timeouts.
 """
@@ -91,7 +91,7 @@ A leader calls it at each heartbeat, and a voter without a leader within two ele
 STEPS_PER_TIMEOUT = 4
 """The core steps at least this often in an election timeout, so that a late step shows a pause."""
 
-ORDER_TIMEOUTS = 6
+DIGEST_REQUEST_TIMEOUTS = 6
 """Election timeouts for which a server that has caught up expects the leader to order a digest.
 
 A periodic one would only delay that. The limit keeps it from waiting for ever.
@@ -131,28 +131,33 @@ class Loop:
         self.announcement: trio.Event = trio.Event()
         """An event that is set, and then replaced, at each new announcement."""
         self.verdict: trio.Event = trio.Event()
-        """Set when this server is outvoted, and when that ends (see `difference_keeper`)."""
+        """Set when this server has diverged, and when that ends (see `divergence`)."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
         self.state_discarded: trio.Event = trio.Event()
         self.failure_without_state: MachineFailed | None = None
-        """See `take_leaders_state`."""
+        """See `request_leader_snapshot`."""
         self.led_term: Term = 0
         """The last term in which this server has led since it started."""
         self.is_closed: bool = False
         self._scopes: list[trio.CancelScope] = []
         self._is_shielded = False
-        self._idle = False
+        self._is_idle = False
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
-        self._last_behind = self._now()
-        self._step_due = inf
+        self._last_lagging_at = self._now()
+        self._next_step_deadline = inf
         """If the next step comes later than this, the delay was a pause of this server."""
         self._last_leader: NodeId | None = None
         self.full_disk: FullDisk = FullDisk(
-            core, self.applier, self.snapshots, self.inbox, config, refuses=host.directory is None
+            core,
+            self.applier,
+            self.snapshots,
+            self.inbox,
+            config,
+            refuses_commands=host.directory is None,
         )
-        self._writer = StorageWriter(storage, self._deliver, self.full_disk.make_room)
+        self._writer = StorageWriter(storage, self._deliver, self.full_disk.reclaim_space)
         self._sender = SnapshotSender(
             self.id,
             storage,
@@ -180,7 +185,12 @@ class Loop:
                 self.recorder = Recorder(code, storage, digests, self.core)
                 digests.on_digest = self.recorder.digested
         self.snapshots: SnapshotTaker = SnapshotTaker(
-            host, storage, offloader, self.inbox, self.counters, turn=self._snapshot_turn
+            host,
+            storage,
+            offloader,
+            self.inbox,
+            self.counters,
+            stagger_rank=self._snapshot_stagger_rank,
         )
         self.applier: Applier = Applier(
             host,
@@ -195,19 +205,19 @@ class Loop:
             is_caught_up=lambda: self.core.statistics().caught_up,
         )
 
-    def try_snapshots(self, digest_with_trial: Callable[[Any], SnapshotData]) -> None:
-        """Make each digest also show whether the state can be saved; see `Trial`."""
+    def enable_snapshot_check(self, digest_with_check: Callable[[Any], SnapshotData]) -> None:
+        """Make each digest also show whether the state can be saved; see `SnapshotCheck`."""
         if self.digests is not None:
-            self.digests.trial = Trial(digest_with_trial, self.snapshots.request)
+            self.digests.snapshot_check = SnapshotCheck(digest_with_check, self.snapshots.request)
 
     def on_unreadable_call(self, error: UnreadableCall) -> None:
-        """Take the leader's state, or else raise the error."""
+        """Request the leader's snapshot, or else raise the error."""
         # A state that differs must be backed up or chosen, so it is never just discarded.
-        if self.recorder is None or self.recorder.difference is not None:
+        if self.recorder is None or self.recorder.divergence is not None:
             raise error
-        self.take_leaders_state(str(error), error)
+        self.request_leader_snapshot(str(error), error)
 
-    def take_leaders_state(self, problem: str, failure: MachineFailed) -> None:
+    def request_leader_snapshot(self, problem: str, failure: MachineFailed) -> None:
         """Discard the state. The server stops with `failure` if no other one can replace it."""
         if self.core.statistics().members.voters == (self.id,):
             raise failure
@@ -223,12 +233,12 @@ class Loop:
     async def start(self, nursery: trio.Nursery, *, stop: Callable[[], None]) -> None:
         """Start all parts; call `stop` when one of them fails."""
         self._nursery, self._stop = nursery, stop
-        self._learn(self.core.statistics().members)
+        self._register_addresses(self.core.statistics().members)
         self.nursery = nursery
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
             nursery.start_soon(self.supervise, part)
-        nursery.start_soon(self.supervise, self._search)
+        nursery.start_soon(self.supervise, self._discover_cluster)
         if self.recorder is not None:
             nursery.start_soon(self.supervise, self.recorder.keep_synced)
             nursery.start_soon(self.supervise, self.recorder.digest_after_answers)
@@ -244,7 +254,7 @@ class Loop:
 
     def close(self, error: MakeError) -> None:
         """Stop the loop, and fail all pending and future requests."""
-        self.is_closed, self._idle = True, False
+        self.is_closed, self._is_idle = True, False
         self.shield(is_on=False)
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
         self.pending.close(error)
@@ -264,14 +274,14 @@ class Loop:
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
         await self.supervise(lambda: self.links.run(self, task_status=task_status))
 
-    async def _search(self) -> None:
+    async def _discover_cluster(self) -> None:
         """Look for an existing cluster, if this server could bootstrap one."""
         statistics = self.core.statistics()
-        founders = statistics.members.voters
-        if not founders or statistics.last_index > 0:
+        initial_voters = statistics.members.voters
+        if not initial_voters or statistics.last_index > 0:
             return
         if isinstance(self.links, FindsCluster):
-            self.inbox.put(SearchEnded(*await self.links.find_cluster(founders) or ()))
+            self.inbox.put(SearchEnded(*await self.links.find_cluster(initial_voters) or ()))
         else:  # the core notices any message of a cluster meanwhile
             await trio.sleep(SEARCH_TIMEOUTS * self.config.election_timeout)
             self.inbox.put(SearchEnded())
@@ -300,7 +310,7 @@ class Loop:
     async def _run(self) -> None:
         inbox, pending = self.inbox, self.pending
         while self.failure is None:
-            self._turn([*inbox.take(), *pending.gather()])
+            self._step_core([*inbox.take(), *pending.gather()])
             await inbox.wait()
             if pending.deadline <= self._now():
                 pending.expire(self._now())
@@ -308,13 +318,13 @@ class Loop:
     def _needs_digests(self) -> bool:
         statistics = self.core.statistics()
         if not statistics.caught_up:
-            self._last_behind = self._now()
-        patience = ORDER_TIMEOUTS * self.config.election_timeout
-        if statistics.awaits_agreement and self._now() < self._last_behind + patience:
+            self._last_lagging_at = self._now()
+        timeout = DIGEST_REQUEST_TIMEOUTS * self.config.election_timeout
+        if statistics.awaits_agreement and self._now() < self._last_lagging_at + timeout:
             return False
         if self.recorder is not None and self.recorder.needs_digest:
             return True
-        if self.digests is not None and self.digests.awaits_trial:
+        if self.digests is not None and self.digests.needs_snapshot_check:
             return True
         return len(statistics.members.everyone) > 1
 
@@ -323,13 +333,13 @@ class Loop:
         while self.core.statistics().durable < mark.index or self._writer.is_trimming:  # noqa: ASYNC110 - no event
             await trio.sleep(DURABLE_POLL_SECONDS)
 
-    def _snapshot_turn(self) -> int:
-        return turn_of(self.id, self.core.statistics().members)
+    def _snapshot_stagger_rank(self) -> int:
+        return stagger_position(self.id, self.core.statistics().members)
 
     def _on_request(self) -> None:
         """Wake the loop for a new request, or step the core at once if there is only one caller."""
-        self.applier.hurry()
-        if self._idle and self.pending.has_lone_caller() and not self.inbox.has_work:
+        self.applier.flush_batch()
+        if self._is_idle and self.pending.has_lone_caller() and not self.inbox.has_work:
             self._deliver(self.pending.gather())
             # If the request is still pending, its reply will wake the loop. If it has finished
             # already, wake the loop now, so that the next requests are batched. Otherwise each of
@@ -341,39 +351,46 @@ class Loop:
     @trio.lowlevel.enable_ki_protection
     def _deliver(self, events: Sequence[Event]) -> None:
         """Give events to the core. An idle server steps inline, which saves a task switch."""
-        if self.inbox.has_work or not self._idle:
+        if self.inbox.has_work or not self._is_idle:
             if self.failure is None:
                 self.inbox.extend(events)
             return
         try:
-            self._turn(events)
+            self._step_core(events)
         except Exception as error:  # noqa: BLE001 - open_server raises it, instead of this task
             self._fail(error)
 
-    def _turn(self, events: Sequence[Event]) -> None:
+    def _step_core(self, events: Sequence[Event]) -> None:
         """Step the core and perform its effects, until no immediate events are left."""
-        self._idle = False
-        orders: list[Order] = []
+        self._is_idle = False
+        machine_effects: list[MachineEffect] = []
         while True:
             now = self._now()
-            if now > self._step_due:
-                events = (LocalPause(now - self._step_due), *events)
-            self._step_due = now + self.config.election_timeout / STEPS_PER_TIMEOUT
+            if now > self._next_step_deadline:
+                events = (LocalPause(now - self._next_step_deadline), *events)
+            self._next_step_deadline = now + self.config.election_timeout / STEPS_PER_TIMEOUT
             effects = self.core.step(events, now=now)
             self.lease_reads.stepped()  # before an acknowledgement or a commit leaves this server
             self.counters.steps += 1
-            events = self._perform(effects, orders) if effects else ()
-            if orders and not events:  # apply last, so that no message waits for the state machine
-                events, orders = self._run_machine(orders), []
+            events = self._perform(effects, machine_effects) if effects else ()
+            if (
+                machine_effects and not events
+            ):  # apply last, so that no message waits for the state machine
+                events, machine_effects = self._run_machine(machine_effects), []
             if not events:
                 break
-        self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline, self._step_due), now)
-        self._idle = True
+        self.inbox.set_alarm(
+            min(self.core.deadline, self.pending.deadline, self._next_step_deadline), now
+        )
+        self._is_idle = True
 
-    def _perform(self, effects: Sequence[Effect], orders: list[Order]) -> Sequence[Event]:
+    def _perform(
+        self, effects: Sequence[Effect], machine_effects: list[MachineEffect]
+    ) -> Sequence[Event]:
         """Perform effects, and return the `Persisted` event if the write is already durable.
 
-        Effects for the state machine are only appended to `orders`, which the caller performs last.
+        Effects for the state machine are only appended to `machine_effects`, which the caller
+        performs last.
         """
         sends: list[Send] = []
         persist: Persist | None = None
@@ -387,7 +404,7 @@ class Loop:
             elif type(effect) is Admit:
                 self.pending.admit(effect.tag, effect.first, effect.term)
             elif isinstance(effect, (Apply, Restore, Snapshot)):
-                orders.append(effect)
+                machine_effects.append(effect)
             else:
                 self._perform_rare(effect)
         if persist is not None and persist.entries is not None:
@@ -406,14 +423,14 @@ class Loop:
             case Refuse():
                 self.pending.refuse(effect)
             case Announce():
-                self._announce(effect)
+                self._on_role_change(effect)
             case SendSnapshot():
                 assert self._nursery is not None
                 self._sender.start(effect, self._nursery)
             case Trim():
                 self._writer.trim(effect)
             case Report(event, text, warning):
-                if event in VERDICTS:
+                if event in DIVERGENCE_EVENTS:
                     self._note_verdict()
                 elif event == SCHEMAS_CHANGED and self.recorder is not None:
                     self.recorder.code.on_member_schemas(self.core.member_schemas)
@@ -425,18 +442,18 @@ class Loop:
     def _note_verdict(self) -> None:
         self.verdict.set()
         if self.recorder is not None:
-            self.recorder.difference = self.core.statistics().difference
+            self.recorder.divergence = self.core.statistics().divergence
             self.recorder.write()
 
-    def _run_machine(self, orders: Sequence[Order]) -> list[Event]:
+    def _run_machine(self, machine_effects: Sequence[MachineEffect]) -> list[Event]:
         events: list[Event] = []
-        for order in orders:
-            if type(order) is Apply:
-                self.counters.entries_applied += len(order.entries.terms)
-            events += self.applier.perform(order)
+        for effect in machine_effects:
+            if type(effect) is Apply:
+                self.counters.entries_applied += len(effect.entries.terms)
+            events += self.applier.perform(effect)
         return events
 
-    def _announce(self, new: Announce) -> None:
+    def _on_role_change(self, new: Announce) -> None:
         old = self.announced
         if old.leader is not None and (old.leader, old.term) != (new.leader, new.term):
             # The leader that appended the pending commands is gone, so their outcome is in doubt.
@@ -475,9 +492,9 @@ class Loop:
         """Give the link the addresses of each configuration as soon as it is appended."""
         if not entries.only_commands():
             for _, payload in entries.of_kind(Kind.MEMBERS):
-                self._learn(Members.from_bytes(payload))
+                self._register_addresses(Members.from_bytes(payload))
 
-    def _learn(self, members: Members) -> None:
+    def _register_addresses(self, members: Members) -> None:
         for peer, address in members.addresses:
             if peer != self.id:
                 self.links.learn(peer, address)
@@ -496,7 +513,7 @@ class Loop:
 
     def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """See `Receiver.part_received`."""
-        self.inbox.put(PartReceived(peer, server_id))
+        self.inbox.put(ChunkReceived(peer, server_id))
 
     def stopped(self, peer: NodeId) -> None:
         """See `Receiver.stopped`."""
@@ -521,7 +538,7 @@ class Loop:
         """See `Receiver.snapshot_received`."""
         await snapshot.save()
         self.counters.snapshots_received += 1
-        self._learn(message.mark.members)
+        self._register_addresses(message.mark.members)
         self.inbox.put(SnapshotArrived(sender, message.term, message.round, message.mark))
 
 

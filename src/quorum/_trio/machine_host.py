@@ -92,7 +92,7 @@ class MachineHost:
         self.thread = WorkerThread("state machine") if is_threaded else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._exports = count()
+        self._export_ids = count()
         self._node = "NAME"
 
     # Start and stop.
@@ -138,7 +138,7 @@ class MachineHost:
                     size += Path(folder, name).stat().st_size
         return size
 
-    def mark_in(self, found: Recovered) -> SnapshotMark | None:
+    def applied_mark(self, recovered: Recovered) -> SnapshotMark | None:
         """Return the mark of the last entry that an on-disk state machine has applied.
 
         Return None if the state machine is in memory, is empty, or is older than the storage's
@@ -146,24 +146,25 @@ class MachineHost:
         """
         if self.directory is None:
             return None
-        if self.index > found.entries.last:
+        if self.index > recovered.entries.last:
             raise StorageError(
                 f"the state in {self.directory} has entry {self.index}, but the log ends at "
-                f"{found.entries.last}, so they do not belong together. {self._how_to_rescue()}"
+                f"{recovered.entries.last}, so they do not belong together. "
+                f"{self._recovery_advice()}"
             )
-        if self.index < max(1, found.mark.index):
+        if self.index < max(1, recovered.mark.index):
             return None
-        return Log(found.mark, found.entries, found.base_term).mark_at(self.index)
+        return Log(recovered.mark, recovered.entries, recovered.base_term).mark_at(self.index)
 
-    def _how_to_rescue(self) -> str:
+    def _recovery_advice(self) -> str:
         """Return the steps for an intact state that does not fit the log."""
         assert self.directory is not None
-        home = self.directory.parent
+        data_directory = self.directory.parent
         return (
             f"That happens in a file-level copy of a running server. If the other servers are a "
-            f"healthy majority, move everything out of {home}, and start this server again. If "
-            f"this is the best copy that is left, make it a new cluster with "
-            f"`quorum recover {home} --members {self._node} --yes`"
+            f"healthy majority, move everything out of {data_directory}, and start this server "
+            f"again. If this is the best copy that is left, make it a new cluster with "
+            f"`quorum recover {data_directory} --members {self._node} --yes`"
         )
 
     async def close(self) -> None:
@@ -195,7 +196,7 @@ class MachineHost:
             return job.result_now()
         return await job.result()
 
-    async def look(self, function: Callable[[], T]) -> T:
+    async def read_stale(self, function: Callable[[], T]) -> T:
         """Call a function that only reads a state machine that has a thread."""
         assert self.thread is not None
         async with self._readers:  # so that commands wait for a bounded number of reads
@@ -225,7 +226,7 @@ class MachineHost:
             raise StorageError(
                 f"the log begins after entry {mark.index}, but the state machine's own files have "
                 f"only entry {self.index}: they were lost or replaced, and this server stops. "
-                f"{self._how_to_rescue() if self.index else _REPAIR}"
+                f"{self._recovery_advice() if self.index else _REPAIR}"
             )
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
@@ -238,13 +239,13 @@ class MachineHost:
             return self.index, machine.export()
 
         async def open_export() -> StoredSnapshot:
-            with _exporting(directory):
+            with _translate_export_errors(directory):
                 if not callable(export):
-                    return _Exported(export)
-                path = directory / f"export-{next(self._exports)}"
-                return _Exported(await trio.to_thread.run_sync(_copy, export, path))
+                    return _ExportedSnapshot(export)
+                path = directory / f"export-{next(self._export_ids)}"
+                return _ExportedSnapshot(await trio.to_thread.run_sync(_copy, export, path))
 
-        with _exporting(directory):
+        with _translate_export_errors(directory):
             index, export = await self.call(begin)
         return index, open_export
 
@@ -255,7 +256,7 @@ async def is_checkpoint(snapshot: StoredSnapshot) -> bool:
 
 
 @contextmanager
-def _exporting(directory: Path) -> Iterator[None]:
+def _translate_export_errors(directory: Path) -> Iterator[None]:
     try:
         yield
     except Exception as error:
@@ -275,7 +276,7 @@ def _copy(write: Callable[[Path], None], path: Path) -> BinaryIO:
             path.unlink()
 
 
-class _Exported:
+class _ExportedSnapshot:
     """A `StoredSnapshot` that an on-disk state machine has opened. It has one reader at a time."""
 
     def __init__(self, file: BinaryIO) -> None:

@@ -23,7 +23,7 @@ import trio
 
 from quorum._core.messages import Digest, Entries, Kind, ServerId, SnapshotMark, Term
 from quorum._core.raft import Raft
-from quorum._core.state import Difference
+from quorum._core.state import Divergence
 from quorum._log import log_event
 from quorum._machine.command_code import CommandCode
 from quorum._trio.digest_taker import DigestTaker
@@ -80,43 +80,45 @@ class Recorder:
         self.code = code
         self.has_own_code: bool = bool(code.identity)
         """False if all commands are those of the library, which the application cannot edit."""
-        self.difference: Difference | None = core.statistics().difference
-        """The finding, while this server is outvoted or tied."""
+        self.divergence: Divergence | None = core.statistics().divergence
+        """The divergence, while this server has diverged or is tied."""
         self.is_recording: bool = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
         self._digests, self._core = digests, core
         self._server_id = core.identity.server_id
         self._digest_deferred = trio.Event()
         self._storage = storage
-        self._snapshots: deque[Digest] = deque(maxlen=2)
+        self._snapshot_checksums: deque[Digest] = deque(maxlen=2)
         """The checksums of results at the two newest snapshots. A replay begins at one of them."""
-        self._state: Digest | None = None
+        self._state_digest: Digest | None = None
         """The newest digest of the state."""
-        self._changed = 0
+        self._last_change_index = 0
         """The last entry that may have changed the state."""
         self._term: Term = 0
-        self._budget, self._refilled = BUDGET_BYTES_MAX, 0
-        self._last_call = 0
+        self._budget_bytes, self._last_refill_stamp = BUDGET_BYTES_MAX, 0
+        self._last_call_index = 0
         """The last entry that may have run the application's code."""
-        self._examined = 0
+        self._entries_since_sync = 0
         self._has_warned = False
 
     @property
     def needs_digest(self) -> bool:
         """True if the state has changed since its last digest."""
-        return self.has_own_code and self._changed > (self._state.index if self._state else 0)
+        return self.has_own_code and self._last_change_index > (
+            self._state_digest.index if self._state_digest else 0
+        )
 
     def restored(self, mark: SnapshotMark) -> None:
         """Note that a snapshot has replaced the state."""
-        self._snapshots.clear()
-        self._snapshots.append(self._digests.position())
-        self._state, self._changed, self._term = None, 0, mark.term
+        self._snapshot_checksums.clear()
+        self._snapshot_checksums.append(self._digests.position())
+        self._state_digest, self._last_change_index, self._term = None, 0, mark.term
 
     async def begin(self, led_term: Term = 0) -> None:
         """Replace the old record, and start recording. Call this once the state is trusted."""
         self.is_recording = True
-        if not self._snapshots:
-            self._snapshots.append(Digest(0, b""))
+        if not self._snapshot_checksums:
+            self._snapshot_checksums.append(Digest(0, b""))
         if self.needs_digest:
             self._take_digest()
         await self.save(led_term)
@@ -125,12 +127,12 @@ class Recorder:
         """Write the whole record durably."""
         if not self.is_recording:
             return
-        code, progress = self.code, self._progress(led_term)
+        code, progress = self.code, self._pack_progress(led_term)
         record = pack_record(
             progress,
             self._server_id,
             code.identity,
-            self.difference,
+            self.divergence,
             has_triggers=code.has_triggers,
             library_release=library_release(),
         )
@@ -144,18 +146,21 @@ class Recorder:
         """Record a run of entries. Call this before their callers, if any, get the results."""
         self._term = entries.terms[-1]
         if not CHANGES_STATE.isdisjoint(entries.kinds):
-            self._changed = entries.last
-            self._examined += len(entries)
-            is_busy = self._examined > EXAMINED_ENTRIES_MAX
+            self._last_change_index = entries.last
+            self._entries_since_sync += len(entries)
+            is_busy = self._entries_since_sync > EXAMINED_ENTRIES_MAX
             if self.has_own_code and (is_busy or any(map(self.code.runs_in, entries))):
-                self._last_call = entries.last
+                self._last_call_index = entries.last
         if not self.is_recording:
             return
         if self.needs_digest:
-            elapsed, self._refilled = entries.stamps[-1] - self._refilled, entries.stamps[-1]
+            elapsed, self._last_refill_stamp = (
+                entries.stamps[-1] - self._last_refill_stamp,
+                entries.stamps[-1],
+            )
             refill = max(0, elapsed) * BUDGET_BYTES_PER_MILLISECOND
-            self._budget = min(self._budget + refill, BUDGET_BYTES_MAX)
-            if self._budget > 0:
+            self._budget_bytes = min(self._budget_bytes + refill, BUDGET_BYTES_MAX)
+            if self._budget_bytes > 0:
                 if is_awaited and len(self._core.statistics().members.voters) > 1:
                     self._digest_deferred.set()
                 else:
@@ -184,12 +189,14 @@ class Recorder:
 
         The renewals of a lock cause no sync, because a replay needs no proof for them.
         """
-        synced = 0
+        synced_index = 0
         while self.has_own_code:
             await trio.sleep(SYNC_SECONDS)
-            self._examined = 0
-            if self._state is not None and synced < min(self._last_call, self._state.index):
-                synced = self._state.index
+            self._entries_since_sync = 0
+            if self._state_digest is not None and synced_index < min(
+                self._last_call_index, self._state_digest.index
+            ):
+                synced_index = self._state_digest.index
                 try:
                     await self._storage.sync_applied()
                 except OSError as error:
@@ -197,40 +204,40 @@ class Recorder:
 
     def digested(self, digest: Digest) -> None:
         """Record a digest that the `DigestTaker` has taken."""
-        is_newest = self._state is None or digest.index > self._state.index
+        is_newest = self._state_digest is None or digest.index > self._state_digest.index
         if is_newest and digest.start == self._digests.position().start:
-            self._state = digest
+            self._state_digest = digest
             self.write()
 
     def snapshot_begun(self) -> None:
         """Note that a snapshot of all applied entries is being taken."""
-        self._snapshots.append(self._digests.position())
+        self._snapshot_checksums.append(self._digests.position())
         self.write()
 
     def write(self, *, led_term: Term = 0) -> None:
         """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
         if self.is_recording:
             try:
-                self._storage.note_applied(self._progress(led_term))
+                self._storage.note_applied(self._pack_progress(led_term))
             except OSError as error:
                 self._warn(error)
 
-    def _progress(self, led_term: Term) -> bytes:
-        states = () if self._state is None else (self._state,)
-        digests = (*self._snapshots, *states, self._digests.position())
-        is_outvoted, agreed = (
-            bool(self.difference and self.difference.outvoted),
+    def _pack_progress(self, led_term: Term) -> bytes:
+        states = () if self._state_digest is None else (self._state_digest,)
+        digests = (*self._snapshot_checksums, *states, self._digests.position())
+        is_diverged, agreed = (
+            bool(self.divergence and self.divergence.is_decided),
             self._core.last_agreed(),
         )
-        return pack_progress(digests, self._term, led_term, is_outvoted=is_outvoted, agreed=agreed)
+        return pack_progress(digests, self._term, led_term, is_diverged=is_diverged, agreed=agreed)
 
     def _take_digest(self) -> None:
         """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""
-        if (taken := self._digests.take_if_quick()) is None:
-            self._budget -= 2 * BUDGET_BYTES_MAX
+        if (digest_and_size := self._digests.take_if_quick()) is None:
+            self._budget_bytes -= 2 * BUDGET_BYTES_MAX
         else:
-            self._state, size = taken
-            self._budget -= DIGEST_COST_BYTES + size
+            self._state_digest, size = digest_and_size
+            self._budget_bytes -= DIGEST_COST_BYTES + size
 
     def _warn(self, error: OSError) -> None:
         if not self._has_warned:

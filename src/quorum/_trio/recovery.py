@@ -33,12 +33,12 @@ from quorum._trio.snapshot_taker import SnapshotTaker
 from quorum.errors import ConfigError, MachineFailed, StorageError
 from quorum.storage import Storage
 
-TERM_LEAP = 1 << 20
+TERM_INCREMENT = 1 << 20
 """Added to the survivor's term, so that the new terms lie above those of the lost servers."""
 
 
 def begin_recovery(
-    found: Recovered, node: NodeId | None, members: Members, first_index: Index | None
+    stored: Recovered, node: NodeId | None, members: Members, first_index: Index | None
 ) -> Persist:
     """Return the write that makes `members` a new cluster with the data of the server `node`.
 
@@ -49,14 +49,14 @@ def begin_recovery(
             f"the data belongs to {node!r}, which the new voters leave out: it is the only server "
             f"that has the data"
         )
-    log = Log(found.mark, found.entries, found.base_term)
+    log = Log(stored.mark, stored.entries, stored.base_term)
     old_id = log.members.cluster_id
     index = time_ns() // 1000 if first_index is None else first_index
-    used = max(log.last_index + 1, first_index_of(old_id))
-    if not used < index <= FIRST_INDEX_MAX:
+    highest_index = max(log.last_index + 1, first_index_of(old_id))
+    if not highest_index < index <= FIRST_INDEX_MAX:
         raise ConfigError(
-            f"the new log cannot begin at index {index}, which must be above {used} and below "
-            f"2**60: correct this machine's clock, or give the first index"
+            f"the new log cannot begin at index {index}, which must be above {highest_index} and "
+            f"below 2**60: correct this machine's clock, or give the first index"
         )
     addresses = dict(log.members.addresses) | dict(members.addresses)
     new = evolve(
@@ -65,37 +65,37 @@ def begin_recovery(
         cluster_id=recovered_id(old_id, index),
         server_ids=(),
     )
-    term, kinds = found.term + TERM_LEAP, bytes([Kind.MEMBERS])
+    term, kinds = stored.term + TERM_INCREMENT, bytes([Kind.MEMBERS])
     entry = Entries(log.last_index + 1, (term,), (log.last_stamp,), kinds, (new.to_bytes(),))
     return Persist(0, term, None, entry)
 
 
 async def finish_recovery(
-    id: NodeId, host: MachineHost, storage: Storage, found: Recovered
+    id: NodeId, host: MachineHost, storage: Storage, stored: Recovered
 ) -> Recovered:
     """Complete a recovery if one was begun, and return the state with which the server starts."""
-    mark = _first_mark(found)
+    mark = _first_mark(stored)
     if mark is None:
-        return found
-    is_told = host.index == mark.index  # a machine on disk got this far before a crash
-    if not is_told:
+        return stored
+    is_notified = host.index == mark.index  # a machine on disk got this far before a crash
+    if not is_notified:
         inbox = Inbox()
         taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
         applier = Applier(host, storage, PendingTasks(Config()), inbox, taker)
-        if await _has_state_of_other_moment(host, storage, found):
-            await _adopt_state(id, host, applier, found)
+        if await _has_state_outside_log(host, storage, stored):
+            await _adopt_state(id, host, applier, stored)
         else:
-            await applier.replay(found)
+            await applier.replay(stored)
 
-    def tell() -> SnapshotData:
-        if not is_told:
+    def notify_machine() -> SnapshotData:
+        if not is_notified:
             # In an empty context, like commands.
             Context().run(host.machine.after_recovery, mark.index, mark.stamp)
         host.sync(mark.index)
         return host.machine.snapshot() if host.directory is None else CHECKPOINT
 
     try:
-        await storage.save_snapshot(mark, await host.call(tell))
+        await storage.save_snapshot(mark, await host.call(notify_machine))
     except StorageError:
         raise
     except Exception as error:
@@ -104,7 +104,7 @@ async def finish_recovery(
             f"is unchanged: correct the machine, then restart"
         ) from error
     (await storage.open_snapshot(mark)).close()  # it is read back before it replaces the log
-    await storage.persist([Persist(0, found.term, found.vote, reset=mark)])
+    await storage.persist([Persist(0, stored.term, stored.vote, reset=mark)])
     log_event(
         WARNING,
         "recovered",
@@ -113,28 +113,28 @@ async def finish_recovery(
         cluster_id=mark.members.cluster_id,
         index=mark.index,
     )
-    return evolve(found, mark=mark, entries=Entries(mark.index + 1), base_term=mark.term)
+    return evolve(stored, mark=mark, entries=Entries(mark.index + 1), base_term=mark.term)
 
 
-async def _has_state_of_other_moment(host: MachineHost, storage: Storage, found: Recovered) -> bool:
+async def _has_state_outside_log(host: MachineHost, storage: Storage, stored: Recovered) -> bool:
     """Return whether an on-disk state machine has an intact state that is not within the log.
 
     A file-level copy of a running server reads the journal earlier or later than that state.
     """
-    if host.index >= found.entries.last:  # the last entry is that of the recovery
+    if host.index >= stored.entries.last:  # the last entry is that of the recovery
         return True
-    if not 0 < host.index < found.mark.index:
+    if not 0 < host.index < stored.mark.index:
         return False
-    with closing(await storage.open_snapshot(found.mark)) as snapshot:
+    with closing(await storage.open_snapshot(stored.mark)) as snapshot:
         return await is_checkpoint(snapshot)
 
 
-async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, found: Recovered) -> None:
+async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, stored: Recovered) -> None:
     """Continue from the state machine's own state, plus any log entries that follow on from it."""
-    index, entries = host.index, found.entries
-    log = Log(found.mark, entries, found.base_term)
+    index, entries = host.index, stored.entries
+    log = Log(stored.mark, entries, stored.base_term)
     if entries.first <= index + 1 <= entries.last:
-        await applier.resume(evolve(found.mark, index=index))
+        await applier.resume(evolve(stored.mark, index=index))
         await applier.replay_run(entries.slice(index + 1, entries.last + 1))
         return
     await applier.resume(evolve(log.mark_at(entries.last), index=index))
@@ -149,13 +149,13 @@ async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, found: R
     )
 
 
-def _first_mark(found: Recovered) -> SnapshotMark | None:
+def _first_mark(stored: Recovered) -> SnapshotMark | None:
     """Return the mark of the new cluster's first snapshot; None if no recovery is under way."""
-    entries = found.entries
+    entries = stored.entries
     if entries.kinds[-1:] != bytes([Kind.MEMBERS]):
         return None
     index = first_index_of(Members.from_bytes(entries.payloads[-1]).cluster_id)
     if index <= entries.last:
         return None
-    last = Log(found.mark, entries, found.base_term).mark_at(entries.last)
+    last = Log(stored.mark, entries, stored.base_term).mark_at(entries.last)
     return evolve(last, index=index, members_index=index)

@@ -12,7 +12,7 @@ not trust the replay if any of the following holds:
    agent is no edit, because the library version keeps the effect of its commands.
 4. The log contains a call that this release lacks, as after a rollback.
 
-An outvoted server needs no check, because it serves nothing until its state has been compared.
+A diverged server needs no check, because it serves nothing until its state has been compared.
 
 Any other server that distrusts its replay fetches the state from the leader
 (`quorum._core.extensions.repair`) and cannot lead until then. Every acknowledged command is in a
@@ -39,106 +39,113 @@ from quorum.errors import MachineFailed
 from quorum.storage._acceptance import directory_of, load_accepted
 from quorum.storage._applied_record import AppliedRecord
 
-PATIENCE_TIMEOUTS: Final = 20
+NO_LEADER_TIMEOUTS: Final = 20
 """Election timeouts without a leader after which a server that needs the state stops."""
 
 
-def without_tail(found: Recovered, record: AppliedRecord | None) -> Recovered:
+def without_tail(recovered: Recovered, record: AppliedRecord | None) -> Recovered:
     """Drop the entries that the snapshot covers, so that no other server gets and applies them.
 
     An earlier release may have applied these entries, and the current code could give another
     result. A follower that needs them gets the snapshot instead, except in a tie.
     """
-    if record and record.difference and not record.difference.outvoted:
-        return found
-    entries = found.entries.slice(found.mark.index + 1, found.entries.last + 1)
-    return evolve(found, entries=entries, base_term=found.mark.term)
+    if record and record.divergence and not record.divergence.is_decided:
+        return recovered
+    entries = recovered.entries.slice(recovered.mark.index + 1, recovered.entries.last + 1)
+    return evolve(recovered, entries=entries, base_term=recovered.mark.term)
 
 
-def applied_index_of(record: AppliedRecord | None, found: Recovered) -> Index:
+def applied_index_of(record: AppliedRecord | None, recovered: Recovered) -> Index:
     """Return the last entry that the server is known to have applied, and so to be committed."""
     if record is not None:
         index = record.digests[-1].index
-        if index > found.mark.index and _term_at(found, index) == record.term:
+        if index > recovered.mark.index and _term_at(recovered, index) == record.term:
             return index
-    return found.mark.index
+    return recovered.mark.index
 
 
-async def replay(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+async def replay(loop: Loop, recovered: Recovered, record: AppliedRecord | None) -> None:
     """Replay the log. If the result cannot be trusted, ask for the leader's state.
 
     Raises:
         MachineFailed: it cannot be trusted, and the cluster has no other server.
 
     """
-    await loop.applier.restore(found.mark)
+    await loop.applier.restore(recovered.mark)
     try:
-        await _replay_if_trusted(loop, found, record)
+        await _replay_if_trusted(loop, recovered, record)
     except UnreadableCall as error:
         loop.on_unreadable_call(error)
 
 
-async def _replay_if_trusted(loop: Loop, found: Recovered, record: AppliedRecord | None) -> None:
+async def _replay_if_trusted(
+    loop: Loop, recovered: Recovered, record: AppliedRecord | None
+) -> None:
     assert loop.recorder is not None
-    problem = "" if record is None else await _replay_and_compare(loop, found, record)
+    problem = "" if record is None else await _replay_and_compare(loop, recovered, record)
     if problem and record != await load_accepted(loop.storage):
-        loop.take_leaders_state(problem, _refusal(loop, problem, _former_release(record)))
+        loop.request_leader_snapshot(problem, _replay_error(loop, problem, _former_release(record)))
         return
     if problem:
         text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
         log_event(WARNING, "replay_accepted", text, server=loop.id, problem=problem)
-    await _replay_through(loop, found, applied_index_of(record, found))
+    await _replay_through(loop, recovered, applied_index_of(record, recovered))
     await loop.recorder.begin(record.led_term if record else 0)
 
 
 async def stop_without_leader(loop: Loop) -> None:
     """Raise `MachineFailed` if the server ever needs a state, and no leader is there to send it."""
-    patience = PATIENCE_TIMEOUTS * loop.config.election_timeout
+    timeout = NO_LEADER_TIMEOUTS * loop.config.election_timeout
     while True:
         await loop.state_discarded.wait()
-        loop.state_discarded, heard = trio.Event(), trio.current_time()
+        loop.state_discarded, last_leader_contact = trio.Event(), trio.current_time()
         while not loop.applier.has_state:
             if loop.announced.leader is not None:
-                heard = trio.current_time()
-            elif trio.current_time() - heard > patience and loop.core.statistics().needs_state:
+                last_leader_contact = trio.current_time()
+            elif (
+                trio.current_time() - last_leader_contact > timeout
+                and loop.core.statistics().needs_state
+            ):
                 assert loop.failure_without_state is not None
                 raise loop.failure_without_state
             await trio.sleep(loop.config.heartbeat)
 
 
-async def _replay_and_compare(loop: Loop, found: Recovered, record: AppliedRecord) -> str:
+async def _replay_and_compare(loop: Loop, recovered: Recovered, record: AppliedRecord) -> str:
     assert loop.digests is not None
     assert loop.recorder is not None
-    if loop.core.is_outvoted:
+    if loop.core.is_diverged:
         return ""
-    start, applied = found.mark.index, applied_index_of(record, found)
-    proven, gaps = start, set[int]()
+    start, applied = recovered.mark.index, applied_index_of(record, recovered)
+    verified_index, checksum_offsets = start, set[int]()
     for recorded in record.digests:
         if not start <= recorded.index <= applied:
             continue
-        await _replay_through(loop, found, recorded.index)
+        await _replay_through(loop, recovered, recorded.index)
         if recorded.index > start and (state := await _comparable_state(loop, recorded)):
             if state != recorded.state:
-                return _differs(proven, recorded.index, "another state")
-            proven, gaps = recorded.index, set()
+                return _describe_divergence(verified_index, recorded.index, "another state")
+            verified_index, checksum_offsets = recorded.index, set()
         # The recorded sum of results and ours may have begun at different snapshots. So they need
         # not be equal, but their difference must be the same at each digest.
-        gaps.add((recorded.results - loop.digests.position().results) % 2**64)
-    if len(gaps) > 1:
-        return _differs(proven, applied, "other results")
+        checksum_offsets.add((recorded.results - loop.digests.position().results) % 2**64)
+    if len(checksum_offsets) > 1:
+        return _describe_divergence(verified_index, applied, "other results")
     code, former = loop.recorder.code, _former_release(record)
     if former and code.follows_library_version:
         return ""
-    if record.code != code.identity and _has_unproven_commands(code, found, record, proven):
+    if record.code != code.identity and _has_unverified_commands(
+        code, recovered, record, verified_index
+    ):
         return (
             f"{_describe_change(code, former)}, and nothing shows that the commands "
-            f"after entry {proven} still have the effect that their callers were told of"
+            f"after entry {verified_index} still have the effect that their callers were told of"
         )
     return ""
 
 
-async def _replay_through(loop: Loop, found: Recovered, index: Index) -> None:
-    await loop.applier.replay_run(found.entries.slice(loop.applier.index + 1, index + 1))
+async def _replay_through(loop: Loop, recovered: Recovered, index: Index) -> None:
+    await loop.applier.replay_run(recovered.entries.slice(loop.applier.index + 1, index + 1))
 
 
 async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
@@ -146,27 +153,27 @@ async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
     assert loop.digests is not None
     if not recorded.state or recorded.format != loop.digests.encoding():
         return b""
-    return await loop.digests.state_now()
+    return await loop.digests.hash_current_state()
 
 
-def _has_unproven_commands(
-    code: CommandCode, found: Recovered, record: AppliedRecord, proven: Index
+def _has_unverified_commands(
+    code: CommandCode, recovered: Recovered, record: AppliedRecord, verified_index: Index
 ) -> bool:
-    applied = applied_index_of(record, found)
+    applied = applied_index_of(record, recovered)
     if record.has_triggers:  # the edit may have removed them
         code = evolve(code, has_triggers=True)
     return any(
         (entry.index <= applied or entry.term != record.led_term) and code.runs_in(entry)
-        for entry in found.entries.slice(proven + 1, found.entries.last + 1)
+        for entry in recovered.entries.slice(verified_index + 1, recovered.entries.last + 1)
     )
 
 
-def _term_at(found: Recovered, index: Index) -> Term | None:
-    entries = found.entries
+def _term_at(recovered: Recovered, index: Index) -> Term | None:
+    entries = recovered.entries
     return entries.terms[index - entries.first] if entries.first <= index <= entries.last else None
 
 
-def _differs(after: Index, last: Index, what: str) -> str:
+def _describe_divergence(after: Index, last: Index, what: str) -> str:
     return f"the commands in entries {after + 1} to {last} now give {what} than the first time"
 
 
@@ -183,7 +190,7 @@ def _describe_change(code: CommandCode, former_release: str) -> str:
     return "the code has changed with the release" if former_release else "the code was edited"
 
 
-def _refusal(loop: Loop, problem: str, former_release: str) -> MachineFailed:
+def _replay_error(loop: Loop, problem: str, former_release: str) -> MachineFailed:
     accept = f"`quorum accept {directory_of(loop.storage) or 'DIRECTORY'}`"
     if former_release:
         return MachineFailed(

@@ -28,7 +28,7 @@ from quorum._core.messages import (
 )
 from quorum._core.raft import Statistics
 from quorum._machine.state_machine import (
-    succeeded,
+    result_or_raise,
 )
 from quorum._trio.backup_file import write_backup
 from quorum._trio.counters import CallMeter, Counters
@@ -36,16 +36,17 @@ from quorum._trio.futures import Waiter
 from quorum._trio.loop import Loop
 from quorum._trio.upgrade import upgrade, wait_for_library_switch
 from quorum.errors import ChangeRefused, DiskStalled, Indeterminate, QuorumError
-from quorum.pending._futures import differs
+from quorum.pending._futures import diverged_error
 from quorum.storage import StoredSnapshot
 from quorum.storage._disk import Disk
 from quorumkit._net.addresses import WILDCARDS, parse_address
+from quorumkit._renamed import renamed_attributes
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tls.certificates import CertificateExpiry
 
 T = TypeVar("T")
 
-HAND_OVER_TIMEOUTS = 2
+TRANSFER_TIMEOUTS = 2
 """Election timeouts for which a leader that is about to stop tries to find a successor."""
 
 OTHER_CHANGE_TIMEOUTS = 10
@@ -53,6 +54,7 @@ OTHER_CHANGE_TIMEOUTS = 10
 _OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
 
 
+@renamed_attributes(look="read_stale")
 class Server:
     """A running Raft server, created by `open_server`. Any task may call its methods.
 
@@ -82,8 +84,8 @@ class Server:
         `Config.command_bytes_max`.
         """
         result = await self._pending.propose(command).wait()
-        self._withhold_if_outvoted()
-        return succeeded(result)
+        self._withhold_if_diverged()
+        return result_or_raise(result)
 
     def submit(self, command: bytes) -> Waiter:
         """Start a proposal and return its future, without waiting for the result."""
@@ -102,11 +104,11 @@ class Server:
             return []
         waiter = self._pending.propose_many(commands)
         results: list[Any] = await waiter.wait()
-        self._withhold_if_outvoted()
+        self._withhold_if_diverged()
         return results
 
-    def _withhold_if_outvoted(self) -> None:
-        if self._loop.core.is_outvoted:
+    def _withhold_if_diverged(self) -> None:
+        if self._loop.core.is_diverged:
             raise Indeterminate("the state of this server differs, so its result may be wrong")
 
     async def read_barrier(self, *, lease: bool = False, max_age: float = 0.0) -> Index:
@@ -123,8 +125,8 @@ class Server:
         """
         if not max_age >= 0.0:
             raise ValueError(f"max_age is {max_age} s, must not be negative")
-        if lease and (leased := self._loop.lease_reads.read()) is not None:
-            return leased
+        if lease and (lease_index := self._loop.lease_reads.read()) is not None:
+            return lease_index
         waiter = self._pending.read(lease=lease, max_age=max_age)
         index: Index = await waiter.wait()
         return index
@@ -140,7 +142,7 @@ class Server:
         """
         self._loop.lease_reads.publish = publish
 
-    async def look(self, function: Callable[[], T]) -> T:
+    async def read_stale(self, function: Callable[[], T]) -> T:
         """Call a function between two batches of commands, and return its result.
 
         The function sees a consistent state. If the state machine is `in_thread`, the function runs
@@ -153,7 +155,7 @@ class Server:
             return function()
         self._pending.raise_if_closed()
         try:
-            return await self._loop.host.look(function)
+            return await self._loop.host.read_stale(function)
         except Exception:
             # If a stop has interrupted the function, report the stop instead.
             self._pending.raise_if_closed()
@@ -197,7 +199,7 @@ class Server:
         Raises `ValueError` if the server is already a member, or if the address is a wildcard or
         belongs to another member. Also raises the same errors as `change_members`.
         """
-        return await self._exchange_members(None, name, address)
+        return await self._change_one_member(None, name, address)
 
     async def remove_member(self, name: NodeId) -> Index:
         """Permanently remove a server. Its vote no longer counts once this returns.
@@ -205,7 +207,7 @@ class Server:
         Raises `ValueError` if the server is not a member or is the only voter. Also raises the same
         errors as `change_members`.
         """
-        return await self._exchange_members(name, None, None)
+        return await self._change_one_member(name, None, None)
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
         """Start replacing a server with a new one, and return the index of the change.
@@ -218,9 +220,9 @@ class Server:
         disk or a new address. The exception is a server that knows no member's address: pass its
         name as both `old` and `new` to tell the cluster where it is.
         """
-        return await self._exchange_members(old, new, address)
+        return await self._change_one_member(old, new, address)
 
-    async def _exchange_members(
+    async def _change_one_member(
         self, old: NodeId | None, new: NodeId | None, address: str | None
     ) -> Index:
         """Make the change, after any other one: servers join and store addresses at any time."""
@@ -228,9 +230,9 @@ class Server:
         deadline = trio.current_time() + OTHER_CHANGE_TIMEOUTS * config.election_timeout
         while True:
             statistics = self.statistics()
-            wanted = _wanted_members(statistics.members, old, new, address)
+            target = _target_members(statistics.members, old, new, address)
             try:
-                return await self.change_members(wanted, expected=statistics.members_index)
+                return await self.change_members(target, expected=statistics.members_index)
             except ChangeRefused as error:
                 if error.reason not in _OTHER_CHANGE or trio.current_time() >= deadline:
                     raise
@@ -249,16 +251,16 @@ class Server:
         A server that has just restarted needs a moment to find the leader and report its new
         version, so `ChangeRefused` is raised only after four election timeouts.
 
-        Migrations are first rehearsed on this server's real state while writes are paused. If one
+        Migrations are first dry-run on this server's real state while writes are paused. If one
         fails, nothing changes and this raises its error, which is also a `CommandFailed`.
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
         await wait_for_library_switch(self._loop, self._library_version)
-        await self._upgrade(version, founding=False)
+        await self._upgrade(version, is_bootstrap=False)
 
-    async def _upgrade(self, version: int, *, founding: bool) -> None:
-        await upgrade(self._loop, version, founding=founding)
+    async def _upgrade(self, version: int, *, is_bootstrap: bool) -> None:
+        await upgrade(self._loop, version, is_bootstrap=is_bootstrap)
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to a voter once its log has caught up (thesis 3.10).
@@ -335,12 +337,12 @@ class Server:
         statistics = self.statistics()
         match, voters = dict(statistics.match), statistics.members.voters
         versions = dict(statistics.versions)
-        heirs = [
-            (versions[name] != NO_VERSION, name not in statistics.outvoted, match[name], at, name)
+        candidates = [
+            (versions[name] != NO_VERSION, name not in statistics.diverged, match[name], at, name)
             for name, at in statistics.contacts
             if name in voters
         ]
-        return max(heirs)[-1] if heirs else self.id
+        return max(candidates)[-1] if candidates else self.id
 
     # State and notifications.
 
@@ -382,10 +384,10 @@ class Server:
     def statistics(self) -> Statistics:
         """Return the core's state, for monitoring and tests."""
         statistics = self._loop.core.statistics()
-        if why := self._loop.snapshots.why_not_saved:
-            statistics = attrs.evolve(statistics, why_not_saved=why)
+        if reason := self._loop.snapshots.why_not_saved:
+            statistics = attrs.evolve(statistics, why_not_saved=reason)
         if self._loop.is_closed:
-            statistics = _after_stop(statistics)
+            statistics = _stopped_statistics(statistics)
         return self.amend_statistics(statistics) if self.amend_statistics else statistics
 
     async def is_ready(self) -> bool:
@@ -408,10 +410,10 @@ class Server:
 
     async def wait_leader(self) -> NodeId:
         """Wait until a leader is known, and return its name."""
-        seen = await self.wait_role_change()
-        while seen.leader is None:
-            seen = await self.wait_role_change(seen)
-        return seen.leader
+        announcement = await self.wait_role_change()
+        while announcement.leader is None:
+            announcement = await self.wait_role_change(announcement)
+        return announcement.leader
 
     async def wait_role_change(self, after: Announce | None = None) -> Announce:
         """Wait for an announcement (role, term, leader) other than `after`, and return it.
@@ -428,7 +430,7 @@ class Server:
         return self._loop.announced
 
 
-def _after_stop(statistics: Statistics) -> Statistics:
+def _stopped_statistics(statistics: Statistics) -> Statistics:
     """Return the last statistics of a core, without its leader and what only a leader knows."""
     return attrs.evolve(
         statistics,
@@ -444,7 +446,7 @@ def _after_stop(statistics: Statistics) -> Statistics:
     )
 
 
-def _wanted_members(
+def _target_members(
     members: Members, old: NodeId | None, new: NodeId | None, address: str | None
 ) -> Members:
     """Return the members to ask for, or raise `ValueError` if the change does not fit them."""
@@ -464,7 +466,7 @@ def _wanted_members(
         raise ValueError(f"{old} is the only voter")
     if address is not None:
         _check_new_address(members, old, address)
-    return _exchanged(members, old, new, address)
+    return _members_after_change(members, old, new, address)
 
 
 def _check_new_address(members: Members, old: NodeId | None, address: str) -> None:
@@ -483,7 +485,7 @@ def _check_new_address(members: Members, old: NodeId | None, address: str) -> No
             )
 
 
-def _exchanged(
+def _members_after_change(
     members: Members, old: NodeId | None, new: NodeId | None, address: str | None
 ) -> Members:
     """Return the members to ask for, so that `old` leaves, `new` joins, or both."""
@@ -500,8 +502,8 @@ def _exchanged(
             replacing[new] = replacing.get(old, old)
         if address is not None:
             addresses[new] = address
-    wanted = Members(voters, (), learners, addresses.items(), joining & learners)
-    return attrs.evolve(wanted, replacing=replacing.items())
+    target = Members(voters, (), learners, addresses.items(), joining & learners)
+    return attrs.evolve(target, replacing=replacing.items())
 
 
 def call_meters(server: Server) -> Mapping[str, CallMeter]:
@@ -525,10 +527,10 @@ def has_state(server: Server) -> bool:
     return server._loop.applier.has_state  # noqa: SLF001 - not a part of the public interface
 
 
-def refuse_if_outvoted(server: Server) -> None:
-    """Raise `StateDiffers` if the server's state is known to be wrong."""
-    if server._loop.core.is_outvoted:  # noqa: SLF001 - not a part of the public interface
-        raise differs()
+def refuse_if_diverged(server: Server) -> None:
+    """Raise `StateDiverged` if the server's state is known to be wrong."""
+    if server._loop.core.is_diverged:  # noqa: SLF001 - not a part of the public interface
+        raise diverged_error()
 
 
 def simulate_crash(server: Server) -> None:
@@ -538,7 +540,7 @@ def simulate_crash(server: Server) -> None:
 
 
 @asynccontextmanager
-async def handing_over(server: Server) -> AsyncIterator[None]:
+async def transfer_leadership_on_exit(server: Server) -> AsyncIterator[None]:
     """Pass leadership on at the end of the block, so that clients need not wait for an election.
 
     That also happens if the block raises or is cancelled. But the last server with the right state
@@ -551,9 +553,9 @@ async def handing_over(server: Server) -> AsyncIterator[None]:
         yield
     finally:
         statistics = server.statistics()
-        successors = set(statistics.members.voters) - {server.id, *statistics.outvoted}
+        successors = set(statistics.members.voters) - {server.id, *statistics.diverged}
         if server.is_leader and successors:
-            seconds = HAND_OVER_TIMEOUTS * loop.config.election_timeout
+            seconds = TRANSFER_TIMEOUTS * loop.config.election_timeout
             with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
                 await server.transfer_leadership()
 

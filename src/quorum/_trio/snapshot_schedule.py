@@ -30,7 +30,7 @@ That limits both the time of a restart and the share of time that is spent on sn
 ENTRY_SECONDS: Final = 10e-6
 """A fixed cost that is added for each entry, because a restart must also read and hold it."""
 
-TURN_SECONDS_MIN: Final = 0.25
+STAGGER_SECONDS_MIN: Final = 0.25
 """The shortest turn. A snapshot is due on all servers at about the same time, so they take turns.
 
 A server waits one turn for each server before it. A turn lasts as long as the waiting server's own
@@ -51,12 +51,12 @@ SAMPLES_MAX: Final = 50_000
 class SnapshotSchedule:
     """Compares the cost of the log with that of a snapshot, for one server."""
 
-    def __init__(self, inbox: Inbox, turn: Callable[[], int]) -> None:
-        """`turn` returns the number of servers that take their snapshots before this one."""
-        self._inbox, self._turn = inbox, turn
+    def __init__(self, inbox: Inbox, stagger_rank: Callable[[], int]) -> None:
+        """`stagger_rank` returns how many servers take their snapshots before this one."""
+        self._inbox, self._stagger_rank = inbox, stagger_rank
         self._replay_seconds = 0.0
         self._snapshot_seconds = 0.0
-        self._began: float | None = None
+        self._started_at: float | None = None
         """The time at which the snapshot under way was begun."""
         self._is_requested = False
         self._due = trio.Event()
@@ -78,13 +78,13 @@ class SnapshotSchedule:
 
     def begun(self) -> None:
         """Note that a snapshot of all applied entries is being taken, for whatever reason."""
-        self._replay_seconds, self._began = 0.0, trio.current_time()
+        self._replay_seconds, self._started_at = 0.0, trio.current_time()
 
     def ended(self, *, is_saved: bool) -> None:
         """Note that the snapshot has finished. If it was not saved, the core retries it."""
-        if is_saved and self._began is not None:
-            self._snapshot_seconds = trio.current_time() - self._began
-        self._began, self._is_requested = None, False
+        if is_saved and self._started_at is not None:
+            self._snapshot_seconds = trio.current_time() - self._started_at
+        self._started_at, self._is_requested = None, False
         # Enough entries came during the snapshot, and no more may follow.
         if is_saved and self._is_due():
             self._due.set()
@@ -110,7 +110,9 @@ class SnapshotSchedule:
         """Request each snapshot when it is this server's turn, until cancelled."""
         while True:
             await self._due.wait()
-            await trio.sleep(self._turn() * max(TURN_SECONDS_MIN, self._snapshot_seconds))
+            await trio.sleep(
+                self._stagger_rank() * max(STAGGER_SECONDS_MIN, self._snapshot_seconds)
+            )
             if self._is_due():
                 self._is_requested = True
                 self._inbox.put(SnapshotRequested())
@@ -118,5 +120,5 @@ class SnapshotSchedule:
 
     def _is_due(self) -> bool:
         limit = max(REPLAY_SECONDS_MIN, REPLAY_SNAPSHOTS * self._snapshot_seconds)
-        is_under_way = self._is_requested or self._began is not None
-        return self._replay_seconds >= limit and not is_under_way
+        is_in_progress = self._is_requested or self._started_at is not None
+        return self._replay_seconds >= limit and not is_in_progress

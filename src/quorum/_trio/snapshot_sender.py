@@ -41,37 +41,37 @@ class SnapshotSender:
     """Snapshots an on-disk state machine, for which the storage has only a checkpoint."""
     _transfers: dict[NodeId, trio.CancelScope] = field(factory=dict)
 
-    def start(self, order: SendSnapshot, nursery: trio.Nursery) -> None:
+    def start(self, effect: SendSnapshot, nursery: trio.Nursery) -> None:
         """Begin a transfer; the inbox gets `SnapshotSent` when it has finished."""
-        self._transfers[order.to] = trio.CancelScope()
-        nursery.start_soon(self._run, order)
+        self._transfers[effect.to] = trio.CancelScope()
+        nursery.start_soon(self._run, effect)
 
     def cancel(self) -> None:
         """Cancel all transfers, because the next leader sends its own snapshot."""
         for scope in self._transfers.values():
             scope.cancel()
 
-    async def _run(self, order: SendSnapshot) -> None:
-        sent = None
-        with self._transfers[order.to]:
-            sent = await self._send(order)
-        ok = sent is not None
-        del self._transfers[order.to]
+    async def _run(self, effect: SendSnapshot) -> None:
+        sent_mark = None
+        with self._transfers[effect.to]:
+            sent_mark = await self._send(effect)
+        ok = sent_mark is not None
+        del self._transfers[effect.to]
         self.counters.snapshots_sent += ok
         self.counters.snapshots_failed += not ok
-        self.inbox.put(SnapshotSent(order.to, sent or order.mark, ok))
+        self.inbox.put(SnapshotSent(effect.to, sent_mark or effect.mark, ok))
 
-    async def _send(self, order: SendSnapshot) -> SnapshotMark | None:
+    async def _send(self, effect: SendSnapshot) -> SnapshotMark | None:
         """Send a snapshot. Return its mark if the follower has it, and None after a failure."""
-        message = InstallSnapshot(order.term, order.round, order.mark)
+        message = InstallSnapshot(effect.term, effect.round, effect.mark)
         try:
             if self.export is not None:
                 mark, snapshot = await self.export()
                 with closing(snapshot):
-                    await self._send_export(order.to, evolve(message, mark=mark), snapshot)
+                    await self._send_export(effect.to, evolve(message, mark=mark), snapshot)
                 return mark
-            with closing(await self._open_snapshot(order.mark)) as snapshot:
-                await self.links.send_snapshot(order.to, message, snapshot)
+            with closing(await self._open_snapshot(effect.mark)) as snapshot:
+                await self.links.send_snapshot(effect.to, message, snapshot)
         except (OSError, QuorumError) as error:
             log_event(
                 WARNING,
@@ -79,14 +79,14 @@ class SnapshotSender:
                 "%(server)s could not give the snapshot at index %(index)d to %(peer)s, it will be "
                 "tried again: %(error)s",
                 server=self.id,
-                index=order.mark.index,
-                peer=order.to,
+                index=effect.mark.index,
+                peer=effect.to,
                 error=str(error),
             )
             if self.export is not None:
                 await trio.sleep(EXPORT_PAUSE_SECONDS)
             return None
-        return order.mark
+        return effect.mark
 
     async def _send_export(
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot

@@ -42,7 +42,7 @@ RETRY_SECONDS_MAX = 600.0
 SLOW_SECONDS = 0.1
 """If a snapshot blocks the event loop for longer, a warning is logged: it delays heartbeats."""
 
-DISK_GRACES = 5
+DISK_GRACE_FACTOR = 5
 DISK_BYTES_PER_SECOND = 1 << 20
 """The disk counts as stalled if a snapshot takes longer than this multiple of `Config.disk_grace`,
 plus the time for its bytes at this rate.
@@ -61,7 +61,7 @@ class DiskWork:
 
     def seconds_max(self, disk_grace: float) -> float:
         """Return the time after which the disk counts as stalled."""
-        return DISK_GRACES * disk_grace + self.size / DISK_BYTES_PER_SECOND
+        return DISK_GRACE_FACTOR * disk_grace + self.size / DISK_BYTES_PER_SECOND
 
 
 class SnapshotTaker:
@@ -75,26 +75,26 @@ class SnapshotTaker:
         inbox: Inbox,
         counters: Counters,
         *,
-        turn: Callable[[], int] = lambda: 0,
+        stagger_rank: Callable[[], int] = lambda: 0,
     ) -> None:
         self._host, self._machine = host, host.machine
         self._storage = storage
         self._offloader = offloader
         self._inbox = inbox
         self._counters = counters
-        self.schedule: SnapshotSchedule = SnapshotSchedule(inbox, turn)
+        self.schedule: SnapshotSchedule = SnapshotSchedule(inbox, stagger_rank)
         self._bytes_on_disk = 0
         """The size of an on-disk state at its last checkpoint."""
         self._closed = False
         self.why_not_saved: str = ""
         """See `Statistics.why_not_saved`."""
-        self._pause = RETRY_SECONDS_MIN
+        self._backoff_seconds = RETRY_SECONDS_MIN
         """Seconds to wait after the next failure."""
         self._retry_at = -inf
         """The end of the present pause, on trio's clock."""
-        self._served: list[Waiter] = []
+        self._current_waiters: list[Waiter] = []
         """Callers of `request` whose snapshot is being saved."""
-        self._waiters: list[Waiter] = []
+        self._next_waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
         self._requested = trio.Event()
         self.drop_through: Index | None = None
@@ -111,7 +111,7 @@ class SnapshotTaker:
         The waiter gets `SnapshotFailed` if it cannot be taken or saved.
         """
         waiter = Waiter()
-        self._waiters.append(waiter)
+        self._next_waiters.append(waiter)
         self._requested.set()
         self._inbox.put(SnapshotRequested())
         return waiter
@@ -119,13 +119,13 @@ class SnapshotTaker:
     def close(self, error: MakeError) -> None:
         """Abort the snapshot in progress; all callers get this error."""
         self._closed = True
-        for waiter in (*self._served, *self._waiters):
+        for waiter in (*self._current_waiters, *self._next_waiters):
             waiter.fail(error())
-        self._served, self._waiters = [], []
+        self._current_waiters, self._next_waiters = [], []
 
     async def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""
-        self._served, self._waiters = self._waiters, []
+        self._current_waiters, self._next_waiters = self._next_waiters, []
         self._requested = trio.Event()
         self.schedule.begun()
         if self._host.directory is not None:
@@ -146,7 +146,7 @@ class SnapshotTaker:
                 snapshot = self._take_inline()
             data = snapshot if isinstance(snapshot, bytes) else self._chunks(iter(snapshot))
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
-            nursery.start_soon(self._fail, mark, _not_taken(error))
+            nursery.start_soon(self._fail, mark, _snapshot_error(error))
             return
         nursery.start_soon(self._save, mark, data)
 
@@ -156,9 +156,9 @@ class SnapshotTaker:
         self._bytes_on_disk = self._host.bytes_on_disk()
 
     def _take_inline(self) -> SnapshotData:
-        began = perf_counter()
+        started_at = perf_counter()
         snapshot = self._machine.snapshot()
-        seconds = perf_counter() - began
+        seconds = perf_counter() - started_at
         if seconds > SLOW_SECONDS:
             log_event(
                 WARNING,
@@ -174,7 +174,7 @@ class SnapshotTaker:
         """Do not take this snapshot; callers that wait get the next one."""
         self.schedule.ended(is_saved=False)
         self._inbox.put(NotCompacted(mark))
-        if self._waiters:
+        if self._next_waiters:
             self._inbox.put(SnapshotRequested())
 
     def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
@@ -192,37 +192,40 @@ class SnapshotTaker:
             except ChildLost:
                 raise
             except Exception as error:
-                raise _not_taken(error) from error
+                raise _snapshot_error(error) from error
             size += len(chunk)
             self.disk_work = DiskWork(size)
             yield chunk
-        raise _Abandoned
+        raise _SnapshotAborted
 
     async def _save(self, mark: SnapshotMark, data: SnapshotData) -> None:
         try:
             size = await self._write(mark, data)
-        except _Abandoned:
+        except _SnapshotAborted:
             return
         except ChildLost as error:
             self._offloader.stop_forking(error)
-            self._served, self._waiters = [], self._served + self._waiters
+            self._current_waiters, self._next_waiters = (
+                [],
+                self._current_waiters + self._next_waiters,
+            )
             self.skip(mark)
             # Without a request, the core would try again only after another entry.
-            if not self._waiters:
+            if not self._next_waiters:
                 self._inbox.put(SnapshotRequested())
             return
         except SnapshotFailed as error:
             await self._fail(mark, error)
             return
-        self._pause, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
+        self._backoff_seconds, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
         keep_tail = self.drop_through is None and not self._storage.is_full
         self._inbox.put(Compacted(mark, keep_tail, self.schedule.choose_tail(mark.index, size)))
         if mark.index >= (self.drop_through or 0):
             self.drop_through = None
-        while self._served:
-            self._served.pop().settle(mark.index)
+        while self._current_waiters:
+            self._current_waiters.pop().settle(mark.index)
 
     async def _write(self, mark: SnapshotMark, data: SnapshotData) -> int:
         """Save a snapshot, and return about how many bytes a follower would receive for it."""
@@ -250,8 +253,11 @@ class SnapshotTaker:
         self.why_not_saved = str(error)
         # An attempt that was requested during a pause is not logged, and does not lengthen it.
         if trio.current_time() >= self._retry_at:
-            self._retry_at = trio.current_time() + self._pause
-            pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
+            self._retry_at = trio.current_time() + self._backoff_seconds
+            pause, self._backoff_seconds = (
+                self._backoff_seconds,
+                min(2 * self._backoff_seconds, RETRY_SECONDS_MAX),
+            )
             log_event(
                 ERROR,
                 "snapshot_not_saved",
@@ -260,8 +266,8 @@ class SnapshotTaker:
                 error=str(error),
                 pause=pause,
             )
-        while self._served:
-            self._served.pop().fail(SnapshotFailed(*error.args))
+        while self._current_waiters:
+            self._current_waiters.pop().fail(SnapshotFailed(*error.args))
         with trio.move_on_at(self._retry_at):
             await self._requested.wait()
         self.schedule.ended(is_saved=False)
@@ -270,11 +276,11 @@ class SnapshotTaker:
         self._inbox.put(NotCompacted(mark))
 
 
-class _Abandoned(Exception):
+class _SnapshotAborted(Exception):
     """The server stops, so the snapshot under way is not needed any more."""
 
 
-def _not_taken(error: Exception) -> SnapshotFailed:
+def _snapshot_error(error: Exception) -> SnapshotFailed:
     return SnapshotFailed(
         f"the state machine raised {error!r:.400} while taking a snapshot. This server goes on, "
         f"and its log grows until a snapshot succeeds. If a stored value is the cause, keep the "

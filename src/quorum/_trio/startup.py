@@ -25,9 +25,9 @@ from quorum._machine.state_machine import (
     check_version,
     resume_version,
 )
-from quorum._trio.addresses import keep_address
+from quorum._trio.addresses import maintain_own_address
 from quorum._trio.clean_stop import save_state
-from quorum._trio.difference_keeper import keep_differences
+from quorum._trio.divergence import handle_divergence
 from quorum._trio.loop import Loop
 from quorum._trio.machine_host import MachineHost
 from quorum._trio.recorder import load_record
@@ -40,7 +40,7 @@ from quorum.net._link import Link
 from quorum.net._tcp import TcpLinks
 from quorum.pending._futures import stopped
 from quorum.storage import Storage, check_complete
-from quorumkit._system import require_trio, switching_often_in_thread
+from quorumkit._system import require_trio, short_switch_interval
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
@@ -66,17 +66,17 @@ def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
 async def _warn_without_leader(server: Server, seconds: float) -> None:
     """Log a warning, with the likely reason, whenever there has been no leader for `seconds`."""
     with suppress(QuorumError):  # until the server stops
-        seen = await server.wait_role_change()
+        announcement = await server.wait_role_change()
         while True:
-            with trio.move_on_after(seconds) as patience:
-                while seen.leader is None:
-                    seen = await server.wait_role_change(seen)
-            if patience.cancelled_caught:
+            with trio.move_on_after(seconds) as timeout_scope:
+                while announcement.leader is None:
+                    announcement = await server.wait_role_change(announcement)
+            if timeout_scope.cancelled_caught:
                 _log_missing_leader(server.statistics(), seconds)
-                while seen.leader is None:
-                    seen = await server.wait_role_change(seen)
-            while seen.leader is not None:
-                seen = await server.wait_role_change(seen)
+                while announcement.leader is None:
+                    announcement = await server.wait_role_change(announcement)
+            while announcement.leader is not None:
+                announcement = await server.wait_role_change(announcement)
 
 
 def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
@@ -92,12 +92,12 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             server=statistics.id,
         )
     elif not statistics.removed:  # a removed server has already logged why it has no leader
-        why = SEARCHING if statistics.searching else "without an answer: %(silent)s"
+        reason = SEARCHING if statistics.searching else "without an answer: %(silent)s"
         log_event(
             WARNING,
             "no_leader",
             "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "
-            f"%(voters)s; {why}",
+            f"%(voters)s; {reason}",
             server=statistics.id,
             seconds=seconds,
             voters=", ".join(statistics.members.voters),
@@ -130,15 +130,15 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     check: int,
 ) -> Loop:
     """Load the storage, and return the loop with the state from before the restart."""
-    machine, found = host.machine, await storage.load()
+    machine, loaded = host.machine, await storage.load()
     await host.open(storage)
-    recovered = await finish_recovery(id, host, storage, found)
-    kept, config = host.mark_in(recovered), host.adapt(config)
+    recovered = await finish_recovery(id, host, storage, loaded)
+    on_disk_mark, config = host.applied_mark(recovered), host.adapt(config)
     check_version(machine, recovered.mark.version, recovered.mark.index)
     code = command_code_of(machine) if host.observer is None else None
     has_digest = machine.has_digest and host.observer is None
-    record = await load_record(storage, found.server_id) if has_digest else None
-    applied = kept.index if kept else 0
+    record = await load_record(storage, loaded.server_id) if has_digest else None
+    applied = on_disk_mark.index if on_disk_mark else 0
     if code is not None:
         recovered = without_tail(recovered, record)
         applied = applied_index_of(record, recovered)
@@ -155,7 +155,7 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
         searching=True,
         applied=applied,
         code=code.identity if code else 0,
-        difference=record.difference if record else None,
+        divergence=record.divergence if record else None,
         # The entries after the snapshot run again, perhaps with another effect.
         agreed=min(record.agreed, recovered.mark.index) if record else 0,
     )
@@ -163,26 +163,26 @@ async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
     if code is not None and not code.is_stable:
         _log_unstable_identity(core.statistics())
     loop = Loop(core, host, storage=storage, links=links, config=config, check=check, code=code)
-    if kept is not None:
-        await loop.applier.resume(kept)
+    if on_disk_mark is not None:
+        await loop.applier.resume(on_disk_mark)
     if code is not None:
         await replay(loop, recovered, record)
     return loop
 
 
-def _start_duties(server: Server, nursery: trio.Nursery) -> None:
-    """Start the tasks that look after a server beside its loop."""
+def _start_background_tasks(server: Server, nursery: trio.Nursery) -> None:
+    """Start a server's background tasks."""
     loop = loop_of(server)
     seconds = max(NO_LEADER_SECONDS_MIN, 10 * loop.config.election_timeout)
     nursery.start_soon(_warn_without_leader, server, seconds)
     if expiry := certificate_expiry(server):
         nursery.start_soon(expiry.run, partial(_log_expiry, server.id))
     if isinstance(loop.links, TcpLinks):
-        keep = partial(keep_address, loop, loop.links.announcer, nursery)
+        keep = partial(maintain_own_address, loop, loop.links.announcer, nursery)
         nursery.start_soon(loop.supervise, keep)
         watch = partial(stop_when_superseded, loop, loop.links.announcer)
         nursery.start_soon(loop.supervise, watch)
-    nursery.start_soon(loop.supervise, partial(keep_differences, loop))
+    nursery.start_soon(loop.supervise, partial(handle_divergence, loop))
     nursery.start_soon(loop.supervise, partial(stop_without_leader, loop))
     folder = loop.storage.state_directory and loop.storage.state_directory.parent
     resume = partial(loop.full_disk.run, folder, server.transfer_leadership)
@@ -225,13 +225,13 @@ async def open_server(
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))
         loop = await _prepare(id, host, storage, links, config, random or Random(), check)
-        loop.pending.timeout, stored = timeout, loop.core.snapshot_mark
+        loop.pending.timeout, stored_mark = timeout, loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:
-                with switching_often_in_thread(), trio.CancelScope() as block:
+                with short_switch_interval(), trio.CancelScope() as block:
                     await loop.start(nursery, stop=block.cancel)
                     server = Server(loop)
-                    _start_duties(server, nursery)
+                    _start_background_tasks(server, nursery)
                     yield server
             except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
                 problem = error
@@ -242,7 +242,7 @@ async def open_server(
         with trio.CancelScope(shield=True):
             try:
                 if loop is not None:
-                    await save_state(loop, stored)
+                    await save_state(loop, stored_mark)
                 if host is not None:
                     await host.close()
             finally:

@@ -4,7 +4,7 @@ Otherwise a majority of the old servers would revive the old cluster just by boo
 copy, such as a staging cluster, has the same kind of ID as a real successor (`extensions.lineage`),
 and often the same names and secret. It must not stop the original. So:
 
-1. Only a member that this server has dialled at its configured address counts. A caller never does.
+1. Only a member that this server has dialed at its configured address counts. A caller never does.
 2. That member must have its original data directory, as after `quorum recover`, or else this server
    must have started after the restore. A cluster that ran through a restore keeps running.
 
@@ -36,40 +36,42 @@ SUPERSEDED_FILE: Final = "superseded"
 
 async def stop_when_superseded(loop: Loop, announcer: Announcer) -> None:
     """Raise `WrongCluster` once a member turns out to belong to this cluster's successor."""
-    started = time_ns()
+    started_at_ns = time_ns()
     while True:
         name, theirs = await announcer.wait_foreign_member()
         ours = loop.core.statistics()
-        if _is_successor(ours, name, theirs, started):
+        if _is_successor(ours, name, theirs, started_at_ns):
             break
-    file = _file_of(loop.storage)
+    file = _marker_path(loop.storage)
     if file is not None:
         with suppress(OSError):  # the server must stop even if its disk is full
             write_durably(file, theirs.cluster_id.encode())  # it blocks, so no write gets in
-    raise _refusal(ours, theirs.cluster_id, file)
+    raise _superseded_error(ours, theirs.cluster_id, file)
 
 
 async def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
     """Raise `WrongCluster` if an earlier run has found the successor of this server's cluster."""
-    file = _file_of(storage)
+    file = _marker_path(storage)
     if file is not None and file.exists():
         successor = await trio.Path(file).read_text()
         if succeeds(successor, ours.cluster_id):  # else this directory was recovered since
-            raise _refusal(ours, successor, file)
+            raise _superseded_error(ours, successor, file)
 
 
-def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started: int) -> bool:
+def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started_at_ns: int) -> bool:
     is_survivor = (name, theirs.server_id) in ours.members.server_ids
-    has_returned = was_recovered_before(theirs.cluster_id, started)
-    return succeeds(theirs.cluster_id, ours.cluster_id) and (is_survivor or has_returned)
+    was_recovered_before_start = was_recovered_before(theirs.cluster_id, started_at_ns)
+    return succeeds(theirs.cluster_id, ours.cluster_id) and (
+        is_survivor or was_recovered_before_start
+    )
 
 
-def _file_of(storage: Storage) -> Path | None:
+def _marker_path(storage: Storage) -> Path | None:
     directory = directory_of(storage)
     return directory and directory / SUPERSEDED_FILE
 
 
-def _refusal(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
+def _superseded_error(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
     undo = f" and delete {file}" if file else ""
     return WrongCluster(
         f"{ours.id} has the data of the cluster with ID {ours.cluster_id}, which was recovered as "

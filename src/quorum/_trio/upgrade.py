@@ -1,4 +1,4 @@
-"""Switches the cluster to a new version, after a rehearsal (see `core.extensions.versions`)."""
+"""Switches the cluster to a new version, after a dry run (see `core.extensions.versions`)."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from quorum._core.events import NOT_REHEARSED
-from quorum._objects.failures import as_own_type, details_of
+from quorum._core.events import NO_DRY_RUN
+from quorum._objects.failures import as_original_type, details_of
 from quorum._trio.loop import Loop
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorumkit._behaviours import INITIAL_LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
@@ -32,7 +32,7 @@ async def wait_for_library_switch(loop: Loop, library_version: Callable[[], int]
         raise ChangeRefused("the new cluster has not chosen its library version yet: try again")
 
 
-async def upgrade(loop: Loop, version: int, *, founding: bool) -> None:
+async def upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
     """See `Server.upgrade`."""
     config = loop.config
     # Wait for fresh reports: a server may just have been rolled back.
@@ -40,46 +40,46 @@ async def upgrade(loop: Loop, version: int, *, founding: bool) -> None:
     deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
     while trio.current_time() < deadline:
         with suppress(ChangeRefused, NotLeader):
-            return await _attempt(loop, version, founding=founding)
+            return await _attempt_upgrade(loop, version, is_bootstrap=is_bootstrap)
         await trio.sleep(config.heartbeat)
-    return await _attempt(loop, version, founding=founding)
+    return await _attempt_upgrade(loop, version, is_bootstrap=is_bootstrap)
 
 
-async def _attempt(loop: Loop, version: int, *, founding: bool) -> None:
-    pending, machine, rehearsed = loop.pending, loop.host.machine, None
-    if rehearsal := machine.rehearsal(version):
-        await pending.upgrade(version, NOT_REHEARSED, founding=founding).wait()
-        rehearsed = loop.applier.index
+async def _attempt_upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
+    pending, machine, dry_run_index = loop.pending, loop.host.machine, None
+    if dry_run := machine.rehearsal(version):
+        await pending.upgrade(version, NO_DRY_RUN, founding=is_bootstrap).wait()
+        dry_run_index = loop.applier.index
         async with background_tasks() as nursery:
-            nursery.start_soon(_renew_pause, loop, version)
-            error = await _error_of(loop, rehearsal)
+            nursery.start_soon(_renew_write_pause, loop, version)
+            error = await _try_dry_run(loop, dry_run)
         if error is not None:
             # This ends the pause of the writes early. If it fails, the pause times out.
             with suppress(QuorumError):
-                await pending.upgrade(loop.applier.version, founding=founding).wait()
+                await pending.upgrade(loop.applier.version, founding=is_bootstrap).wait()
             text = (
                 f"{type(error).__name__}: {error}; the migration to version {version} has changed "
                 f"nothing: correct the data or the migration, then upgrade again"
             )
-            raise as_own_type(CommandFailed(text, details=details_of(error))) from error
-    await pending.upgrade(version, rehearsed, founding=founding).wait()
+            raise as_original_type(CommandFailed(text, details=details_of(error))) from error
+    await pending.upgrade(version, dry_run_index, founding=is_bootstrap).wait()
 
 
-async def _renew_pause(loop: Loop, version: int) -> None:
+async def _renew_write_pause(loop: Loop, version: int) -> None:
     while True:
         await trio.sleep(loop.config.election_timeout)
         # If the pause ends, the leader refuses the upgrade, which is safe.
         with suppress(QuorumError):
-            loop.pending.upgrade(version, NOT_REHEARSED)
+            loop.pending.upgrade(version, NO_DRY_RUN)
 
 
-async def _error_of(loop: Loop, rehearsal: Callable[[], None]) -> Exception | None:
-    """Run a rehearsal, and return its error. A large state must not block the event loop."""
+async def _try_dry_run(loop: Loop, dry_run: Callable[[], None]) -> Exception | None:
+    """Perform a dry run, and return its error. A large state must not block the event loop."""
     try:
         if loop.host.thread is None and loop.host.machine.is_large():
-            await trio.to_thread.run_sync(rehearsal)
+            await trio.to_thread.run_sync(dry_run)
         else:
-            await loop.host.call(rehearsal)
+            await loop.host.call(dry_run)
     except Exception as error:  # noqa: BLE001 - the application's code may raise anything
         loop.pending.raise_if_closed()
         return error

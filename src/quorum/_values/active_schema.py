@@ -36,7 +36,7 @@ STATE: Final = ""
 PARSED_MAX: Final = 8
 """How many encoded schemas are cached in parsed form, because snapshots and calls repeat them."""
 
-UNTIL_ALL: Final = (
+UPGRADE_ADVICE: Final = (
     "it works once all servers run this release, so upgrade or remove the others. If all do, the "
     "leader's log says whether a migration has failed"
 )
@@ -64,7 +64,7 @@ def encode_schemas(schemas: Schemas) -> bytes:
     return cbor2.dumps(dict(schemas), default=lambda encoder, schema: encoder.write(schema.encoded))
 
 
-def needed_by_data(error: Untranslatable, where: str) -> str:
+def describe_unreadable_data(error: Untranslatable, where: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
         return f"{where} has {error}: give that field a default that is the same each time"
@@ -82,9 +82,9 @@ def needed_by_data(error: Untranslatable, where: str) -> str:
     return f"{where} has {error}, which this release would lose: {remedy}"
 
 
-def stopped_by_data(why: str) -> MachineTooOld:
+def unreadable_data_error(reason: str) -> MachineTooOld:
     """Return the error with which a server stops, because its release cannot read something."""
-    return MachineTooOld(f"this server stops with its data intact, because {why}")
+    return MachineTooOld(f"this server stops with its data intact, because {reason}")
 
 
 class ActiveSchema:
@@ -97,7 +97,7 @@ class ActiveSchema:
         """True if this release has the same schemas, so that nothing needs a translation."""
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
         self.recorded: dict[str, Schema] = recorded
-        self._own = own
+        self._own_schemas = own
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key], Purpose.WRITE) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key], Purpose.READ) for key in shared}
@@ -113,7 +113,7 @@ class ActiveSchema:
     @cached_property
     def is_current(self) -> bool:
         """True if these are our own schemas, apart from defaults that come from a factory."""
-        if self.is_own or self.release != release_of(self._own):
+        if self.is_own or self.release != release_of(self._own_schemas):
             return self.is_own
         found = (one for writer in self._writers.values() for one in writer.differences())
         return not any(one.fields and not one.fields[0].from_factory for one in found)
@@ -128,15 +128,15 @@ class ActiveSchema:
     def new_fields(self) -> frozenset[str]:
         """The fields of the object itself that this release has, and the recorded one lacks."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
-        places = (one.place.removeprefix(".") for one in found if one.kind == "field")
-        return frozenset(filter(str.isidentifier, places))
+        paths = (one.path.removeprefix(".") for one in found if one.kind == "field")
+        return frozenset(filter(str.isidentifier, paths))
 
     @cached_property
     def former_dicts(self) -> list[tuple[str, ...]]:
         """The paths of the fields with tables in this release, and dicts in the recorded one."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
-        places = (one.place.partition("[")[0] for one in found if one.kind == "table")
-        return [tuple(place.split(".")[1:]) for place in places]
+        paths = (one.path.partition("[")[0] for one in found if one.kind == "table")
+        return [tuple(path.split(".")[1:]) for path in paths]
 
     def check_follows(self, previous: ActiveSchema | None) -> None:
         """Raise `MachineTooOld` if these schemas disagree with ours on a new field's default.
@@ -148,20 +148,22 @@ class ActiveSchema:
             if key.endswith(result_key("")) or previous is None or key not in previous:
                 continue
             added = previous._writers[key].differences()  # noqa: SLF001 - of the same class
-            filled = {one.place for one in added if one.kind == "field"}
+            filled = {one.path for one in added if one.kind == "field"}
             # A default that is an object may only have gained fields, in either direction.
-            filled &= {one.place for one in self._readers[key].differences() if one.fields}
-            for place, _, fields in self._writers[key].differences():
-                if fields and place in filled and (default := fields[1].default):
-                    raise stopped_by_data(
-                        f"the log gives the older values of `{(key + place).strip('.')}` the "
+            filled &= {one.path for one in self._readers[key].differences() if one.fields}
+            for path, _, fields in self._writers[key].differences():
+                if fields and path in filled and (default := fields[1].default):
+                    raise unreadable_data_error(
+                        f"the log gives the older values of `{(key + path).strip('.')}` the "
                         f"default {cbor2.loads(default)!r:.60}, and this release has another one: "
                         f"run the old release once"
                     )
 
     def initial_state(self, plain: dict[str, Any]) -> Any:
         """Return a new object's fields, with the recorded release's defaults in place of ours."""
-        ours, theirs = (it[STATE].nodes[it[STATE].root[0]] for it in (self._own, self.recorded))
+        ours, theirs = (
+            it[STATE].nodes[it[STATE].root[0]] for it in (self._own_schemas, self.recorded)
+        )
         defaults = {
             name: cbor2.loads(field.default)
             for name, field in theirs.fields.items()
@@ -172,7 +174,7 @@ class ActiveSchema:
 
     def changes(self, key: str) -> bool:
         """Return whether this release has another schema for these values than the recorded one."""
-        return key in self and self.recorded[key].encoded != self._own[key].encoded
+        return key in self and self.recorded[key].encoded != self._own_schemas[key].encoded
 
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""

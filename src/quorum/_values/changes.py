@@ -12,15 +12,15 @@ from operator import attrgetter, is_not, methodcaller
 from typing import Any
 
 from quorum._values.immutable import is_shareable
-from quorum._values.mutability import unshared
+from quorum._values.mutability import defensive_copy
 from quorum._values.object_graph import (
     DEPTH_MAX,
     SCALARS,
-    are_only_parts,
     blocks,
     columns_of,
     differ,
     field_names,
+    have_no_hidden_state,
 )
 from quorum._values.pydantic_models import is_model
 from quorum._values.table_fields import TableBase
@@ -35,7 +35,7 @@ class SeenResult:  # noqa: PLW1641 - results may be mutable, so it has no hash
     """
 
     def __init__(self, result: object, *, copy: bool = True) -> None:
-        self._result = unshared(result) if copy and not is_shareable(result) else result
+        self._result = defensive_copy(result) if copy and not is_shareable(result) else result
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, SeenResult) and not has_changed(self._result, other._result)
@@ -43,10 +43,12 @@ class SeenResult:  # noqa: PLW1641 - results may be mutable, so it has no hash
 
 def has_changed(old: Any, new: Any) -> bool:
     """Return whether two results differ. The parts that they share are not examined."""
-    return old is not new and (_has_other_number(old, new) or _any_changed([old], [new], DEPTH_MAX))
+    return old is not new and (
+        _int_field_differs(old, new) or _any_changed([old], [new], DEPTH_MAX)
+    )
 
 
-def _has_other_number(old: Any, new: Any) -> bool:
+def _int_field_differs(old: Any, new: Any) -> bool:
     """Return True if an integer field differs. An index or a total often reveals a change."""
     for name in field_names(type(old)) or ():
         before, after = getattr(old, name, None), getattr(new, name, None)
@@ -76,7 +78,7 @@ def _any_instance_changed(kind: type, old: list[Any], new: list[Any], depth_max:
         return list(map(float.hex, old)) != list(map(float.hex, new))
     if kind in SCALARS:
         return old != new
-    if not (issubclass(kind, (TableBase, tuple)) or are_only_parts(kind, old + new)):
+    if not (issubclass(kind, (TableBase, tuple)) or have_no_hidden_state(kind, old + new)):
         return differ(old, new, depth_max)
     for columns in zip(_columns(kind, old), _columns(kind, new), strict=True):
         for before, after in zip(*map(blocks, columns), strict=True):

@@ -30,10 +30,10 @@ _COLUMNS: Final = {"record": "records", "list": "lists", "dict": "dicts", "Decim
 
 def digest_of(column: Column, schema: Schema) -> bytes:
     """Return the bytes for the column of one value."""
-    return dumps(list(_pieces(column, 1, schema.root, schema)))
+    return dumps(list(_canonical_values(column, 1, schema.root, schema)))
 
 
-def _pieces(column: Column, size: int, kind: Type, schema: Schema) -> Iterator[Any]:
+def _canonical_values(column: Column, size: int, kind: Type, schema: Schema) -> Iterator[Any]:
     """Yield plain values that together determine the values of a column."""
     if len(kind) > 1:
         if column[0] != "optional":
@@ -49,7 +49,7 @@ def _pieces(column: Column, size: int, kind: Type, schema: Schema) -> Iterator[A
     match column:
         case ["records", fields]:
             yield {
-                name: list(_pieces(fields[name], size, field.type, schema))
+                name: list(_canonical_values(fields[name], size, field.type, schema))
                 for name, field in node.fields.items()
             }
         case ["lists" | "dicts", packed_lengths, *parts]:
@@ -57,7 +57,7 @@ def _pieces(column: Column, size: int, kind: Type, schema: Schema) -> Iterator[A
             yield lengths
             for part, packed in zip(node.parts, parts, strict=True):
                 for block, block_size in with_sizes(packed, lengths):
-                    yield from _pieces(block, block_size, part, schema)
+                    yield from _canonical_values(block, block_size, part, schema)
         case [_, values]:
             yield values
 

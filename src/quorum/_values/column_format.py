@@ -26,7 +26,7 @@ from itertools import chain, count, islice, repeat, starmap
 from typing import Any, Final, TypeAlias
 
 from quorum._values.object_graph import BLOCK
-from quorum._values.pydantic_models import GIVEN
+from quorum._values.pydantic_models import FIELDS_SET_KEY
 from quorum._values.records import as_key
 
 Column: TypeAlias = list[Any]
@@ -47,20 +47,20 @@ def scalar_column(values: list[Any]) -> Column:
     distinct = dict.fromkeys(values)
     if 2 * len(distinct) > len(values):
         return ["rows", values]
-    return ["repeated", list(distinct), _numbers(distinct, values)]
+    return ["repeated", list(distinct), _dictionary_indexes(distinct, values)]
 
 
 def repeated_column(keys: list[Any], plain: Callable[[Any], Any]) -> Column:
     """Return a column of `plain(key)` for each key, and call that once for each distinct key."""
     distinct = dict.fromkeys(keys)
-    return ["repeated", list(map(plain, distinct)), _numbers(distinct, keys)]
+    return ["repeated", list(map(plain, distinct)), _dictionary_indexes(distinct, keys)]
 
 
-def _numbers(distinct: dict[Any, None], keys: list[Any]) -> bytes:
+def _dictionary_indexes(distinct: dict[Any, None], keys: list[Any]) -> bytes:
     if len(distinct) == 1:
         return b""
-    numbers = map(dict(zip(distinct, count())).__getitem__, keys)
-    return struct.pack(f"<{len(keys)}H", *numbers)
+    indexes = map(dict(zip(distinct, count())).__getitem__, keys)
+    return struct.pack(f"<{len(keys)}H", *indexes)
 
 
 def decimal_column(values: list[Decimal]) -> Column:
@@ -83,8 +83,8 @@ def read_plain(column: Column, size: int) -> list[Any]:
     match column:
         case ["rows", list(values)]:
             pass
-        case ["repeated", list(distinct), numbers]:
-            values = _read_repeated(distinct, numbers, size)
+        case ["repeated", list(distinct), indexes]:
+            values = _read_repeated(distinct, indexes, size)
         case ["decimals", texts]:
             values = list(map(Decimal, read_plain(texts, size)))
         case ["optional", _, _]:
@@ -104,17 +104,19 @@ def read_plain(column: Column, size: int) -> list[Any]:
     return values
 
 
-def _read_repeated(distinct: list[Any], numbers: bytes, size: int) -> list[Any]:
-    if not numbers:
+def _read_repeated(distinct: list[Any], indexes: bytes, size: int) -> list[Any]:
+    if not indexes:
         return distinct * size
-    return list(map(distinct.__getitem__, struct.unpack(f"<{size}H", numbers)))
+    return list(map(distinct.__getitem__, struct.unpack(f"<{size}H", indexes)))
 
 
 def _read_records(fields: dict[str, Column], size: int) -> list[Any]:
     records: list[dict[str, Any]] = [{} for _ in range(size)]
     for name, field in fields.items():
         for record, value in zip(records, read_plain(field, size), strict=True):
-            if name != GIVEN or value:  # a model's row has no such key if nothing was given
+            if (
+                name != FIELDS_SET_KEY or value
+            ):  # a model's row has no such key if nothing was given
                 record[name] = value
     return records
 

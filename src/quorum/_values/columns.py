@@ -34,11 +34,11 @@ from quorum._values.object_graph import DEPTH_MAX, SCALARS, field_names
 from quorum._values.pydantic_models import is_model, is_simple_model
 from quorum._values.records import (
     field_hints,
-    filled,
     has_overrides,
     is_frozen,
     only_checks_fields,
     only_stores_fields,
+    substitute_type_vars,
 )
 from quorum._values.shared_objects import has_identity
 from quorum._values.stored_records import column_maker, is_read_only_mapping
@@ -53,7 +53,7 @@ ATOMS: Final[dict[type, type[layouts.Atoms]]] = {
     bool: layouts.Scalars,
     int: layouts.Scalars,
     bytes: layouts.Scalars,
-    str: layouts.Texts,
+    str: layouts.Strings,
     float: layouts.Floats,
     Decimal: layouts.Decimals,
     datetime: layouts.Times,
@@ -118,9 +118,14 @@ class Columns:
 
     def _records(self, annotation: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
         kind = get_origin(annotation) or annotation
-        held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
+        type_arguments = dict(
+            zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False)
+        )
         hints = field_hints(kind)
-        fields = {one: part(filled(hints.get(one, Any), held)) for one in field_names(kind) or ()}
+        fields = {
+            one: part(substitute_type_vars(hints.get(one, Any), type_arguments))
+            for one in field_names(kind) or ()
+        }
         inherits_hooks = issubclass(kind, (Collection, *CUSTOM_TYPES))
         common = rows.form, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
         if is_model(kind):

@@ -84,19 +84,19 @@ def needs_no_type(kind: Any) -> bool:
     return are_plain(kind, ())
 
 
-def check_same_types(sent: Any, kept: Any) -> None:
-    """Raise TypeError if a scalar in `sent` has another type at the same place in `kept`.
+def check_same_types(sent: Any, reencoded: Any) -> None:
+    """Raise TypeError if a scalar in `sent` has another type at the same place in `reencoded`.
 
     Fields that only one of them has are ignored, because another release may have added them.
     """
-    if isinstance(sent, dict) and isinstance(kept, dict):
-        for key in sent.keys() & kept.keys():
-            check_same_types(sent[key], kept[key])
-    elif isinstance(sent, list | tuple) and isinstance(kept, list | tuple):
-        for one, other in zip(sent, kept, strict=False):
+    if isinstance(sent, dict) and isinstance(reencoded, dict):
+        for key in sent.keys() & reencoded.keys():
+            check_same_types(sent[key], reencoded[key])
+    elif isinstance(sent, list | tuple) and isinstance(reencoded, list | tuple):
+        for one, other in zip(sent, reencoded, strict=False):
             check_same_types(one, other)
-    elif type(sent) is not type(kept):
-        raise TypeError(f"{sent!r:.50} would arrive as {kept!r:.50}")
+    elif type(sent) is not type(reencoded):
+        raise TypeError(f"{sent!r:.50} would arrive as {reencoded!r:.50}")
 
 
 def register_type(

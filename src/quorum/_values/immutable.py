@@ -16,15 +16,15 @@ from typing import Any, Final, Self
 from quorum._machine.running import RUNNING
 from quorum._values.mutability import (
     IMMUTABLE_TYPES,
+    defensive_copy,
     is_immutable,
     is_mutable_class,
     mutable_parts,
     parts_getter,
-    unshared,
 )
 from quorum._values.object_graph import field_names
 
-KEPT_BYTES_MAX: Final = 2 << 20
+CACHE_BYTES_MAX: Final = 2 << 20
 """The size of all calls and encoded answers that a server or a client keeps with their results."""
 
 ENTRY_BYTES: Final = 256
@@ -48,7 +48,7 @@ class Immutable:
             return self
         record = copy(self)
         for name in field_names(type(self)) or ():
-            object.__setattr__(record, name, unshared(getattr(self, name)))
+            object.__setattr__(record, name, defensive_copy(getattr(self, name)))
         return record
 
 
@@ -89,7 +89,7 @@ class LastAnswers:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[bytes, tuple[object, bytes]] = OrderedDict()
-        self._size, self._lock = 0, Lock()
+        self._size_bytes, self._lock = 0, Lock()
 
     def answer_for(self, keys: Sequence[bytes], result: object) -> bytes | None:
         """Return the encoding of a result, if this call had the same one last time."""
@@ -111,19 +111,19 @@ class LastAnswers:
         return result, is_shared
 
     def keep(self, keys: Sequence[bytes], result: object, answer: bytes) -> None:
-        """Remember a result if it is immutable, and forget the oldest ones if there is no room."""
+        """Cache a result if it is immutable, and evict the oldest ones if the cache is full."""
         if not is_shareable(result):
             return
         with self._lock:
             for key in keys:
                 if (last := self._entries.pop(key, None)) is not None:
-                    self._size -= _size_of(key, last[1])
-                if (size := _size_of(key, answer)) <= KEPT_BYTES_MAX:
+                    self._size_bytes -= _size_of(key, last[1])
+                if (size := _size_of(key, answer)) <= CACHE_BYTES_MAX:
                     self._entries[key] = result, answer
-                    self._size += size
-            while self._size > KEPT_BYTES_MAX:
+                    self._size_bytes += size
+            while self._size_bytes > CACHE_BYTES_MAX:
                 oldest, last = self._entries.popitem(last=False)
-                self._size -= _size_of(oldest, last[1])
+                self._size_bytes -= _size_of(oldest, last[1])
 
 
 def _size_of(call: bytes, answer: bytes) -> int:

@@ -33,13 +33,13 @@ from quorum._values.column_format import (
 from quorum._values.everyday_values import is_mismatch, label_of
 from quorum._values.hooks import Hooks
 from quorum._values.interruptible import Interruptible, dumps
-from quorum._values.object_graph import SCALARS, are_only_parts, blocks, differ
+from quorum._values.object_graph import SCALARS, blocks, differ, have_no_hidden_state
 from quorum._values.pydantic_models import (
-    GIVEN,
+    FIELDS_SET_KEY,
     model_maker,
     required_fields,
-    with_given,
-    writes_given,
+    with_fields_set,
+    writes_fields_set,
 )
 from quorum._values.stored_records import record_maker
 from quorumkit._read_only import PLAIN_CLASSES, plain_class
@@ -51,8 +51,8 @@ _TIMESTAMP_MAX: Final = 2.0**32
 """All systems convert the timestamps from 0 up to this one, with their microseconds."""
 
 
-class Unproven(Exception):
-    """The classes in a value do not prove that decoding would restore it."""
+class NeedsRoundTrip(Exception):
+    """A value's classes alone do not show that decoding restores it."""
 
 
 @frozen
@@ -64,11 +64,11 @@ class Layout:
     """The levels of nesting that a value may have."""
 
     def row(self, _value: Any, _seen: list[int], /) -> Any:
-        """Check one value and convert it as its `Form` would, in one pass, or raise `Unproven`.
+        """Check and convert a value in one pass, as its `Form` would, or raise `NeedsRoundTrip`.
 
         The list collects the ID of each mutable part, to show which of them occur twice.
         """
-        raise Unproven
+        raise NeedsRoundTrip
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -83,11 +83,11 @@ class Layout:
         """Return the column of a block. With `verify`, raise unless it survives a round trip."""
         fits = self.fits(values)
         if verify and not fits:
-            with suppress(Unproven):
+            with suppress(NeedsRoundTrip):
                 return ["rows", list(map(self.row, values, repeat([])))]
-        is_proven = verify and fits and self._has_only_parts(values)
-        column = self._split(values, verify=is_proven) if fits else self._rows(values)
-        if verify and not is_proven:
+        is_lossless = verify and fits and self._has_no_hidden_state(values)
+        column = self._split(values, verify=is_lossless) if fits else self._rows(values)
+        if verify and not is_lossless:
             copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
             if differ(values, copies, self.depth_max):
                 raise ValueError("a value would not come back unchanged")
@@ -104,7 +104,7 @@ class Layout:
     def _rows(self, values: list[Any]) -> Column:
         return ["rows", list(map(self.form.plain, values))]
 
-    def _has_only_parts(self, _values: list[Any], /) -> bool:
+    def _has_no_hidden_state(self, _values: list[Any], /) -> bool:
         """Return whether values that fit come back unchanged if their parts do."""
         return True
 
@@ -128,7 +128,7 @@ class Atoms(Layout):
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not self.kind:
-            raise Unproven
+            raise NeedsRoundTrip
         return self.form.plain(value)
 
     @property
@@ -152,15 +152,15 @@ class Scalars(Atoms):
 
 
 @frozen
-class Texts(Scalars):
+class Strings(Scalars):
     """CBOR rejects surrogates. They are not proven, so that the error names their place."""
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not str:
-            raise Unproven
+            raise NeedsRoundTrip
         if value.isascii() or value.encode(errors="ignore").decode() == value:
             return value
-        raise Unproven
+        raise NeedsRoundTrip
 
 
 @frozen
@@ -170,7 +170,7 @@ class Floats(Scalars):
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is float or type(value) is int:
             return value
-        raise Unproven
+        raise NeedsRoundTrip
 
     def _split(self, values: list[Any], **_: bool) -> Column:
         return ["rows", values]
@@ -203,7 +203,7 @@ class Times(Atoms):
             zone = value.tzinfo  # pydantic has a class of its own for UTC
             if zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None):
                 return self.form.plain(value)
-        raise Unproven
+        raise NeedsRoundTrip
 
     def fits(self, values: list[Any]) -> bool:
         return (
@@ -237,7 +237,7 @@ class Choices(Layout):
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is self.kind and value in self.members:
             return self.members[value]
-        raise Unproven
+        raise NeedsRoundTrip
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values) and self.members.keys() >= set(values)
@@ -265,7 +265,7 @@ class Unions(Layout):
 
     def row(self, value: Any, seen: list[int]) -> Any:
         if (kind := plain_class(value)) not in self.members:
-            raise Unproven
+            raise NeedsRoundTrip
         member, layout = self.members[kind]
         return self.tagged(member, layout().row(value, seen))
 
@@ -333,7 +333,7 @@ class Sets(Layout):
     def row(self, value: Any, seen: list[int]) -> Any:
         _check_container(self.kind, value, seen)
         if not _is_safe_key(self.items):
-            raise Unproven
+            raise NeedsRoundTrip
         return sorted_rows(map(self.items.row, value, repeat(seen)))
 
 
@@ -351,7 +351,7 @@ class Dicts(Layout):
             return {}
         is_labelled = len(value) == 1 and (label_of(dict(value)) or is_mismatch(value))
         if is_labelled or not _is_safe_key(self.keys):
-            raise Unproven
+            raise NeedsRoundTrip
         return {self.keys.row(key, seen): self.items.row(item, seen) for key, item in value.items()}
 
     def fits(self, values: list[Any]) -> bool:
@@ -362,7 +362,7 @@ class Dicts(Layout):
         items = _pack_items(self.items, map(self.kind.values, values), verify=verify)
         return ["dicts", _lengths(values), keys, items]
 
-    def _has_only_parts(self, _values: list[Any]) -> bool:
+    def _has_no_hidden_state(self, _values: list[Any]) -> bool:
         """Return False if a key has a record, because a change in place may have made two equal."""
         return not _has_records(self.keys)
 
@@ -380,7 +380,7 @@ class Tuples(Layout):
 
     def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not tuple or len(value) != len(self.parts):
-            raise Unproven
+            raise NeedsRoundTrip
         return [part.row(item, seen) for part, item in zip(self.parts, value, strict=True)]
 
     def fits(self, values: list[Any]) -> bool:
@@ -402,7 +402,7 @@ class Tuples(Layout):
 
 def _check_container(kind: type, value: Any, seen: list[int]) -> None:
     if type(value) is not kind and plain_class(value) is not kind:
-        raise Unproven
+        raise NeedsRoundTrip
     if type(value) in (list, dict, set):
         seen.append(id(value))
 
@@ -417,7 +417,7 @@ def _pack_items(layout: Layout, containers: Any, *, verify: bool) -> list[Column
 
 def _is_safe_key(layout: Layout) -> bool:
     """Return whether each proven value equals its copy and no other, which a NaN does not."""
-    return type(layout) in (Texts, Scalars, Atoms, Choices)
+    return type(layout) in (Strings, Scalars, Atoms, Choices)
 
 
 def _has_records(key: Layout) -> bool:
@@ -454,9 +454,9 @@ class _Fields(Layout):
 
     def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not self.kind or not self.is_simple:
-            raise Unproven
+            raise NeedsRoundTrip
         if self.may_have_extras and not vars(value).keys() <= self.fields.keys():
-            raise Unproven
+            raise NeedsRoundTrip
         if self.has_identity:
             seen.append(id(value))
         row = {}
@@ -469,8 +469,8 @@ class _Fields(Layout):
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)
 
-    def _has_only_parts(self, values: list[Any]) -> bool:
-        return self.is_simple and are_only_parts(self.kind, values)
+    def _has_no_hidden_state(self, values: list[Any]) -> bool:
+        return self.is_simple and have_no_hidden_state(self.kind, values)
 
 
 @frozen
@@ -502,7 +502,9 @@ class Models(_Fields):
 
     def row(self, value: Any, seen: list[int]) -> Any:
         row = super().row(value, seen)
-        return row if self.inherits_hooks else with_given(row, value, required_fields(self.kind))
+        return (
+            row if self.inherits_hooks else with_fields_set(row, value, required_fields(self.kind))
+        )
 
     def _split(self, values: list[Any], *, verify: bool) -> Column:
         contents = list(map(vars, values))  # a model's attributes are slow to read
@@ -510,15 +512,18 @@ class Models(_Fields):
             name: layout.pack(list(map(itemgetter(name), contents)), verify=verify)
             for name, layout in self.fields.items()
         }
-        if writes_given():
+        if writes_fields_set():
             required = required_fields(self.kind)
-            given = [frozenset(one.model_fields_set - required) for one in values]
-            columns[GIVEN] = repeated_column(given, sorted)
+            fields_set = [frozenset(one.model_fields_set - required) for one in values]
+            columns[FIELDS_SET_KEY] = repeated_column(fields_set, sorted)
         return ["records", columns]
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         required = required_fields(self.kind)
-        if column[0] != "records" or not required <= column[1].keys() <= {*self.fields, GIVEN}:
+        if column[0] != "records" or not required <= column[1].keys() <= {
+            *self.fields,
+            FIELDS_SET_KEY,
+        }:
             return super().unpack(column, size)
         stored = column[1]
         found = {
@@ -526,9 +531,11 @@ class Models(_Fields):
             for name, layout in self.fields.items()
             if name in stored
         }
-        optional = read_plain(stored[GIVEN], size) if GIVEN in stored else [()] * size
-        given = map(required.union, optional)
-        return list(map(model_maker(self.kind), _by_name(found, size), given))
+        optional = (
+            read_plain(stored[FIELDS_SET_KEY], size) if FIELDS_SET_KEY in stored else [()] * size
+        )
+        fields_set = map(required.union, optional)
+        return list(map(model_maker(self.kind), _by_name(found, size), fields_set))
 
 
 def _by_name(fields: Mapping[str, list[Any]], size: int) -> list[dict[str, Any]]:

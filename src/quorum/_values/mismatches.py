@@ -103,8 +103,8 @@ class TolerantForm:
             own = dict if isinstance(value, defaultdict) else plain_class(value)
             if by_parts and own in classes and not _has_fixed_length(members[0]):
                 return hooks.plain(value)
-            if kept := _if_unchanged(hooks, value):
-                return kept[0]
+            if converted := _convert_if_lossless(hooks, value):
+                return converted[0]
             if own is kind or not self.can_name(own):
                 return form.plain(value)  # the caller's comparison then names its place
             return {MISMATCH: [own.__name__, self.hooks_of(own).plain(value)]}
@@ -161,7 +161,7 @@ class TolerantForm:
         return dict_hooks(items, lambda: of(item), item if is_implied else None)
 
 
-def _if_unchanged(hooks: Hooks, value: Any) -> list[Any]:
+def _convert_if_lossless(hooks: Hooks, value: Any) -> list[Any]:
     """Return a list of the converted value if that comes back unchanged, or else an empty one."""
     try:
         plain = hooks.plain(value)

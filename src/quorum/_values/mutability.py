@@ -21,7 +21,7 @@ from typing import Any, Final
 import attrs
 
 from quorum._values.custom_types import CUSTOM_TYPES
-from quorum._values.object_graph import SCALARS, are_only_parts, field_names
+from quorum._values.object_graph import SCALARS, field_names, have_no_hidden_state
 from quorum._values.pydantic_models import is_model
 from quorum._values.records import is_frozen, only_checks_fields, only_stores_fields
 from quorum._values.table_fields import TableBase
@@ -55,8 +55,8 @@ def mutable_parts(root: Any, trusted: tuple[type, ...] = ()) -> Iterator[Any]:
 
     The instances of `trusted` classes are skipped.
     """
-    waiting = [root]
-    for value in waiting:  # the list grows meanwhile
+    to_visit = [root]
+    for value in to_visit:  # the list grows meanwhile
         kind = type(value)
         if kind in IMMUTABLE_TYPES or issubclass(kind, trusted):
             continue
@@ -66,7 +66,7 @@ def mutable_parts(root: Any, trusted: tuple[type, ...] = ()) -> Iterator[Any]:
         elif is_mutable_class(kind):
             yield value
         else:
-            waiting += parts_getter(kind)(value)
+            to_visit += parts_getter(kind)(value)
 
 
 @per_type
@@ -110,52 +110,52 @@ def parts_getter(kind: Any) -> Callable[[Any], Iterable[Any]]:
 
 def estimated_bytes(root: Any) -> int:
     """Return the approximate size of the data in a value, which must not contain itself."""
-    waiting, size = [root], 0
-    for value in waiting:  # the list grows meanwhile
+    to_visit, size = [root], 0
+    for value in to_visit:  # the list grows meanwhile
         kind = type(value)
         if kind is str or kind is bytes:
             size += len(value)
         elif kind in CUSTOM_TYPES:
-            waiting.append(CUSTOM_TYPES[kind].unstructure(value))
+            to_visit.append(CUSTOM_TYPES[kind].unstructure(value))
         elif kind not in IMMUTABLE_TYPES:
-            waiting += parts_getter(kind)(value)
-    return size + VALUE_BYTES * len(waiting)
+            to_visit += parts_getter(kind)(value)
+    return size + VALUE_BYTES * len(to_visit)
 
 
-def unshared(value: Any) -> Any:
+def defensive_copy(value: Any) -> Any:
     """Return an equal value that shares only immutable parts with the original."""
     kind = type(value)
     if kind in IMMUTABLE_TYPES:
         return value
     if kind in (list, set):
-        return kind(all_unshared(value))
+        return kind(defensive_copies(value))
     if kind is dict:
-        return dict(zip(value, all_unshared(value.values()), strict=True))
+        return dict(zip(value, defensive_copies(value.values()), strict=True))
     if (names := field_names(kind)) and not _have_hidden_state(kind, [value]):
-        return _unshared_record(value, names)
+        return _copy_record(value, names)
     if is_immutable(value):
         return value
     if kind is tuple:
-        return tuple(all_unshared(value))
+        return tuple(defensive_copies(value))
     if custom := CUSTOM_TYPES.get(kind):
-        return custom.structure(unshared(custom.unstructure(value)))
-    return kind(unshared(dict(value))) if kind is MappingProxyType else deepcopy(value)
+        return custom.structure(defensive_copy(custom.unstructure(value)))
+    return kind(defensive_copy(dict(value))) if kind is MappingProxyType else deepcopy(value)
 
 
-def _unshared_record(original: Any, names: tuple[str, ...]) -> Any:
+def _copy_record(original: Any, names: tuple[str, ...]) -> Any:
     kind = type(original)
     record = record_copier(kind)(original) if is_mutable_class(kind) else original
     for name in names:
         part = getattr(original, name, None)
-        if type(part) not in IMMUTABLE_TYPES and (new := unshared(part)) is not part:
+        if type(part) not in IMMUTABLE_TYPES and (new := defensive_copy(part)) is not part:
             if record is original:
                 record = record_copier(kind)(original)
             object.__setattr__(record, name, new)
     return record
 
 
-def all_unshared(values: Collection[Any]) -> Collection[Any]:
-    """Apply `unshared` to each value. Return the same collection if nothing needs a copy.
+def defensive_copies(values: Collection[Any]) -> Collection[Any]:
+    """Apply `defensive_copy` to each value. Return the same collection if nothing needs a copy.
 
     Values of one class are copied column by column, which is several times faster.
     """
@@ -165,29 +165,31 @@ def all_unshared(values: Collection[Any]) -> Collection[Any]:
     if len(kinds) == 1 and len(values) >= COLUMN_VALUES_MIN:
         (kind,) = kinds
         if kind in (list, set, dict):
-            return _unshared_containers(kind, values)
+            return _copy_containers(kind, values)
         if kind is tuple and len(set(map(len, values))) == 1:
             old = list(zip(*values, strict=True))
-            new = list(map(all_unshared, old))
+            new = list(map(defensive_copies, old))
             return values if all(map(is_, old, new)) else list(zip(*new, strict=True))
         if field_names(kind) and not _have_hidden_state(kind, list(values)):
-            return _unshared_records(kind, values)
-    copies = list(map(unshared, values))
+            return _copy_records(kind, values)
+    copies = list(map(defensive_copy, values))
     return values if all(map(is_, values, copies)) else copies
 
 
-def _unshared_containers(kind: Any, containers: Collection[Any]) -> list[Any]:
+def _copy_containers(kind: Any, containers: Collection[Any]) -> list[Any]:
     old = list(chain.from_iterable(map(dict.values, containers) if kind is dict else containers))
-    if (new := all_unshared(old)) is old:
+    if (new := defensive_copies(old)) is old:
         return list(map(kind.copy, containers))
     items = map(islice, repeat(iter(new)), map(len, containers))
     return list(map(kind, map(zip, containers, items) if kind is dict else items))
 
 
-def _unshared_records(kind: Any, records: Collection[Any]) -> Collection[Any]:
+def _copy_records(kind: Any, records: Collection[Any]) -> Collection[Any]:
     names = field_names(kind) or ()
     old = {name: list(map(getattr, records, repeat(name), repeat(None))) for name in names}
-    new = {name: column for name in names if (column := all_unshared(old[name])) is not old[name]}
+    new = {
+        name: column for name in names if (column := defensive_copies(old[name])) is not old[name]
+    }
     if not (new or is_mutable_class(kind)):
         return records
     if _is_plain_record(kind):
@@ -202,7 +204,7 @@ def _unshared_records(kind: Any, records: Collection[Any]) -> Collection[Any]:
 def _have_hidden_state(kind: Any, records: list[Any]) -> bool:
     if _is_plain_record(kind):
         return False
-    return issubclass(kind, TableBase) or not are_only_parts(kind, records)
+    return issubclass(kind, TableBase) or not have_no_hidden_state(kind, records)
 
 
 @per_type

@@ -42,7 +42,7 @@ _EXACT_FORMS: Final[dict[type, Any]] = {
 }
 """Two values of such a class have no `difference` if this function gives equal results."""
 
-_LOST: Final = object()
+_MISSING: Final = object()
 """Stands for an attribute that a copy lacks."""
 
 _BYTES_PER_VALUE: Final = 1024
@@ -89,8 +89,8 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 def has_more_values(root: object, limit: int) -> bool:
     """Return whether an object consists of more than `limit` values, in time O(`limit`)."""
-    waiting: list[Any] = [root]
-    for value in waiting:  # the list grows meanwhile
+    to_visit: list[Any] = [root]
+    for value in to_visit:  # the list grows meanwhile
         is_string, parts_of = _shape(value.__class__)
         if is_string:
             limit -= len(value) // _BYTES_PER_VALUE
@@ -102,7 +102,7 @@ def has_more_values(root: object, limit: int) -> bool:
             limit -= len(parts)
             if limit < 0:
                 break
-            waiting += parts
+            to_visit += parts
     return limit < 0
 
 
@@ -118,7 +118,7 @@ def _shape(kind: type) -> tuple[bool, Callable[[Any], Collection[Any]] | None]:
     return is_string, _parts if names or is_container or kind in CUSTOM_TYPES else None
 
 
-def forget_classes() -> None:
+def clear_type_caches() -> None:
     """Clear the caches that depend on `CUSTOM_TYPES`."""
     field_names.cache_clear()
     _shape.cache_clear()
@@ -134,13 +134,13 @@ def is_deeper(root: object, depth_max: int) -> bool:
 
 def records_in(root: object) -> list[Any]:
     """Return the root, and once each object with fields that is stored anywhere in it."""
-    found, waiting = {id(root): root}, deque(_parts(root))
-    while waiting:
-        value = waiting.popleft()
+    found, to_visit = {id(root): root}, deque(_parts(root))
+    while to_visit:
+        value = to_visit.popleft()
         if id(value) not in found:
             if field_names(value.__class__) is not None:
                 found[id(value)] = value
-            waiting += _parts(value)
+            to_visit += _parts(value)
     return list(found.values())
 
 
@@ -157,7 +157,7 @@ def _parts(value: Any) -> Collection[Any]:
 def columns_of(kind: type, values: list[Any]) -> list[Iterator[Any]]:
     """Return the parts of values of one class: each field, or the lengths and all the items."""
     if (names := field_names(kind)) is not None:
-        return [map(getattr, values, repeat(name), repeat(_LOST)) for name in names]
+        return [map(getattr, values, repeat(name), repeat(_MISSING)) for name in names]
     if not issubclass(kind, (dict, *_SEQUENCES)):
         return []
     columns: list[Iterator[Any]] = [map(len, values), chain.from_iterable(values)]
@@ -181,14 +181,14 @@ def differ(values: list[Any], copies: list[Any], depth_max: int) -> bool:
         exact = _EXACT_FORMS.get(kinds[0]) if len(set(kinds)) == 1 else None
         if exact and list(map(exact, values)) == list(map(exact, copies)):
             return False
-        if depth_max > 1 and len(set(kinds)) == 1 and are_only_parts(kinds[0], values):
+        if depth_max > 1 and len(set(kinds)) == 1 and have_no_hidden_state(kinds[0], values):
             columns = zip(columns_of(kinds[0], values), columns_of(kinds[0], copies), strict=True)
             pairs = chain.from_iterable(zip(*map(blocks, pair), strict=True) for pair in columns)
             return any(differ(ones, others, depth_max - 1) for ones, others in pairs)
     return any(map(difference, values, copies, repeat(depth_max)))
 
 
-def are_only_parts(kind: type, values: list[Any]) -> bool:
+def have_no_hidden_state(kind: type, values: list[Any]) -> bool:
     """Return whether `columns_of` covers all the data in these values of one class."""
     if (names := field_names(kind)) is None or (is_model(kind) and not is_simple_model(kind)):
         return PLAIN_CLASSES.get(kind, kind) in (list, tuple, dict)
@@ -213,15 +213,17 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
         return None
     if depth_max == 0:
         return "", "is nested too deeply"
-    if copy is _LOST:
+    if copy is _MISSING:
         return "", "would be lost: declare it as a field of its class"
-    if kind is not copy.__class__ and not _stands_for(value, copy):
+    if kind is not copy.__class__ and not _is_acceptable_substitute(value, copy):
         if _ARE_TABLES_DICTS.get() and isinstance(value, Mapping) and field_names(kind):
             return difference(dict(value.items()), copy, depth_max)
-        return "", f"{_changed(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
-    parts = _pairs(value, copy)
-    if not _behave_alike(value, copy, depth_max) or (parts is None and not _equal(value, copy)):
-        return "", _changed(value, copy)
+        return "", f"{_describe_change(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
+    parts = _paired_children(value, copy)
+    if not _have_same_behaviour(value, copy, depth_max) or (
+        parts is None and not _equal(value, copy)
+    ):
+        return "", _describe_change(value, copy)
     for key, one, other in parts or ():
         if found := difference(one, other, depth_max - 1):
             step = f".{key}" if field_names(kind) else f"[{key!r:.40}]"
@@ -229,11 +231,11 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
     return None
 
 
-def _changed(value: object, copy: object) -> str:
+def _describe_change(value: object, copy: object) -> str:
     return f"would arrive as {copy!r:.100} instead of {value!r:.100}"
 
 
-def _stands_for(value: object, copy: object) -> bool:
+def _is_acceptable_substitute(value: object, copy: object) -> bool:
     """Return whether a copy may have another class, like the plain text for a `StrEnum`."""
     kind = type(copy)
     if plain_class(value) is plain_class(copy):
@@ -248,14 +250,14 @@ def _stands_for(value: object, copy: object) -> bool:
     return type(value) is defaultdict and isinstance(copy, defaultdict)
 
 
-def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
+def _paired_children(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
     """Return each key with its part of both values; None unless they have the same structure."""
     if (names := field_names(value.__class__)) is not None:
         if hasattr(value, "__dict__") and vars(value).keys() - names:
             names += _other_attributes(value, names)
         if getattr(value, "__pydantic_private__", None):
             names += ("__pydantic_private__",)
-        return [(name, getattr(value, name), getattr(copy, name, _LOST)) for name in names]
+        return [(name, getattr(value, name), getattr(copy, name, _MISSING)) for name in names]
     if custom := CUSTOM_TYPES.get(value.__class__):
         has_equality = value.__class__.__eq__ is not object.__eq__
         content = custom.unstructure if has_equality else methodcaller("__getstate__")
@@ -290,7 +292,7 @@ def _equal(value: Any, copy: Any) -> bool:
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 
-def _behave_alike(value: Any, copy: Any, depth_max: int) -> bool:
+def _have_same_behaviour(value: Any, copy: Any, depth_max: int) -> bool:
     if isinstance(value, deque):
         return bool(value.maxlen == copy.maxlen)
     if isinstance(value, defaultdict) and isinstance(copy, defaultdict):

@@ -43,7 +43,7 @@ from quorumkit._caching import per_type
 _EXTRA: Final = "__pydantic_extra__"
 """The attribute with the undeclared values of a model that allows them. It counts as a field."""
 
-GIVEN: Final = "*"
+FIELDS_SET_KEY: Final = "*"
 """The key for the optional fields in `model_fields_set`, which `exclude_unset` depends on."""
 
 _CHECKED_TYPES: Final[dict[str, Any]] = {
@@ -57,33 +57,37 @@ _CHECKED_TYPES: Final[dict[str, Any]] = {
 }
 """Classes of pydantic that only check a value, each with the type that the value has."""
 
-_writes_given: ContextVar[bool] = ContextVar("writes_given", default=True)
+_writes_fields_set: ContextVar[bool] = ContextVar("writes_fields_set", default=True)
 
 
 @contextmanager
 def values_only() -> Iterator[None]:
     """Leave `model_fields_set` out, for a digest: it may name fields that another release lacks."""
-    token = _writes_given.set(False)
+    token = _writes_fields_set.set(False)
     try:
         yield
     finally:
-        _writes_given.reset(token)
+        _writes_fields_set.reset(token)
 
 
-def writes_given() -> bool:
+def writes_fields_set() -> bool:
     """Return False within `values_only`."""
-    return _writes_given.get()
+    return _writes_fields_set.get()
 
 
-def with_given(plain: dict[str, Any], model: Any, required: set[str]) -> dict[str, Any]:
+def with_fields_set(plain: dict[str, Any], model: Any, required: set[str]) -> dict[str, Any]:
     """Add to the converted fields of a model which of the optional ones were given."""
-    given = model.model_fields_set - required
-    return plain | {GIVEN: sorted(given)} if given and writes_given() else plain
+    fields_set = model.model_fields_set - required
+    return (
+        plain | {FIELDS_SET_KEY: sorted(fields_set)}
+        if fields_set and writes_fields_set()
+        else plain
+    )
 
 
-def without_given(plain: Mapping[str, Any]) -> dict[str, Any]:
+def without_fields_set(plain: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a model that another release wrote, for a class that is no model."""
-    return {name: value for name, value in plain.items() if name != GIVEN}
+    return {name: value for name, value in plain.items() if name != FIELDS_SET_KEY}
 
 
 def is_model(kind: Any) -> bool:
@@ -99,7 +103,7 @@ def is_simple_model(kind: Any) -> bool:
         not (kind.__pydantic_post_init__ or kind.__pydantic_root_model__)
         and kind.model_config.get("extra") != "allow"
         and kind.__new__ is object.__new__
-        and _is_pydantics(kind.model_construct)
+        and _is_from_pydantic(kind.model_construct)
     )
 
 
@@ -112,16 +116,16 @@ def required_fields(kind: Any) -> set[str]:
 def model_maker(kind: Any) -> Callable[[dict[str, Any], set[str]], Any]:
     """Return a function that makes a model from its values and its `model_fields_set`."""
     if kind.model_config.get("table"):
-        return partial(_table_row, kind)
+        return partial(_make_sqlmodel_row, kind)
     names, is_simple = list(kind.model_fields), is_simple_model(kind)
 
-    def make(values: dict[str, Any], given: set[str]) -> Any:
+    def make(values: dict[str, Any], fields_set: set[str]) -> Any:
         if not is_simple or list(values) != names:
-            return kind.model_construct(_fields_set=given, **values)
+            return kind.model_construct(_fields_set=fields_set, **values)
         # `model_construct` takes four times as long, because it looks for aliases and defaults.
         model = object.__new__(kind)
         object.__setattr__(model, "__dict__", values)
-        object.__setattr__(model, "__pydantic_fields_set__", given)
+        object.__setattr__(model, "__pydantic_fields_set__", fields_set)
         object.__setattr__(model, "__pydantic_extra__", None)
         object.__setattr__(model, "__pydantic_private__", None)
         return model
@@ -141,7 +145,7 @@ def model_types(kind: Any) -> dict[str, Any]:
 def _extra_type(kind: Any) -> Any:
     """Return the type of the undeclared values, which a model may annotate."""
     for base in kind.__mro__:
-        if not _is_pydantics(base) and (hint := get_annotations(base).get(_EXTRA)):
+        if not _is_from_pydantic(base) and (hint := get_annotations(base).get(_EXTRA)):
             holder = type("Holder", (), {"__annotations__": {_EXTRA: hint}})
             return get_type_hints(holder, vars(sys.modules[base.__module__]))[_EXTRA]
     return dict[str, Any]
@@ -156,12 +160,14 @@ def _stored_type(kind: Any, field: Any) -> Any:
     if kind.model_config.get("use_enum_values"):
         annotation = _with_enum_values(annotation)
     default = type(field.default)  # pydantic does not validate defaults, as in `name: str = None`
-    if (default is NoneType and annotation is not Any) or _is_other_class(default, annotation):
+    if (default is NoneType and annotation is not Any) or _default_has_other_type(
+        default, annotation
+    ):
         return Union[annotation, default]  # noqa: UP007 - not every annotation has `|`
     return annotation
 
 
-def _is_other_class(default: type, annotation: Any) -> bool:
+def _default_has_other_type(default: type, annotation: Any) -> bool:
     """Return True for a number or a text in place of an object, as in `price: Decimal = 0`."""
     objects = (Decimal, PurePath, Enum, date, timedelta)
     is_object = isinstance(annotation, type) and issubclass(annotation, objects)
@@ -200,26 +206,28 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
 
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
-        return with_given(plain, model, required)
+        return with_fields_set(plain, model, required)
 
     def to_typed(plain: Mapping[str, Any]) -> Any:
         hooks = fields()
-        if not required <= plain.keys() - {GIVEN} <= hooks.keys():
+        if not required <= plain.keys() - {FIELDS_SET_KEY} <= hooks.keys():
             raise TypeError(f"{kind.__name__} has the fields {list(hooks)}, not {list(plain)}")
-        values = {name: hooks[name].typed(each) for name, each in plain.items() if name != GIVEN}
+        values = {
+            name: hooks[name].typed(each) for name, each in plain.items() if name != FIELDS_SET_KEY
+        }
         values |= values.pop(_EXTRA, {})
-        return make(values, required | (values.keys() & plain.get(GIVEN, ())))
+        return make(values, required | (values.keys() & plain.get(FIELDS_SET_KEY, ())))
 
     return Hooks(to_plain, to_typed)
 
 
-def _table_row(kind: Any, values: dict[str, Any], given: set[str]) -> Any:
+def _make_sqlmodel_row(kind: Any, values: dict[str, Any], fields_set: set[str]) -> Any:
     """Make an object of SQLModel, whose constructor validates nothing, and prepares it for the ORM.
 
     Relationships are not sent.
     """
     row = kind(**values)
-    row.model_fields_set.intersection_update(given)
+    row.model_fields_set.intersection_update(fields_set)
     return row
 
 
@@ -231,7 +239,7 @@ def is_json_value(kind: Any) -> bool:
 
 def checked_type(kind: type) -> Any:
     """Return the type of the values that a class like `EmailStr` checks; else the class itself."""
-    return _CHECKED_TYPES.get(kind.__name__, kind) if _is_pydantics(kind) else kind
+    return _CHECKED_TYPES.get(kind.__name__, kind) if _is_from_pydantic(kind) else kind
 
 
 def is_field_type(kind: Any) -> bool:
@@ -239,7 +247,7 @@ def is_field_type(kind: Any) -> bool:
     kind = get_origin(kind) or kind
     return (
         isinstance(kind, type)
-        and any(map(_is_pydantics, kind.__mro__))
+        and any(map(_is_from_pydantic, kind.__mro__))
         and checked_type(kind) is kind
         and not is_model(kind)
         and not issubclass(kind, int | str)  # like `ByteSize`; cattrs converts these
@@ -274,5 +282,5 @@ def content_of(value: Any) -> Any:
     return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)
 
 
-def _is_pydantics(kind: type) -> bool:
+def _is_from_pydantic(kind: type) -> bool:
     return kind.__module__.startswith("pydantic")

@@ -37,11 +37,11 @@ def field_hints(kind: Any) -> dict[str, Any]:
     """Return the types of a class's fields, which `attrs.field(type=...)` may have given."""
     if is_model(kind):
         return model_types(kind)
-    given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
+    hints = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
-        given |= _class_hints(kind)
-    given |= implied_hints(kind)
-    return given
+        hints |= _class_hints(kind)
+    hints |= implied_hints(kind)
+    return hints
 
 
 def implied_hints(kind: Any) -> dict[str, Any]:
@@ -73,14 +73,14 @@ def _inherited_hints(kind: Any) -> dict[str, Any]:
         return {}
     hints = _class_hints(kind)
     return {
-        name: filled(hints[name], bases.get(base, {}))
+        name: substitute_type_vars(hints[name], bases.get(base, {}))
         for base in reversed(kind.__mro__)
         for name in inspect.get_annotations(base)
-        if name in (field_names(kind) or ()) and _has_variables(hints[name])
+        if name in (field_names(kind) or ()) and _has_type_vars(hints[name])
     }
 
 
-def _has_variables(hint: Any) -> bool:
+def _has_type_vars(hint: Any) -> bool:
     variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
     return isinstance(hint, TypeVar) or bool(variables)
 
@@ -89,12 +89,14 @@ def _fields(kind: Any) -> Any:
     return attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
 
 
-def _generic_bases(kind: Any, held: Mapping[Any, Any]) -> Iterator[tuple[type, dict[Any, Any]]]:
+def _generic_bases(
+    kind: Any, type_arguments: Mapping[Any, Any]
+) -> Iterator[tuple[type, dict[Any, Any]]]:
     """Yield the generic base classes, each with the types that its variables stand for."""
     for base in vars(kind).get("__orig_bases__", kind.__bases__):
         origin = get_origin(base) or base
         if isinstance(origin, type) and Generic in origin.__mro__[1:]:
-            arguments = (filled(each, held) for each in get_args(base))
+            arguments = (substitute_type_vars(each, type_arguments) for each in get_args(base))
             own = dict(zip(getattr(origin, "__parameters__", ()), arguments, strict=False))
             yield origin, own
             yield from _generic_bases(origin, own)
@@ -103,8 +105,10 @@ def _generic_bases(kind: Any, held: Mapping[Any, Any]) -> Iterator[tuple[type, d
 def field_hint(annotation: Any, name: str) -> Any:
     """Return the type of a field of a class that may have type arguments."""
     kind = get_origin(annotation) or annotation
-    held = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
-    return filled(field_hints(kind).get(name, Any), held)
+    type_arguments = dict(
+        zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False)
+    )
+    return substitute_type_vars(field_hints(kind).get(name, Any), type_arguments)
 
 
 def types_in(*annotations: Any) -> list[Any]:
@@ -112,7 +116,7 @@ def types_in(*annotations: Any) -> list[Any]:
     found = list(annotations)
     for annotation in found:  # the list grows meanwhile
         kind = get_origin(annotation) or annotation
-        inner = [meaning_of(annotation), *get_args(annotation)]
+        inner = [resolve_alias(annotation), *get_args(annotation)]
         if isinstance(kind, type):
             inner += (field_hint(annotation, name) for name in field_names(kind) or ())
         found += (each for each in inner if each not in found)
@@ -231,7 +235,7 @@ def is_typeddict(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__required_keys__")
 
 
-def meaning_of(kind: Any) -> Any:
+def resolve_alias(kind: Any) -> Any:
     """Return the type that a `NewType` or an alias stands for, or else the given one."""
     if isinstance(kind, type):
         return checked_type(kind)
@@ -239,8 +243,8 @@ def meaning_of(kind: Any) -> Any:
         return Any
     origin = get_origin(kind) or kind
     if type(origin).__name__ == "TypeAliasType":  # of `typing` or of `typing_extensions`
-        held = dict(zip(origin.__type_params__, get_args(kind), strict=False))
-        return filled(_resolved(origin.__value__, origin.__module__), held)
+        type_arguments = dict(zip(origin.__type_params__, get_args(kind), strict=False))
+        return substitute_type_vars(_resolved(origin.__value__, origin.__module__), type_arguments)
     return kind.__supertype__ if isinstance(kind, NewType) else kind
 
 
@@ -250,14 +254,14 @@ def _resolved(kind: Any, module: str) -> Any:
     return get_type_hints(holder)["value"]
 
 
-def filled(kind: Any, held: Mapping[Any, Any]) -> Any:
+def substitute_type_vars(kind: Any, type_arguments: Mapping[Any, Any]) -> Any:
     """Return the annotation with its known type variables substituted."""
     if isinstance(kind, TypeVar):
-        return held.get(kind, kind)
+        return type_arguments.get(kind, kind)
     variables = getattr(kind, "__parameters__", ())
     if get_origin(kind) is None or not variables:
         return kind
-    return kind[tuple(held.get(each, each) for each in variables)]
+    return kind[tuple(type_arguments.get(each, each) for each in variables)]
 
 
 def as_key(plain: Any) -> Any:

@@ -40,10 +40,10 @@ from quorum._values.records import (
     constant,
     field_defaults,
     field_hints,
-    filled,
     has_factory,
     is_typeddict,
-    meaning_of,
+    resolve_alias,
+    substitute_type_vars,
 )
 from quorum._values.unions import members_of, tags_of, wrappers_of
 
@@ -173,10 +173,10 @@ class _Builder:
             return self.type(CUSTOM_TYPES[origin].stored_as)
         if field_names(origin) is not None or is_typeddict(origin):
             return self._record(kind)
-        if (meant := meaning_of(kind)) is not kind:
+        if (resolved := resolve_alias(kind)) is not kind:
             if kind not in self._records:
                 self._records[kind] = self.add(Node("any"))  # in case it refers to itself
-                self._records[kind] = self.type(meant)
+                self._records[kind] = self.type(resolved)
             return self._records[kind]
         return self.add(self._node(origin, arguments))
 
@@ -213,11 +213,13 @@ class _Builder:
             return self._records[kind, tag]
         origin = get_origin(kind) or kind
         (position,) = self._records[kind, tag] = self.add(Node("record"))
-        held = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
+        type_arguments = dict(
+            zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False)
+        )
         hints = field_hints(origin)
         fields = {tag: self.field(None, None)} if tag else {}
         for name, default in field_defaults(origin).items():
-            field = self.field(filled(hints.get(name, Any), held), default)
+            field = self.field(substitute_type_vars(hints.get(name, Any), type_arguments), default)
             fields[name] = field._replace(from_factory=has_factory(origin, name))
         self.nodes[position] = Node("record", fields=fields, former=former_fields_of(origin))
         return (position,)

@@ -19,45 +19,45 @@ from quorum._values.records import is_frozen
 from quorumkit._caching import per_type
 from quorumkit._read_only import PLAIN_CLASSES
 
-Place: TypeAlias = Sequence[str | int]
+ValuePath: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
 
 _CONTAINERS: Final = (list, dict, set, deque, bytearray)
 
 
-def shared_places(root: object) -> list[list[Place]]:
+def shared_paths(root: object) -> list[list[ValuePath]]:
     """Return the places of each mutable object that has several, or raise `ValueError`.
 
     The error names both places of an object that contains itself.
     """
-    first_places: dict[int, Place] = {}
-    shared: dict[int, list[Place]] = {}
-    waiting: list[tuple[Any, Place]] = [(root, ())]
-    while waiting:
-        value, place = waiting.pop()
+    first_paths: dict[int, ValuePath] = {}
+    shared: dict[int, list[ValuePath]] = {}
+    to_visit: list[tuple[Any, ValuePath]] = [(root, ())]
+    while to_visit:
+        value, path = to_visit.pop()
         if has_identity(value.__class__):
-            first = first_places.setdefault(id(value), place)
-            if first is not place:
-                if place[: len(first)] == first:
+            first = first_paths.setdefault(id(value), path)
+            if first is not path:
+                if path[: len(first)] == first:
                     raise ValueError(
-                        f"`{name_of(root, place)}` is the same object as "
+                        f"`{name_of(root, path)}` is the same object as "
                         f"`{name_of(root, first) or 'self'}`, which contains it: store a key there"
                     )
-                shared.setdefault(id(value), [first]).append(place)
+                shared.setdefault(id(value), [first]).append(path)
                 continue
-        for step, part in steps_in(value):
+        for step, part in children_of(value):
             if part.__class__ not in SCALARS:
-                waiting.append((part, (*place, step)))
+                to_visit.append((part, (*path, step)))
     return list(shared.values())
 
 
 def may_have_shared(root: object) -> bool:
-    """Return False only if `shared_places` finds none. This is faster, because it reads columns."""
+    """Return False only if `shared_paths` finds none. This is faster, because it reads columns."""
     seen: set[int] = set()
-    waiting: list[Iterator[list[Any]]] = [blocks(iter((root,)))]
-    while waiting:
-        if (block := next(waiting[-1], None)) is None:
-            waiting.pop()
+    to_visit: list[Iterator[list[Any]]] = [blocks(iter((root,)))]
+    while to_visit:
+        if (block := next(to_visit[-1], None)) is None:
+            to_visit.pop()
             continue
         for kind in (kinds := set(map(type, block))) - SCALARS:
             values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
@@ -66,38 +66,38 @@ def may_have_shared(root: object) -> bool:
                 seen.update(map(id, values))
                 if len(seen) < expected:
                     return True
-            waiting.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
+            to_visit.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
     return False
 
 
-def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
-    """Put one object into all places of each group that `shared_places` has returned.
+def restore_sharing(root: object, shared: Iterable[Sequence[ValuePath]]) -> None:
+    """Put one object into all places of each group that `shared_paths` has returned.
 
     Places that do not exist are skipped, because an older release lacks the newer fields.
     """
     walker = _Walker()
-    for places in shared:
+    for paths in shared:
         found = []
-        for place in places:
+        for path in paths:
             with suppress(LookupError, AttributeError):
-                found.append((place, walker.get(root, place)))
-        for place, _ in found[1:]:
-            walker.put(root, place, found[0][1])
+                found.append((path, walker.get(root, path)))
+        for path, _ in found[1:]:
+            walker.put(root, path, found[0][1])
 
 
-def replace_at(root: object, places: Iterable[Place], function: Callable[[Any], object]) -> None:
+def replace_at(root: object, paths: Iterable[ValuePath], function: Callable[[Any], object]) -> None:
     """Replace the value at each place that exists by the function's result."""
     walker = _Walker()
-    for place in places:
+    for path in paths:
         with suppress(LookupError, AttributeError):
-            walker.put(root, place, function(walker.get(root, place)))
+            walker.put(root, path, function(walker.get(root, path)))
 
 
-def name_of(root: object, place: Place) -> str:
+def name_of(root: object, path: ValuePath) -> str:
     """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
     walker, name = _Walker(), ""
     value: Any = root
-    for step in place:
+    for step in path:
         is_field = field_names(value.__class__) is not None
         name += f".{step}" if is_field else f"[{walker.key(value, step)!r:.40}]"
         value = walker.get(value, (step,))
@@ -114,8 +114,8 @@ def has_identity(kind: Any) -> bool:
     return not is_frozen(kind) or kind.__eq__ is object.__eq__
 
 
-def steps_in(value: Any) -> Iterable[tuple[str | int, Any]]:
-    """Return each part of a value, with the step that leads to it in a `Place`."""
+def children_of(value: Any) -> Iterable[tuple[str | int, Any]]:
+    """Return each part of a value, with the step that leads to it in a `ValuePath`."""
     if (names := field_names(value.__class__)) is not None:
         return [(name, getattr(value, name, None)) for name in names]
     if isinstance(value, dict):
@@ -124,7 +124,7 @@ def steps_in(value: Any) -> Iterable[tuple[str | int, Any]]:
     return enumerate(value) if isinstance(value, list | tuple | deque) else ()
 
 
-def _present_name(record: object, step: str | int) -> str:
+def _current_field_name(record: object, step: str | int) -> str:
     """Return the name of a field, which may have had another one when the place was written."""
     return former_fields_of(type(record)).get(str(step)) or str(step)
 
@@ -136,33 +136,33 @@ class _Walker:
         self._keys: dict[int, tuple[object, list[Any]]] = {}
         """The keys of each dict by its ID. The dict is kept, so that its ID is not reused."""
 
-    def key(self, holder: Any, step: str | int) -> Any:
-        if isinstance(step, str) or not isinstance(holder, dict):
+    def key(self, container: Any, step: str | int) -> Any:
+        if isinstance(step, str) or not isinstance(container, dict):
             return step
-        if id(holder) not in self._keys:
-            self._keys[id(holder)] = holder, list(holder)
-        return self._keys[id(holder)][1][step]
+        if id(container) not in self._keys:
+            self._keys[id(container)] = container, list(container)
+        return self._keys[id(container)][1][step]
 
-    def get(self, value: Any, place: Place) -> Any:
-        for step in place:
+    def get(self, value: Any, path: ValuePath) -> Any:
+        for step in path:
             if field_names(value.__class__) is None:
                 value = value[self.key(value, step)]
-            elif (name := _present_name(value, step)) in (field_names(value.__class__) or ()):
+            elif (name := _current_field_name(value, step)) in (field_names(value.__class__) or ()):
                 value = getattr(value, name)
             else:
                 raise AttributeError(step)
         return value
 
-    def put(self, holder: Any, place: Place, value: object) -> Any:
+    def put(self, container: Any, path: ValuePath, value: object) -> Any:
         """Store a value at a place, and return the holder. A tuple is replaced by a new one."""
-        step, *rest = place
+        step, *rest = path
         if rest:
-            value = self.put(self.get(holder, (step,)), rest, value)
-        if field_names(holder.__class__) is not None:
-            object.__setattr__(holder, _present_name(holder, step), value)
-        elif isinstance(holder, tuple):
-            items = (value if at == step else item for at, item in enumerate(holder))
-            return tuple.__new__(type(holder), items)
+            value = self.put(self.get(container, (step,)), rest, value)
+        if field_names(container.__class__) is not None:
+            object.__setattr__(container, _current_field_name(container, step), value)
+        elif isinstance(container, tuple):
+            items = (value if at == step else item for at, item in enumerate(container))
+            return tuple.__new__(type(container), items)
         else:
-            holder[self.key(holder, step)] = value
-        return holder
+            container[self.key(container, step)] = value
+        return container

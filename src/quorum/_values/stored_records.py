@@ -33,9 +33,9 @@ def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
 
     def make(values: Mapping[str, Any]) -> Any:
-        given = {keywords[name]: _copied(values[name]) for name in values if name in keywords}
+        arguments = {keywords[name]: _copied(values[name]) for name in values if name in keywords}
         try:
-            record = kind(**given)
+            record = kind(**arguments)
         except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
             raise_if_local(error)
             record = _with_defaults(kind, keywords.keys() - values.keys())
@@ -87,11 +87,11 @@ def _converters(kind: Any) -> dict[str, Callable[[Any], Any]]:
 def _converted(converter: Callable[[Any], Any], value: Any) -> Any:
     """Return a stored value in the class that a converter chooses, if that changes nothing else."""
     try:
-        made = converter(_copied(value))
+        actual = converter(_copied(value))
     except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
         raise_if_local(error)
         return value
-    return made if type(made) is not type(value) and (made == value) is True else value
+    return actual if type(actual) is not type(value) and (actual == value) is True else value
 
 
 def _copied(value: Any) -> Any:
@@ -101,8 +101,8 @@ def _copied(value: Any) -> Any:
 
 def _has_value(record: object, name: str, value: Any) -> bool:
     """Return True also for an equal value of another class, such as a read-only view of a dict."""
-    made = getattr(record, name, dataclasses.MISSING)
-    return made is value or (made == value) is True
+    actual = getattr(record, name, dataclasses.MISSING)
+    return actual is value or (actual == value) is True
 
 
 def _with_defaults(kind: Any, missing: set[str]) -> Any:

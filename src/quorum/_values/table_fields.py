@@ -139,10 +139,10 @@ def values_by_class(roots: Iterator[Any]) -> Iterator[tuple[Any, list[Any]]]:
     Scalars are left out. It reads whole columns, which is several times faster than a recursion.
     """
     seen: set[int] = set()
-    waiting = [blocks(roots)]
-    while waiting:
-        if (block := next(waiting[-1], None)) is None:
-            waiting.pop()
+    to_visit = [blocks(roots)]
+    while to_visit:
+        if (block := next(to_visit[-1], None)) is None:
+            to_visit.pop()
             continue
         for kind in (kinds := set(map(type, block))) - SCALARS:
             values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
@@ -151,9 +151,9 @@ def values_by_class(roots: Iterator[Any]) -> Iterator[tuple[Any, list[Any]]]:
                 seen.update(map(id, values))
             yield kind, values
             if kind is MappingProxyType:
-                waiting.append(blocks(chain.from_iterable(map(methodcaller("values"), values))))
+                to_visit.append(blocks(chain.from_iterable(map(methodcaller("values"), values))))
             elif not issubclass(kind, TableBase):
-                waiting.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
+                to_visit.append(chain.from_iterable(map(blocks, columns_of(kind, values))))
 
 
 def tables_of(root: object) -> Iterator[Any]:

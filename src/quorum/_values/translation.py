@@ -23,7 +23,7 @@ import cbor2
 from quorum._values.cattrs_types import from_other_release
 from quorum._values.column_format import Column, read_plain, with_sizes
 from quorum._values.everyday_values import DEFAULTDICT, DEQUE, is_mismatch, label_of
-from quorum._values.pydantic_models import GIVEN
+from quorum._values.pydantic_models import FIELDS_SET_KEY
 from quorum._values.records import as_key
 from quorum._values.schema import Field, Node, Schema, Type
 from quorumkit._net.strict_cbor import STRICT
@@ -61,7 +61,7 @@ class Untranslatable(ValueError):
         self.value = value
         self.field = field
         """The name of the field, if only one of the schemas has it."""
-        self.place = field and f".{field}"
+        self.path = field and f".{field}"
         """The path of the value, like `.jobs[3].priority`."""
 
     @property
@@ -71,17 +71,17 @@ class Untranslatable(ValueError):
 
     def without_values(self) -> Untranslatable:
         """Return a copy that a log may show. It hides keys too, which may be secrets."""
-        hidden = Untranslatable(self.value if self.is_absent else ..., self.field)
-        hidden.place = re.sub(r"(?s)\[.*\]", "[...]", self.place)
-        return hidden
+        redacted = Untranslatable(self.value if self.is_absent else ..., self.field)
+        redacted.path = re.sub(r"(?s)\[.*\]", "[...]", self.path)
+        return redacted
 
     def __repr__(self) -> str:
         return f"an unknown value, {self}"
 
     def __str__(self) -> str:
-        place = f"`{self.place.removeprefix('.'):.100}`"
+        path = f"`{self.path.removeprefix('.'):.100}`"
         value = "..." if self.value is ... else repr(self.value)
-        return f"no value for {place}" if self.is_absent else f"{place} = {value:.100}"
+        return f"no value for {path}" if self.is_absent else f"{path} = {value:.100}"
 
 
 class Purpose(Enum):
@@ -108,7 +108,7 @@ class Purpose(Enum):
 class Difference(NamedTuple):
     """Something in the source schema that is not in the target."""
 
-    place: str
+    path: str
     kind: Literal[
         "field",
         "required field",
@@ -140,9 +140,9 @@ class Translator:
     ) -> None:
         self._source, self._target = source or Schema((), ()), target
         self._purpose = purpose = Purpose.ANSWER if source is None else purpose
-        self._drops_any = purpose is Purpose.ANSWER
-        self._fills = purpose is Purpose.WRITE
-        self._unchanged: dict[tuple[Type, Type], bool] = {}
+        self._drops_unknown_fields = purpose is Purpose.ANSWER
+        self._fills_defaults = purpose is Purpose.WRITE
+        self._unchanged_cache: dict[tuple[Type, Type], bool] = {}
 
     def translate(self, value: Any) -> Any:
         """Return the value as the target would write it, or raise `Untranslatable`."""
@@ -150,7 +150,7 @@ class Translator:
 
     def translate_column(self, column: Column) -> Column:
         """Like `translate`, for the column of one value. The source may only have more fields."""
-        return self._column(column, 1, self._source.root, self._target.root)
+        return self._translate_column(column, 1, self._source.root, self._target.root)
 
     def differences(self) -> list[Difference]:
         """Return everything that the source has and the target has not."""
@@ -163,15 +163,15 @@ class Translator:
         if self._is_unchanged(source, target) or is_mismatch(value):
             return value
         if label_of(value) in (DEQUE, DEFAULTDICT):
-            return self._labelled(value, source, target)
+            return self._translate_labelled(value, source, target)
         if value is not None and (
-            rows := _dict_and_table(self._source, source, self._target, target)
+            rows := _rows_type_if_dict_to_table(self._source, source, self._target, target)
         ):
             if None in value.values():  # a table has no such rows
                 raise Untranslatable(None)
             return {_ROWS: self._translate(value, source, rows)}
         if value is not None and (
-            rows := _dict_and_table(self._target, target, self._source, source)
+            rows := _rows_type_if_dict_to_table(self._target, target, self._source, source)
         ):
             return self._translate(value[_ROWS], rows, target)
         ours = _match(self._source, source, value) or _UNKNOWN
@@ -179,28 +179,41 @@ class Translator:
         opaque = _opaque_kinds(self._source, source) if ours is _UNKNOWN else set()
         if opaque & _opaque_kinds(self._target, target):
             return value  # a date, for instance
-        if theirs is None and ours is _UNKNOWN and self._drops_any:
+        if theirs is None and ours is _UNKNOWN and self._drops_unknown_fields:
             return value
-        if theirs is None or (opaque and theirs.kind != "any") or _has_moved(ours, theirs, value):
+        if (
+            theirs is None
+            or (opaque and theirs.kind != "any")
+            or _is_reordered(ours, theirs, value)
+        ):
             raise Untranslatable(value)
         parts = ours.parts if ours.kind == theirs.kind else [()] * len(theirs.parts)
         match theirs.kind:
             case "record":
-                return self._record(value, ours, theirs)
+                return self._translate_record(value, ours, theirs)
             case "list":
                 pairs = enumerate(value)
-                return [self._part(at, each, parts[0], theirs.parts[0]) for at, each in pairs]
+                return [
+                    self._translate_part(at, each, parts[0], theirs.parts[0]) for at, each in pairs
+                ]
             case "tuple":
                 items = zip(value, parts, theirs.parts, strict=True)
-                return [self._part(at, *item) for at, item in enumerate(items)]
+                return [self._translate_part(at, *item) for at, item in enumerate(items)]
             case "dict":
-                keys = [as_key(self._part([k], k, parts[0], theirs.parts[0])) for k in value]
-                values = [self._part([k], v, parts[1], theirs.parts[1]) for k, v in value.items()]
+                keys = [
+                    as_key(self._translate_part([k], k, parts[0], theirs.parts[0])) for k in value
+                ]
+                values = [
+                    self._translate_part([k], v, parts[1], theirs.parts[1])
+                    for k, v in value.items()
+                ]
                 return dict(zip(keys, values, strict=True))
             case _:
                 return value
 
-    def _labelled(self, value: Mapping[str, Any], source: Type, target: Type) -> dict[str, Any]:
+    def _translate_labelled(
+        self, value: Mapping[str, Any], source: Type, target: Type
+    ) -> dict[str, Any]:
         """Translate a `deque` with its `maxlen`, or a `defaultdict` with its default value."""
         ((label, (option, items)),) = value.items()
         if label == DEFAULTDICT:
@@ -213,31 +226,39 @@ class Translator:
     def _record_for(self, value: Any, source: Type, target: Type) -> Node | None:
         """Return the target's class for a record that lacks a required field of it, if any.
 
-        The required field may only have been renamed. If it is really missing, `_record` raises an
-        error that names it.
+        The required field may only have been renamed. If it is really missing, `_translate_record`
+        raises an error that names it.
         """
         if not isinstance(value, Mapping):
             return None
         ours, candidates = _match(self._source, source, value), _records(self._target, target)
         for theirs in candidates:
-            if _fits(theirs, {_name_in(theirs, ours or _UNKNOWN, name): None for name in value}):
+            if _fits(
+                theirs, {_target_field_name(theirs, ours or _UNKNOWN, name): None for name in value}
+            ):
                 return theirs
         is_same_class = len(candidates) == len(_records(self._source, source)) == 1
         return candidates[0] if is_same_class and ours and ours.kind == "record" else None
 
-    def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
+    def _translate_record(
+        self, value: Mapping[str, Any], ours: Node, theirs: Node
+    ) -> dict[str, Any]:
         fields, others = {}, {}
         for name, item in value.items():
             source, default, _ = ours.fields.get(name, _NO_FIELD)
-            if (new_name := _name_in(theirs, ours, name)) in theirs.fields:
-                fields[new_name] = self._part(name, item, source, theirs.fields[new_name].type)
-            elif name == GIVEN:
-                given = (_name_in(theirs, ours, each) for each in item)
-                if kept := sorted(one for one in given if one in theirs.fields or GIVEN in one):
+            if (new_name := _target_field_name(theirs, ours, name)) in theirs.fields:
+                fields[new_name] = self._translate_part(
+                    name, item, source, theirs.fields[new_name].type
+                )
+            elif name == FIELDS_SET_KEY:
+                fields_set = (_target_field_name(theirs, ours, each) for each in item)
+                if kept := sorted(
+                    one for one in fields_set if one in theirs.fields or FIELDS_SET_KEY in one
+                ):
                     others[name] = kept
             elif ours.kind == "record" and name not in ours.fields:
                 others[name] = item  # not a field, like the places of shared arguments
-            elif not (self._drops(theirs, name) or cbor2.dumps(item) == default):
+            elif not (self._drops_field(theirs, name) or cbor2.dumps(item) == default):
                 raise Untranslatable(item, name if isinstance(name, str) else "")
         for name, default in self._absent_fields(ours, theirs).items():
             if name not in fields:
@@ -252,9 +273,11 @@ class Translator:
         renamed = ours.former.items() if self._purpose is Purpose.REPLY else ()
         return [(old, new) for old, new in renamed if new is not None]
 
-    def _drops(self, theirs: Node, name: str) -> bool:
+    def _drops_field(self, theirs: Node, name: str) -> bool:
         """Return whether a field that the target lacks is left out, whatever value it has."""
-        return self._drops_any or (name in theirs.former and self._purpose is not Purpose.WRITE)
+        return self._drops_unknown_fields or (
+            name in theirs.former and self._purpose is not Purpose.WRITE
+        )
 
     def _absent_fields(self, ours: Node, theirs: Node) -> dict[str, bytes | None]:
         """Return the fields that only the target has, with their defaults.
@@ -263,44 +286,50 @@ class Translator:
         """
         if self._purpose not in (Purpose.READ, Purpose.WRITE) or ours.kind != "record":
             return {}
-        known = {_name_in(theirs, ours, name) for name in ours.fields}
+        known = {_target_field_name(theirs, ours, name) for name in ours.fields}
         return {
             name: field.default
             for name, field in theirs.fields.items()
-            if name not in known and (self._fills or not field.default)
+            if name not in known and (self._fills_defaults or not field.default)
         }
 
-    def _part(self, step: str | int | list[Any], value: Any, source: Type, target: Type) -> Any:
+    def _translate_part(
+        self, step: str | int | list[Any], value: Any, source: Type, target: Type
+    ) -> Any:
         """Translate a field (by its name), an item (by its position), or a key (in a list)."""
         try:
             return self._translate(value, source, target)
         except Untranslatable as error:
             text = f".{step}" if isinstance(step, str) else f"[{str(step).strip('[]')}]"
-            error.place = text + error.place
+            error.path = text + error.path
             raise
 
     def _is_unchanged(self, source: Type, target: Type) -> bool:
         """Return True if no value of this type needs a translation, so that it can be skipped."""
-        known = self._unchanged.get((source, target))
+        known = self._unchanged_cache.get((source, target))
         if known is None:
             found = self._differences(source, target, "", set())
             known = bool(source) and all(each.kind == "default" for each in found)
-            self._unchanged[source, target] = known
+            self._unchanged_cache[source, target] = known
         return known
 
     # Columns.
 
-    def _column(self, column: Column, size: int, source: Type, target: Type) -> Column:
+    def _translate_column(self, column: Column, size: int, source: Type, target: Type) -> Column:
         if self._is_unchanged(source, target):
             return column
         ours, theirs = self._source.only_node(source), self._target.only_node(target)
         match column:
             case ["optional", flags, present]:
-                return ["optional", flags, self._column(present, sum(flags), source, target)]
+                return [
+                    "optional",
+                    flags,
+                    self._translate_column(present, sum(flags), source, target),
+                ]
             case ["lists" | "dicts" as kind, lengths, *parts] if ours.parts and theirs.parts:
                 sized = (with_sizes(packed, read_plain(lengths, size)) for packed in parts)
                 translated = (
-                    [self._column(*block, our_part, their_part) for block in blocks]
+                    [self._translate_column(*block, our_part, their_part) for block in blocks]
                     for blocks, our_part, their_part in zip(
                         sized, ours.parts, theirs.parts, strict=True
                     )
@@ -317,8 +346,8 @@ class Translator:
         for name, column in fields.items():
             source, default, _ = ours.fields.get(name, _NO_FIELD)
             if name in theirs.fields:
-                kept[name] = self._column(column, size, source, theirs.fields[name].type)
-            elif name == GIVEN:
+                kept[name] = self._translate_column(column, size, source, theirs.fields[name].type)
+            elif name == FIELDS_SET_KEY:
                 kind, distinct, numbers = column
                 kept[name] = [
                     kind,
@@ -334,48 +363,48 @@ class Translator:
     # Types.
 
     def _differences(
-        self, source: Type, target: Type, place: str, seen: set[tuple[int, int]]
+        self, source: Type, target: Type, path: str, seen: set[tuple[int, int]]
     ) -> Iterator[Difference]:
         if any(self._target.nodes[each].kind == "any" for each in target):
             return
-        our_rows = _dict_and_table(self._target, target, self._source, source)
-        their_rows = _dict_and_table(self._source, source, self._target, target)
+        our_rows = _rows_type_if_dict_to_table(self._target, target, self._source, source)
+        their_rows = _rows_type_if_dict_to_table(self._source, source, self._target, target)
         if our_rows or their_rows:
-            yield Difference(place, "table")
+            yield Difference(path, "table")
             source = _with_rows(self._source, source, our_rows)
             target = _with_rows(self._target, target, their_rows)
         pairs = [(each, self._counterpart(each, source, target)) for each in source]
         for one, other in pairs:
             if other is None:
                 is_union = any(found is not None for _, found in pairs)
-                yield Difference(place, "member" if is_union else "type")
+                yield Difference(path, "member" if is_union else "type")
             elif (one, other) not in seen:
                 seen.add((one, other))
                 ours, theirs = self._source.nodes[one], self._target.nodes[other]
-                yield from self._node_differences(ours, theirs, place, seen)
+                yield from self._node_differences(ours, theirs, path, seen)
 
     def _node_differences(
-        self, ours: Node, theirs: Node, place: str, seen: set[tuple[int, int]]
+        self, ours: Node, theirs: Node, path: str, seen: set[tuple[int, int]]
     ) -> Iterator[Difference]:
         if not set(ours.values) <= set(theirs.values):
-            yield Difference(place, "member")
+            yield Difference(path, "member")
         values = dict(zip(theirs.names, theirs.values, strict=False))
         pairs = zip(ours.names, ours.values, strict=False)
         if any(values.get(name, value) != value for name, value in pairs):
-            yield Difference(place, "value")
-        if ours.kind == "tuple" and _has_moved(ours, theirs, None):
-            yield Difference(place, "type")
+            yield Difference(path, "value")
+        if ours.kind == "tuple" and _is_reordered(ours, theirs, None):
+            yield Difference(path, "type")
         shared = [name for name in ours.fields if name in theirs.fields]
         if shared != [name for name in theirs.fields if name in ours.fields]:
-            yield Difference(place, "order")
+            yield Difference(path, "order")
         for source, target in zip(ours.parts, theirs.parts, strict=True):
-            yield from self._differences(source, target, f"{place}[...]", seen)
+            yield from self._differences(source, target, f"{path}[...]", seen)
         for _, name in self._aliases(ours):
-            yield Difference(f"{place}.{name}", "renamed")
+            yield Difference(f"{path}.{name}", "renamed")
         for name in self._absent_fields(ours, theirs):
-            yield Difference(f"{place}.{name}", "absent")
+            yield Difference(f"{path}.{name}", "absent")
         for name, field in ours.fields.items():
-            inner, new_name = f"{place}.{name}", _name_in(theirs, ours, name)
+            inner, new_name = f"{path}.{name}", _target_field_name(theirs, ours, name)
             if (other := theirs.fields.get(new_name)) is None:
                 undeclared: Any = "field" if field.default else "required field"
                 yield Difference(inner, "dropped" if name in theirs.former else undeclared)
@@ -435,7 +464,7 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     return Translator(theirs, own).translate(plain)
 
 
-def _dict_and_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
+def _rows_type_if_dict_to_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
     """If the first type is a dict and the second one a `Table`, return the type of its rows."""
     fields = other.only_node(table).fields
     is_pair = fields.keys() == {_ROWS} and one.only_node(mapping).kind == "dict"
@@ -448,7 +477,7 @@ def _with_rows(schema: Schema, members: Type, rows: Type) -> Type:
     return rows + others if rows else members
 
 
-def _name_in(theirs: Node, ours: Node, name: str) -> str:
+def _target_field_name(theirs: Node, ours: Node, name: str) -> str:
     """Return the name that the target has for a field, which either release may have renamed."""
     if name in theirs.fields:
         return name
@@ -456,20 +485,24 @@ def _name_in(theirs: Node, ours: Node, name: str) -> str:
     return theirs.former.get(name) or next(older, name)
 
 
-def _has_moved(ours: Node, theirs: Node, value: Any) -> bool:
+def _is_reordered(ours: Node, theirs: Node, value: Any) -> bool:
     """Return whether the target would misread a value, because members or items were reordered."""
     if ours.kind != theirs.kind or not ours.names:
         return False
     if ours.kind == "tuple":
         pairs = list(zip(ours.names, theirs.names, strict=False))
     else:
-        meant = dict(zip(theirs.values, theirs.names, strict=False))
+        target_names = dict(zip(theirs.values, theirs.names, strict=False))
         members = zip(ours.names, ours.values, strict=True)
-        pairs = [(name, meant.get(one, name)) for name, one in members if _has(ours, value, one)]
+        pairs = [
+            (name, target_names.get(one, name))
+            for name, one in members
+            if _has_member(ours, value, one)
+        ]
     return any(old != new and (old in theirs.names or new in ours.names) for old, new in pairs)
 
 
-def _has(enum: Node, value: Any, member: bytes) -> bool:
+def _has_member(enum: Node, value: Any, member: bytes) -> bool:
     """Return whether a value is this member of an enum, or has it among its flags."""
     if enum.kind == "flags":
         return bool(value & cbor2.loads(member))
@@ -488,8 +521,10 @@ def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
         return len(shared) + len({*node.values} & {*other.values}), defaults, -len(other.fields)
 
     shape = node.kind, len(node.parts)
-    alike = [at for at in members if (schema.nodes[at].kind, len(schema.nodes[at].parts)) == shape]
-    return max(alike, key=similarity, default=None)
+    candidates = [
+        at for at in members if (schema.nodes[at].kind, len(schema.nodes[at].parts)) == shape
+    ]
+    return max(candidates, key=similarity, default=None)
 
 
 def _match(schema: Schema, members: Type, value: Any) -> Node | None:

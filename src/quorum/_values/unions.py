@@ -31,7 +31,7 @@ import cbor2
 from quorum._machine.local_errors import raise_if_local
 from quorum._values.hooks import Hooks
 from quorum._values.object_graph import DEPTH_MAX, SCALARS, difference, field_names
-from quorum._values.records import field_defaults, field_hints, is_typeddict, meaning_of
+from quorum._values.records import field_defaults, field_hints, is_typeddict, resolve_alias
 from quorumkit._read_only import plain_class
 
 TAG_PREFIX: Final = "="
@@ -98,8 +98,8 @@ def _members(kind: Any) -> Iterator[Any]:
     elif Sequence in (origin, kind):
         (item,) = arguments or (Any,)
         yield from (GenericAlias(list, item), GenericAlias(tuple, (item, ...)))
-    elif (meant := meaning_of(kind)) is not kind:
-        yield from _members(meant)
+    elif (resolved := resolve_alias(kind)) is not kind:
+        yield from _members(resolved)
     else:
         yield kind
 
@@ -107,11 +107,11 @@ def _members(kind: Any) -> Iterator[Any]:
 def wrappers_of(members: Sequence[Any]) -> dict[Any, str]:
     """Return the tag of each member that is wrapped."""
     others = [each for each in members if not _is_scalar(each) and not _is_record(each)]
-    if len(others) == 1 and not _is_mistakable(others[0], members):
+    if len(others) == 1 and not _is_ambiguous(others[0], members):
         return {}
-    twins = Counter(map(_class_of, others))
+    class_counts = Counter(map(_class_of, others))
     tags = {
-        each: TAG_PREFIX + _name_of(each if twins[_class_of(each)] > 1 else _class_of(each))
+        each: TAG_PREFIX + _name_of(each if class_counts[_class_of(each)] > 1 else _class_of(each))
         for each in others
     }
     if len(set(tags.values())) < len(tags):
@@ -127,7 +127,7 @@ def _name_of(kind: Any) -> str:
     return f"{name}[{','.join(map(_name_of, get_args(kind)))}]" if get_args(kind) else name
 
 
-def _is_mistakable(member: Any, members: Sequence[Any]) -> bool:
+def _is_ambiguous(member: Any, members: Sequence[Any]) -> bool:
     """Return whether the encoding of a member may look like that of a scalar or a class."""
     kind = _class_of(member)
     if is_typeddict(kind) or (isinstance(kind, type) and issubclass(kind, Mapping)):
@@ -177,19 +177,23 @@ class _Union:
         self._kind, self._hooks_of = kind, hooks_of
         self._records, self._tags = _records(members), tags_of(members)
         self._wrappers = wrappers_of(members)
-        self._wrapped = {tag: member for member, tag in self._wrappers.items()}
+        self._members_by_tag = {tag: member for member, tag in self._wrappers.items()}
         self._scalars = {each for each in members if each in _SCALARS}
         if float in self._scalars:
             self._scalars.add(int)
         if int in self._scalars:
             self._scalars.add(bool)
         self._literals = [value for each in members if _is_scalar(each) for value in get_args(each)]
-        self._others = sorted((each for each in members if not _is_scalar(each)), key=_name_of)
-        self._bare = [
-            each for each in self._others if not _is_record(each) and each not in self._wrappers
+        self._non_scalars = sorted((each for each in members if not _is_scalar(each)), key=_name_of)
+        self._untagged_members = [
+            each
+            for each in self._non_scalars
+            if not _is_record(each) and each not in self._wrappers
         ]
-        classes = Counter(map(_class_of, self._others))
-        self._by_class = {_class_of(it): it for it in self._others if classes[_class_of(it)] == 1}
+        classes = Counter(map(_class_of, self._non_scalars))
+        self._by_class = {
+            _class_of(it): it for it in self._non_scalars if classes[_class_of(it)] == 1
+        }
         self._keys = {*self._tags.values(), *(name for it in self._records for name in it.fields)}
         self._has_literals = any(each.literals for each in self._records)
         self._record_by_keys = lru_cache(_KEY_SETS_MAX)(
@@ -206,17 +210,17 @@ class _Union:
 
     def typed(self, plain: Any) -> Any:
         if plain.__class__ is dict or isinstance(plain, Mapping):
-            if len(plain) == 1 and (tag := next(iter(plain))) in self._wrapped:
-                return self._hooks_of(self._wrapped[tag]).typed(plain[tag])
+            if len(plain) == 1 and (tag := next(iter(plain))) in self._members_by_tag:
+                return self._hooks_of(self._members_by_tag[tag]).typed(plain[tag])
             if (member := self._known_record_for(plain)) is not None:
                 if tag := self._tags.get(member):
                     plain = {name: each for name, each in plain.items() if name != tag}
                 return self._hooks_of(member).typed(plain)
         elif self._is_own_scalar(plain):
             return plain
-        if not self._bare:
+        if not self._untagged_members:
             raise TypeError(f"{plain!r:.100} is no value of {self._kind}")
-        return self._hooks_of(self._bare[0]).typed(plain)
+        return self._hooks_of(self._untagged_members[0]).typed(plain)
 
     def _known_record_for(self, plain: Mapping[str, Any]) -> Any:
         """Return `_record_for`, from a cache if the answer depends only on known keys."""
@@ -239,10 +243,13 @@ class _Union:
 
     def _member_for(self, value: Any) -> Any:
         """Return the first member that keeps the value, preferably of exactly its class."""
-        exact = [each for each in self._others if _class_of(each) is plain_class(value)]
-        return next((each for each in exact or self._others if self._keeps(each, value)), Any)
+        exact = [each for each in self._non_scalars if _class_of(each) is plain_class(value)]
+        return next(
+            (each for each in exact or self._non_scalars if self._survives_round_trip(each, value)),
+            Any,
+        )
 
-    def _keeps(self, member: Any, value: Any) -> bool:
+    def _survives_round_trip(self, member: Any, value: Any) -> bool:
         hooks = self._hooks_of(member)
         try:
             copy = hooks.typed(cbor2.loads(cbor2.dumps(hooks.plain(value))))

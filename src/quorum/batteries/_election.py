@@ -38,14 +38,14 @@ from quorum.batteries._lock import (
 )
 from quorum.batteries._scheduling.adapters import call_plain_job, open_with_thread_job
 from quorumkit._bridge.callers import Facade
-from quorumkit._bridge.from_asyncio import AsyncOpening, outlast
+from quorumkit._bridge.from_asyncio import AsyncOpening, wait_shielded
 from quorumkit._bridge.from_threads import is_blocking
 from quorumkit._bridge.opening import Opening
 from quorumkit._tasks.nursery import background_tasks
 
 AsyncJob: TypeAlias = Callable[[Token], Awaitable[object]]
 ThreadJob: TypeAlias = Callable[[Token], object]
-Turn: TypeAlias = Callable[[], AbstractAsyncContextManager[Token]]
+HoldLock: TypeAlias = Callable[[], AbstractAsyncContextManager[Token]]
 """Calls `hold` with the arguments of an election."""
 
 RESTART_SECONDS: Final = 5.0
@@ -79,12 +79,16 @@ def lead(
     the job returns or raises, so does this function, and another caller takes over. Errors are also
     logged, in case nothing awaits this call. See `hold` for the arguments.
     """
-    turn: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
+    hold_lock: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
     if not is_blocking(lock):
-        return (_lead_in_task if isinstance(lock, Facade) else _lead)(turn, job, name)
+        return (_lead_in_task if isinstance(lock, Facade) else _lead)(hold_lock, job, name)
     while True:
         with _logging_errors():
-            with _finishing(), turn() as token, _logging_leadership(name, token):
+            with (
+                _ignoring_late_lease_loss(),
+                hold_lock() as token,
+                _logging_leadership(name, token),
+            ):
                 call_plain_job(job, token)
             return None
         time.sleep(EXPIRY_MARGIN)
@@ -136,37 +140,37 @@ def leading(
         return open_with_thread_job(
             lock, job, partial(leading, name=name, holder=holder, lease=lease)
         )
-    turn = partial(hold, lock, name=name, holder=holder, lease=lease)
+    hold_lock = partial(hold, lock, name=name, holder=holder, lease=lease)
     if isinstance(lock, Facade):
-        keep_leading = partial(_keep_leading, turn, _in_task(job), name)
+        keep_leading = partial(_keep_leading, hold_lock, _in_task(job), name)
         return AsyncOpening(lambda _: _asyncio_task(keep_leading))
-    return _trio_task(partial(_keep_leading, turn, job, name))
+    return _trio_task(partial(_keep_leading, hold_lock, job, name))
 
 
-async def _lead(turn: Turn, job: AsyncJob, name: str | None) -> None:
+async def _lead(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
     while True:
         with _logging_errors():
-            with _finishing():
-                async with turn() as token:
+            with _ignoring_late_lease_loss():
+                async with hold_lock() as token:
                     with _logging_leadership(name, token):
                         await job(token)
             return
         await _sleep(EXPIRY_MARGIN)
 
 
-async def _lead_in_task(turn: Turn, job: AsyncJob, name: str | None) -> None:
+async def _lead_in_task(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
     """Lead under asyncio, where earlier cancellations of the caller must not count."""
-    await asyncio.create_task(_lead(turn, _in_task(job), name))
+    await asyncio.create_task(_lead(hold_lock, _in_task(job), name))
 
 
-async def _keep_leading(turn: Turn, job: AsyncJob, name: str | None) -> None:
-    async def run_and_stay(token: Token) -> None:
+async def _keep_leading(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
+    async def run_and_keep_lock(token: Token) -> None:
         await job(token)
         await _sleep(inf)
 
     while True:
         with suppress(Exception):  # it has been logged
-            await _lead(turn, run_and_stay, name)
+            await _lead(hold_lock, run_and_keep_lock, name)
         await _sleep(RESTART_SECONDS)
 
 
@@ -184,7 +188,7 @@ def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
 
 
 @contextmanager
-def _finishing() -> Iterator[None]:
+def _ignoring_late_lease_loss() -> Iterator[None]:
     """Do not repeat a job that has returned: it may have released the lock itself."""
     try:
         yield
@@ -196,7 +200,7 @@ def _finishing() -> Iterator[None]:
 
 @contextmanager
 def _logging_errors() -> Iterator[None]:
-    """Log an error of a turn. Raise it, unless it only means that the lock is gone."""
+    """Log an error of a leader's job. Raise it, unless it only means that the lock is gone."""
     try:
         yield
     except (LeaseLost, ClusterRecovered) as lost:
@@ -257,4 +261,4 @@ async def _asyncio_task(run: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIt
         try:
             await asyncio.wait([task])
         finally:  # the job needs its server until it has ended, to renew and release the lock
-            await outlast(task)
+            await wait_shielded(task)

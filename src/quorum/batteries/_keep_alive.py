@@ -35,7 +35,7 @@ V = TypeVar("V")
 
 TrioLeases: TypeAlias = Replica[Leases[V]] | Client[Leases[V]]
 
-TEMPORARY: Final = (Unavailable, Indeterminate, ClusterRecovered)
+RETRYABLE_ERRORS: Final = (Unavailable, Indeterminate, ClusterRecovered)
 """The errors after which a renewal is retried."""
 
 
@@ -88,25 +88,27 @@ def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = LEASE) -> Any:
 async def _keep_alive(leases: TrioLeases[V], key: str, value: V, ttl: float) -> AsyncIterator[None]:
     if isinstance(leases, Client):
         leases = with_own_view(leases)
-    kept, period = _KeptKey(leases, key, value, ttl), ttl / 3
+    leased_key, period = _LeasedKey(leases, key, value, ttl), ttl / 3
     retry_after = min(RETRY_SECONDS, period)
-    holder = LeaseHolder(kept.refresh, trio.current_time(), period, ttl, retry_after, TEMPORARY)
-    until_the_end = trio.CancelScope(shield=True)
+    holder = LeaseHolder(
+        leased_key.refresh, trio.current_time(), period, ttl, retry_after, RETRYABLE_ERRORS
+    )
+    renewal_scope = trio.CancelScope(shield=True)
     await holder.renew()
     try:
         async with background_tasks() as nursery:
-            nursery.start_soon(keep_renewing, holder, until_the_end)
+            nursery.start_soon(keep_renewing, holder, renewal_scope)
             try:
                 yield
             finally:
-                until_the_end.cancel()
+                renewal_scope.cancel()
     finally:
         with suppress(ClusterRecovered):  # the key expires instead
-            await do_eventually(leases, Leases.delete, key, kept.version)
+            await do_eventually(leases, Leases.delete, key, leased_key.version)
 
 
 @define
-class _KeptKey:
+class _LeasedKey:
     """The requests of one `keep_alive` block."""
 
     _leases: Any
@@ -121,7 +123,7 @@ class _KeptKey:
         """Write or renew the key. Always return True, because the block never gives it up."""
         try:
             await (self._renew() if self.version else self._take_over())
-        except TEMPORARY as error:
+        except RETRYABLE_ERRORS as error:
             self._warn(str(error))
             raise
         return True
@@ -148,7 +150,7 @@ class _KeptKey:
         self.version = version or self.version
         return bool(version)
 
-    def _warn(self, why: str) -> None:
-        if self._outage.failed(why, trio.current_time()):
+    def _warn(self, reason: str) -> None:
+        if self._outage.failed(reason, trio.current_time()):
             text = "the key %(key)s was not kept alive, and its block keeps trying: %(error)s"
-            log_event(WARNING, "key_not_renewed", text, key=self._key, error=why)
+            log_event(WARNING, "key_not_renewed", text, key=self._key, error=reason)

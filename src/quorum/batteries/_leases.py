@@ -155,8 +155,10 @@ class Leases(Expiring, Generic[V]):
         found = [change for change in recent if change.key.startswith(prefix)]
         if len(found) > limit:
             return found[limit].revision - 1, found[:limit]
-        kept = HISTORY_MAX if self.history_bytes < HISTORY_BYTES_MAX // 16 else len(self.history)
-        return self.revision if found or behind >= kept // 16 else after, found
+        history_length = (
+            HISTORY_MAX if self.history_bytes < HISTORY_BYTES_MAX // 16 else len(self.history)
+        )
+        return self.revision if found or behind >= history_length // 16 else after, found
 
     def next_expiry(self) -> float | None:
         """See `Expiring.next_expiry`."""
@@ -234,47 +236,51 @@ class Changes:
     """
 
     def __init__(self, leases: Any, prefix: str = "", after: int | None = None) -> None:
-        self._leases, self._prefix, self._after = leases, prefix, after
+        self._leases, self._prefix, self._last_revision = leases, prefix, after
         self._is_verified = not after
         """True once a server is known to have reached `after`. Until then, only its revision is
         watched."""
-        self._seems_ahead = False
+        self._may_be_future_revision = False
         """True if a server has not. It may just be lagging, so a linearizable read decides."""
         self._request(HISTORY_MAX)
-        self._received: deque[Change[Any]] = deque()
-        self._why_lost = ""
+        self._buffered_changes: deque[Change[Any]] = deque()
+        self._lost_reason = ""
         self._has_answer = False
         """True from an answer until the next request, whose watch has not connected yet."""
 
     @property
     def connected(self) -> bool:
         """False during an outage. Iteration resumes automatically afterwards."""
-        return not self._why_lost and (self._has_answer or bool(self._watch.connected))
+        return not self._lost_reason and (self._has_answer or bool(self._watch.connected))
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Change[Any]:
         while self._must_wait():
-            with self._asking():
-                self._receive(*await (self._read() if self._seems_ahead else anext(self._watch)))
-        return self._received.popleft()
+            with self._handling_request_errors():
+                self._receive(
+                    *await (self._read() if self._may_be_future_revision else anext(self._watch))
+                )
+        return self._buffered_changes.popleft()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Change[Any]:
         while self._must_wait():
-            with self._asking():
-                self._receive(*(self._read() if self._seems_ahead else next(self._watch)))
-        return self._received.popleft()
+            with self._handling_request_errors():
+                self._receive(
+                    *(self._read() if self._may_be_future_revision else next(self._watch))
+                )
+        return self._buffered_changes.popleft()
 
     def _must_wait(self) -> bool:
-        if self._why_lost:
+        if self._lost_reason:
             raise ChangesLost(
-                f"{self._why_lost}: read `Leases.listing`, and watch from its revision"
+                f"{self._lost_reason}: read `Leases.listing`, and watch from its revision"
             )
-        return not self._received
+        return not self._buffered_changes
 
     def _read(self) -> Any:
         return self._leases.read(Leases.changes, self._prefix, None)
@@ -285,37 +291,39 @@ class Changes:
             self._verify(revision)
             return
         if changes is None:
-            self._why_lost = f"the changes after revision {self._after} are no longer kept"
-        self._received.extend(changes or ())
-        if revision != self._after:
-            self._after = revision
+            self._lost_reason = (
+                f"the changes after revision {self._last_revision} are no longer kept"
+            )
+        self._buffered_changes.extend(changes or ())
+        if revision != self._last_revision:
+            self._last_revision = revision
             self._request(min(2 * self._limit, HISTORY_MAX))
 
     def _verify(self, revision: int) -> None:
-        if revision >= (self._after or 0):
-            self._is_verified, self._seems_ahead = True, False
+        if revision >= (self._last_revision or 0):
+            self._is_verified, self._may_be_future_revision = True, False
             self._request(HISTORY_MAX)
-        elif self._seems_ahead:
-            self._why_lost = (
-                f"revision {self._after} is from another cluster; this one is at {revision}"
+        elif self._may_be_future_revision:
+            self._lost_reason = (
+                f"revision {self._last_revision} is from another cluster; this one is at {revision}"
             )
         else:
-            self._seems_ahead = True
+            self._may_be_future_revision = True
 
     def _request(self, limit: int) -> None:
-        self._limit, after = limit, self._after if self._is_verified else None
+        self._limit, after = limit, self._last_revision if self._is_verified else None
         self._watch = self._leases.watch(Leases.changes, self._prefix, after, limit)
 
     @contextmanager
-    def _asking(self) -> Iterator[None]:
+    def _handling_request_errors(self) -> Iterator[None]:
         """Handle the errors of one request that another attempt can overcome."""
         self._has_answer = False
         try:
             yield
         except Unavailable:
-            if not self._seems_ahead:
+            if not self._may_be_future_revision:
                 raise
-            self._seems_ahead = False  # wait for the next revision, and check again
+            self._may_be_future_revision = False  # wait for the next revision, and check again
         except ValueError:  # the changes do not fit into one reply to a client
             if self._limit == 1:
                 raise

@@ -66,7 +66,7 @@ T = TypeVar("T")
 LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""
 
-TRUSTED: Final = 0.9
+TRUSTED_FRACTION: Final = 0.9
 """The fraction of a lease that its holder relies on, because clock rates may differ by 10 %."""
 
 STAMP_SECONDS: Final = 0.001
@@ -81,12 +81,12 @@ RECOVERY_WAIT: Final = LEASE
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
 
-PLACE_SECONDS_MAX: Final = 15.0
+TICKET_SECONDS_MAX: Final = 15.0
 """A waiter's place in the queue lasts for its lease, but at most this long. All replicas must agree
 on this number, so never change it."""
 
 RETRY_SECONDS: Final = 0.25
-"""The pause after a request has failed. A server whose state differs refuses without any delay."""
+"""The pause after a request has failed. A diverged server refuses without any delay."""
 
 RELEASE_SECONDS: Final = 1.0
 """Seconds for which the end of a block waits for the release, before that moves to a task."""
@@ -113,7 +113,7 @@ class Token(int, Leased):
     def __init__(self, number: int, deadline: float = inf) -> None:  # noqa: ARG002 - for `__new__`
         Leased.__init__(self, deadline)
         self._holder: LeaseHolder | None = None
-        self._why_ended = ""
+        self._end_reason = ""
 
     def __reduce__(self) -> tuple[type[int], tuple[int]]:
         return int, (int(self),)
@@ -126,13 +126,13 @@ class Token(int, Leased):
         """
         if not self.seconds_left():
             raise LeaseLost(
-                f"the lock with token {self} {self._why_ended or self._explain_end()}. Another "
+                f"the lock with token {self} {self._end_reason or self._explain_end()}. Another "
                 f"holder may be running: begin again"
             )
 
     def end(self) -> None:
         """Make `check` raise from now on."""
-        self._why_ended = self._why_ended or self._explain_end()
+        self._end_reason = self._end_reason or self._explain_end()
         super().end()
 
     def _explain_end(self) -> str:
@@ -187,15 +187,15 @@ class Lock:
         """Like `acquire`, but a caller that does not get the lock keeps a place in the queue.
 
         The third result is the ticket for that place, or 0 if the lock was acquired. Pass 0 on the
-        first call, then call again with the ticket well within `lease` and `PLACE_SECONDS_MAX`.
+        first call, then call again with the ticket well within `lease` and `TICKET_SECONDS_MAX`.
         """
         ticket = ticket or at.index
         # A waiter that is only a little late keeps its place, unless another one passes it.
-        long_ago = at.time - PLACE_SECONDS_MAX
-        self.waiters = {each: end for each, end in self.waiters.items() if end > long_ago}
-        self.waiters[ticket] = at.time + min(lease, PLACE_SECONDS_MAX)
-        token, left = self._acquire(ticket, holder, lease, at)
-        return token, left, 0 if token else ticket
+        cutoff = at.time - TICKET_SECONDS_MAX
+        self.waiters = {each: end for each, end in self.waiters.items() if end > cutoff}
+        self.waiters[ticket] = at.time + min(lease, TICKET_SECONDS_MAX)
+        token, wait_seconds = self._acquire(ticket, holder, lease, at)
+        return token, wait_seconds, 0 if token else ticket
 
     @command
     def stop_waiting(self, ticket: int) -> None:
@@ -343,13 +343,16 @@ class _LockReference:
     def __str__(self) -> str:
         return f"the lock {self._names[0]!r}" if self._names else "the lock"
 
-    def lease_holder(self, token: int, asked: float) -> LeaseHolder:
-        """Return the holder of a lease that was requested at `asked`."""
+    def lease_holder(self, token: int, requested_at: float) -> LeaseHolder:
+        """Return the holder of a lease that was requested at `requested_at`."""
         lease, retry_on = self.lease, (Indeterminate, Unavailable)
         period = (min(lease, RECOVERY_WAIT) if isinstance(self._lock, Client) else lease) / 3
-        trusted_for, retry_after = lease * TRUSTED - STAMP_SECONDS, min(RETRY_SECONDS, period)
+        trusted_for, retry_after = (
+            lease * TRUSTED_FRACTION - STAMP_SECONDS,
+            min(RETRY_SECONDS, period),
+        )
         renew = partial(self._lock.do, self._kind.renew, *self._names, token, lease)
-        return LeaseHolder(renew, asked, period, trusted_for, retry_after, retry_on)
+        return LeaseHolder(renew, requested_at, period, trusted_for, retry_after, retry_on)
 
     async def acquire(self) -> tuple[int, float]:
         """Take the lock, or a place in its queue; see `Lock.acquire` for the result.
@@ -359,7 +362,9 @@ class _LockReference:
         has_warned = False
         while True:
             try:
-                token, left, self._ticket = await self._lock.do_or_undo(self._try, self._give_back)
+                token, wait_seconds, self._ticket = await self._lock.do_or_undo(
+                    self._acquire_once, self._undo_acquire
+                )
             except (Indeterminate, Unavailable) as error:
                 if not has_warned:
                     text = (
@@ -372,21 +377,23 @@ class _LockReference:
                 has_warned = True
                 await trio.sleep(RETRY_SECONDS)
             else:
-                return token, left
+                return token, wait_seconds
 
     async def try_acquire(self) -> tuple[int, float]:
         """Like `acquire`, but take no place in the queue, and fail in an outage."""
 
         async def attempt(lock: Any) -> tuple[int, float, int]:
-            token, left = await lock.do(self._kind.acquire, *self._names, self._holder, self.lease)
-            return token, left, 0
+            token, wait_seconds = await lock.do(
+                self._kind.acquire, *self._names, self._holder, self.lease
+            )
+            return token, wait_seconds, 0
 
-        token, left, _ = await self._lock.do_or_undo(attempt, self._give_back)
-        return token, left
+        token, wait_seconds, _ = await self._lock.do_or_undo(attempt, self._undo_acquire)
+        return token, wait_seconds
 
     async def wait_for_turn(self, seconds: float) -> None:
         """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
-        seconds = min(seconds, self.lease / 3, PLACE_SECONDS_MAX / 3)
+        seconds = min(seconds, self.lease / 3, TICKET_SECONDS_MAX / 3)
         answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
         with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Indeterminate, Unavailable):
             async for is_turn in answers:
@@ -411,15 +418,15 @@ class _LockReference:
             await lock.do(self._kind.release, *self._names, int(token))
 
         with trio.move_on_after(EXPIRY_MARGIN, shield=True), _ignoring_failure():
-            await self._lock.do_or_undo(release, _leave_as_it_is)
+            await self._lock.do_or_undo(release, _no_undo)
 
-    async def _try(self, lock: Any) -> tuple[int, float, int]:
+    async def _acquire_once(self, lock: Any) -> tuple[int, float, int]:
         """Make one attempt; see `Lock.acquire_in_turn` for the result."""
         arguments = *self._names, self._ticket, self._holder, self.lease
-        token, left, ticket = await lock.do(self._kind.acquire_in_turn, *arguments)
-        return token, left, ticket
+        token, wait_seconds, ticket = await lock.do(self._kind.acquire_in_turn, *arguments)
+        return token, wait_seconds, ticket
 
-    async def _give_back(self, lock: Any, result: tuple[int, float, int]) -> None:
+    async def _undo_acquire(self, lock: Any, result: tuple[int, float, int]) -> None:
         token, _, ticket = result
         if token:
             await lock.do(self._kind.release, *self._names, token)
@@ -432,15 +439,15 @@ async def do_eventually(
 ) -> T | None:
     """Send a command even if cancelled. In an outage, return None and retry in the background."""
 
-    async def send(through: Replica[Any] | Client) -> T:
-        return await through.do(command, *arguments)
+    async def send(client: Replica[Any] | Client) -> T:
+        return await client.do(command, *arguments)
 
     with _ignoring_failure():
         with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(Indeterminate, Unavailable):
             return await send(target)  # `do_or_undo` would queue it behind all waiters
         # The first attempt may have been applied, so the result of this one means nothing.
         with trio.move_on_after(RETRY_SECONDS, shield=True):
-            await target.do_or_undo(send, _leave_as_it_is)
+            await target.do_or_undo(send, _no_undo)
     return None
 
 
@@ -455,7 +462,7 @@ def _ignoring_failure() -> Iterator[None]:
         pass
 
 
-async def _leave_as_it_is(_lock: object, _result: object) -> None:
+async def _no_undo(_lock: object, _result: object) -> None:
     """Do nothing: a release is not undone."""
 
 
@@ -527,90 +534,92 @@ async def _hold(
     lock: TrioLock, name: str | None, holder: str, lease: float, *, wait: bool
 ) -> AsyncIterator[Token]:
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
-    one = _LockReference(lock, name, holder, lease)
+    reference = _LockReference(lock, name, holder, lease)
     try:
-        number, lease_holder = await (_acquire(one) if wait else _try_acquire(one))
+        number, lease_holder = await (_acquire(reference) if wait else _try_acquire(reference))
     finally:
-        await one.stop_waiting()
-    async with _holding(one, number, lease_holder) as token:
+        await reference.stop_waiting()
+    async with _holding(reference, number, lease_holder) as token:
         yield token
 
 
 @asynccontextmanager
 async def hold_acquired(
-    locks: TrioLock, name: str, number: int, lease: float, asked: float
+    locks: TrioLock, name: str, number: int, lease: float, requested_at: float
 ) -> AsyncIterator[Token]:
-    """Like `hold`, for a lock already acquired by a command that was sent at time `asked`."""
-    one = _LockReference(locks, name, "", lease)
-    if (holder := await _refresh(one, number, asked)) is None:
+    """Like `hold`, for a lock already acquired by a command that was sent at `requested_at`."""
+    reference = _LockReference(locks, name, "", lease)
+    if (holder := await _refresh(reference, number, requested_at)) is None:
         raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
-    async with _holding(one, number, holder) as token:
+    async with _holding(reference, number, holder) as token:
         yield token
 
 
 @asynccontextmanager
-async def _holding(one: _LockReference, number: int, holder: LeaseHolder) -> AsyncIterator[Token]:
+async def _holding(
+    reference: _LockReference, number: int, holder: LeaseHolder
+) -> AsyncIterator[Token]:
     """Renew a lease during the block, and release the lock after it."""
     token = Token(number)
     token._holder = holder  # noqa: SLF001 - of this module
-    until_the_end, was_held = trio.CancelScope(shield=True), None
+    renewal_scope, was_held = trio.CancelScope(shield=True), None
     try:
         async with background_tasks() as nursery:
             with holder.guard(token):
-                nursery.start_soon(keep_renewing, holder, until_the_end)
+                nursery.start_soon(keep_renewing, holder, renewal_scope)
                 try:
                     yield token
                 finally:
-                    until_the_end.cancel()
+                    renewal_scope.cancel()
             token.check()
     finally:
         token.end()
         if token.is_used_elsewhere:
-            await one.release_after_block(token)
+            await reference.release_after_block(token)
         else:
-            was_held = await one.release(number)
+            was_held = await reference.release(number)
     if was_held is False:
         raise LostBeforeRelease(
-            f"{one} with token {number} was released or taken before its block exited. Another "
-            f"holder may have run at the same time: check the block's work"
+            f"{reference} with token {number} was released or taken before its block exited. "
+            f"Another holder may have run at the same time: check the block's work"
         )
 
 
 async def _acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
     """Wait for the lock; return the token and the holder of its lease."""
     while True:
-        asked = trio.current_time()
-        token, left = await lock.acquire()
+        requested_at = trio.current_time()
+        token, wait_seconds = await lock.acquire()
         if not token:
-            await lock.wait_for_turn(left)
-        elif left:  # the cluster was just recovered
+            await lock.wait_for_turn(wait_seconds)
+        elif wait_seconds:  # the cluster was just recovered
             await lock.release(token)
-            await trio.sleep(left + EXPIRY_MARGIN)
-        elif holder := await _refresh(lock, token, asked):
+            await trio.sleep(wait_seconds + EXPIRY_MARGIN)
+        elif holder := await _refresh(lock, token, requested_at):
             return token, holder
 
 
 async def _try_acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
     """Like `_acquire`, but raise `LockHeld` instead of waiting."""
-    asked = trio.current_time()
-    token, left = await lock.try_acquire()
+    requested_at = trio.current_time()
+    token, wait_seconds = await lock.try_acquire()
     if not token:
         raise LockHeld(f"another caller holds {lock}, or is next in its queue: try again later")
-    if left:
+    if wait_seconds:
         await lock.release(token)
         raise LockHeld(
             f"a holder from before the cluster's recovery may still use {lock}: try again in "
-            f"{left:.1f} s"
+            f"{wait_seconds:.1f} s"
         )
     with trio.move_on_after(lock.lease):
-        if holder := await _refresh(lock, token, asked):
+        if holder := await _refresh(lock, token, requested_at):
             return token, holder
     raise LeaseLost(f"the lease of {lock} expired before its block could run: try again")
 
 
-async def _refresh(lock: _LockReference, token: int, asked: float) -> LeaseHolder | None:
+async def _refresh(lock: _LockReference, token: int, requested_at: float) -> LeaseHolder | None:
     """Return the holder of a new lease, renewed if the response was slow; None if it is lost."""
-    holder = lock.lease_holder(token, asked)
+    holder = lock.lease_holder(token, requested_at)
     try:
         for _ in range(SLOW_ANSWERS_MAX):
             if trio.current_time() < min(holder.sent + lock.lease / 3, holder.lease.deadline):
@@ -627,7 +636,7 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> LeaseHolde
     )
 
 
-async def keep_renewing(holder: LeaseHolder, until_the_end: trio.CancelScope) -> None:
+async def keep_renewing(holder: LeaseHolder, renewal_scope: trio.CancelScope) -> None:
     """Renew the lease long before it ends, and move the deadline of the block with it.
 
     A block that is cancelled from outside may still clean up, or wait for a thread. Its token ends,
@@ -638,7 +647,7 @@ async def keep_renewing(holder: LeaseHolder, until_the_end: trio.CancelScope) ->
     except trio.Cancelled:
         holder.lease.end()
         with suppress(Stopped):
-            await holder.run(until_the_end)
+            await holder.run(renewal_scope)
         raise
     finally:
         holder.lose()

@@ -24,16 +24,18 @@ CONFIRMED_MAX = 16
 """Addresses that a server remembers to have been reached at. The oldest one is forgotten."""
 
 
-def candidates(announced: Announcement, stored: Address | None, seen_at: str) -> list[Address]:
+def candidates(
+    announced: Announcement, stored: Address | None, observed_host: str
+) -> list[Address]:
     """Return the addresses that a server may have, the best one first.
 
     The stored address comes before `listen`, because `add_member` may have named a proxy. A server
-    that listens on all addresses is looked for on the host `seen_at`, the other end of its
+    that listens on all addresses is looked for on the host `observed_host`, the other end of its
     connection.
     """
     listen = announced.listen
     if listen is not None and listen[0] in WILDCARDS:
-        listen = (seen_at, listen[1]) if seen_at else None
+        listen = (observed_host, listen[1]) if observed_host else None
     addresses = dict.fromkeys((announced.given, stored, listen))
     return [one for one in addresses if one and one[0] not in WILDCARDS and one[1]]
 
@@ -45,17 +47,17 @@ class OwnAddress:
     given: Address | None
     """Its own entry in the setting `members`."""
     listen: Address | None = None
-    _confirmed: deque[Address] = field(factory=lambda: deque(maxlen=CONFIRMED_MAX))
+    _confirmed_addresses: deque[Address] = field(factory=lambda: deque(maxlen=CONFIRMED_MAX))
 
     def confirm(self, address: Address) -> None:
         """Note that a probe has reached this server at an address."""
-        if address not in self._confirmed:
-            self._confirmed.append(address)
+        if address not in self._confirmed_addresses:
+            self._confirmed_addresses.append(address)
 
     def choose(self, stored: Address | None) -> Address | None:
         """Return the address that the cluster should store; None if there is no evidence yet."""
         listens_everywhere = self.listen is not None and self.listen[0] in WILDCARDS
-        known = list(reversed(self._confirmed))
+        known = list(reversed(self._confirmed_addresses))
         if self.given and self.given == self.listen and not listens_everywhere:
             known.append(self.given)  # this needs no probe
         if listens_everywhere and stored and not (is_ip_address(stored[0]) or is_local(stored)):

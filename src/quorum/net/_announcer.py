@@ -13,7 +13,7 @@ from quorum.errors import ProtocolError
 from quorum.net._addresses import OwnAddress, candidates
 from quorum.net._connection import HANDSHAKE_TIMEOUT, Stream, read_bodies
 from quorum.net._framing import FrameReader, frame
-from quorum.net._peer import Peer, Process
+from quorum.net._peer import Peer, PeerProcess
 from quorum.net.wire import Announcement
 from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._net.streams import raw_stream
@@ -45,36 +45,36 @@ class Announcer:
         self._dial, self._open_probe = dial, open_probe
         self._members, self._members_index = Members(), 0
         self._has_probed_itself = False
-        self._report_foreign, self._foreign = trio.open_memory_channel[tuple[NodeId, Identity]](
-            FOREIGN_REPORTS_MAX
-        )
+        self._report_foreign, self._foreign_reports = trio.open_memory_channel[
+            tuple[NodeId, Identity]
+        ](FOREIGN_REPORTS_MAX)
 
     @property
     def announcement(self) -> Announcement:
         """The addresses that this server sends in each handshake."""
         return Announcement(self.own.given, self.own.listen, self._members_index)
 
-    def follow(self, members: Members, index: Index) -> None:
+    def update_membership(self, members: Members, index: Index) -> None:
         """Note the server's current configuration, and its index."""
         self._members, self._members_index = members, index
         server_ids = dict(members.server_ids)
         for name, peer in self._peers.items():
-            peer.follow(server_ids.get(name, ""), index)
+            peer.update_membership(server_ids.get(name, ""), index)
 
-    def call_members(self) -> None:
+    def dial_members(self) -> None:
         """Dial each member that is not connected, because it may not know where this server is."""
         for name in self._members.everyone or self._peers:
             if (peer := self._peers.get(name)) and not peer.connections:
-                peer.is_wanted = True
+                peer.needs_dial = True
                 self._dial(peer)
 
     def unconnected_voters(self) -> list[NodeId]:
-        """Return the voters that `call_members` does not reach; none if it is not in use."""
+        """Return the voters that `dial_members` does not reach; none if it is not in use."""
         voters = self._members.voters if self._members.addresses else ()
         return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
 
     def note_foreign(self, name: NodeId, address: Address, identity: Identity) -> None:
-        """Report a dialled server of another cluster, if it has a member's name and address.
+        """Report a dialed server of another cluster, if it has a member's name and address.
 
         An address from gossip does not count, because any server can claim a name there.
         """
@@ -86,22 +86,26 @@ class Announcer:
 
     async def wait_foreign_member(self) -> tuple[NodeId, Identity]:
         """Return the next report of `note_foreign`."""
-        return await self._foreign.receive()
+        return await self._foreign_reports.receive()
 
     def probe_members(self, nursery: trio.Nursery) -> None:
         """Start probing each member whose announced address differs from the stored one."""
         for name in self._members.everyone:
             peer = self._peers.get(name)
-            if peer and (process := peer.process) and process.probed != peer.candidates(process):
-                process.probed = peer.candidates(process)
-                if process.probed != [peer.address]:
+            if (
+                peer
+                and (process := peer.process)
+                and process.probed_addresses != peer.candidates(process)
+            ):
+                process.probed_addresses = peer.candidates(process)
+                if process.probed_addresses != [peer.address]:
                     nursery.start_soon(self._keep_probing, peer, process)
 
     def probe_itself(self, nursery: trio.Nursery, server_id: ServerId) -> None:
         """Probe the only member once, unless its port is another one at each start."""
         if self.has_fixed_port and not self._has_probed_itself:
             self._has_probed_itself, stored = True, self._stored_address()
-            addresses = candidates(self.announcement, stored, seen_at="")
+            addresses = candidates(self.announcement, stored, observed_host="")
             if addresses != [stored]:
                 nursery.start_soon(self._probe, self._id, server_id, addresses)
 
@@ -111,26 +115,28 @@ class Announcer:
         chosen = self.own.choose(stored)
         return format_address(chosen) if chosen and chosen != stored else None
 
-    async def address_towards(self, name: NodeId, address: Address) -> Address:
+    async def own_address_seen_by(self, name: NodeId, address: Address) -> Address:
         """Return the address at which a peer probably reaches this server, which is no member yet.
 
         Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
         """
         async with await self._open_probe(name, "", address) as stream:
             raw = raw_stream(stream)
-            return candidates(self.announcement, None, seen_at=raw.socket.getsockname()[0])[0]
+            return candidates(self.announcement, None, observed_host=raw.socket.getsockname()[0])[0]
 
     def _stored_address(self) -> Address | None:
         with suppress(KeyError, ValueError):
             return parse_address(dict(self._members.addresses)[self._id])
         return None
 
-    async def _keep_probing(self, peer: Peer, process: Process) -> None:
+    async def _keep_probing(self, peer: Peer, process: PeerProcess) -> None:
         """Probe until the peer answers at its best address, where a proxy may start late."""
-        addresses = process.probed
+        addresses = process.probed_addresses
         to_try = best = addresses[:1]  # one failure is no reason to give that address up
         for pause in pauses(PROBE_PAUSE_MIN, PROBE_PAUSE_MAX, self._random):
-            is_current = process in peer.processes.values() and process.probed is addresses
+            is_current = (
+                process in peer.processes.values() and process.probed_addresses is addresses
+            )
             if not is_current or await self._probe(peer.name, process.server_id, to_try) in best:
                 return
             to_try = addresses
@@ -148,7 +154,7 @@ class Announcer:
         return None
 
     async def answer_probe(self, stream: Stream, reader: FrameReader) -> None:
-        """Note the address that a caller has dialled. It hangs up if it wanted another server."""
+        """Note the address that a caller has dialed. It hangs up if it wanted another server."""
         with trio.move_on_after(HANDSHAKE_TIMEOUT), suppress(ProtocolError, OSError, ValueError):
             bodies = await read_bodies(stream, reader)
             self.own.confirm(parse_address(bodies[0].decode()))

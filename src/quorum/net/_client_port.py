@@ -45,7 +45,7 @@ handshakes, the other servers and the application. So the journal can always ope
 CLIENT_SILENT_CHECKS_MAX = 30
 """A client may be silent for longer than a server, because its application may be computing."""
 
-CHECKS_AT_ONCE = 50
+CHECKS_PER_BATCH = 50
 """Other tasks may run after so many connections have got their keepalives."""
 
 BODY_BYTES_MAX = 16 << 20
@@ -73,10 +73,10 @@ class ClientPort:
         """Those of all callers at this port, including other servers."""
         self._connections: dict[Connection, None] = {}
         """Not a set, whose order depends on memory addresses: a simulation must be repeatable."""
-        self._unchecked: list[Connection] = []
-        self._check_duty, self._next_check = trio.Lock(), -inf
+        self._unchecked_connections: list[Connection] = []
+        self._keepalive_lock, self._next_check = trio.Lock(), -inf
         self._refusals = Outage()
-        self._growth = 0
+        self._buffer_growth_bytes = 0
         """Bytes that were added to buffers since they were last measured."""
 
     async def take(self, raw: trio.SocketStream) -> bool:
@@ -116,9 +116,11 @@ class ClientPort:
             else:
                 stream = await tls.accept_client(raw)
                 if isinstance(tls, Tls):
-                    present = certificate_names(stream)
-                    names = present if set(tls.clients).isdisjoint(present) else None
-        _make_room_for(len(self._connections) + 1)
+                    presented_names = certificate_names(stream)
+                    names = (
+                        presented_names if set(tls.clients).isdisjoint(presented_names) else None
+                    )
+        _raise_file_limit(len(self._connections) + 1)
         async with background_tasks() as nursery:
             reader = FrameReader(limit=BODY_BYTES_MAX)
             connection = Connection(stream, reader, nursery, buffers_grew=self._limit_buffers)
@@ -135,24 +137,24 @@ class ClientPort:
 
         Thousands of timers would be costly, so the oldest connection's task does this for all.
         """
-        async with self._check_duty:
+        async with self._keepalive_lock:
             while True:
-                if not self._unchecked:
+                if not self._unchecked_connections:
                     await trio.sleep_until(self._next_check)
                     self._next_check = trio.current_time() + CHECK_SECONDS
-                    self._unchecked = list(self._connections)
-                for connection in self._unchecked[:CHECKS_AT_ONCE]:
+                    self._unchecked_connections = list(self._connections)
+                for connection in self._unchecked_connections[:CHECKS_PER_BATCH]:
                     if connection in self._connections:
                         connection.check(CLIENT_SILENT_CHECKS_MAX)
-                del self._unchecked[:CHECKS_AT_ONCE]
+                del self._unchecked_connections[:CHECKS_PER_BATCH]
                 await trio.lowlevel.checkpoint()
 
     def _limit_buffers(self, growth: int) -> None:
         """Close the connections with the largest buffers while all of them hold too much."""
-        self._growth += growth
-        if self._growth < BUFFER_BYTES_MAX // 64:
+        self._buffer_growth_bytes += growth
+        if self._buffer_growth_bytes < BUFFER_BYTES_MAX // 64:
             return
-        self._growth = 0
+        self._buffer_growth_bytes = 0
         by_size = sorted(self._connections, key=attrgetter("buffered"))
         total = sum(each.buffered for each in by_size)
         while total > BUFFER_BYTES_MAX:
@@ -162,14 +164,14 @@ class ClientPort:
             largest.scope.cancel()
             self._log_refusal(f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes")
 
-    def _log_refusal(self, why: str) -> None:
-        """Warn of each reason only now and then, because a refused client keeps coming back."""
-        level = WARNING if self._refusals.failed(why, trio.current_time()) else DEBUG
+    def _log_refusal(self, reason: str) -> None:
+        """Rate-limit the warnings for each reason, because a refused client keeps reconnecting."""
+        level = WARNING if self._refusals.failed(reason, trio.current_time()) else DEBUG
         text = "%(server)s closes the connection from a client: %(error)s"
-        log_event(level, "client_refused", text, server=self._server, error=why)
+        log_event(level, "client_refused", text, server=self._server, error=reason)
 
 
-def _make_room_for(clients: int) -> None:
+def _raise_file_limit(clients: int) -> None:
     """Raise the process's limit of open files for so many clients, or raise `ProtocolError`."""
     if clients > CLIENTS_MAX:
         raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")

@@ -1,13 +1,13 @@
 """One TCP connection between two servers: the handshake, then frames in both directions.
 
-    dialler:  MAGIC · frame(Hello)               acceptor:  frame(Hello)
-    then frames each way, for the purpose that the dialler's Hello names.
+    dialer:  MAGIC · frame(Hello)               acceptor:  frame(Hello)
+    then frames each way, for the purpose that the dialer's Hello names.
 
 All but the magic may go through TLS (`quorum.net._tls`).
 
 **Sending** never blocks. The kernel takes what it can, and the rest goes into a bounded outbox,
 which a task drains. When the outbox is full, its oldest frames are dropped; Raft retransmits what
-was lost. A sender whose frames must not be lost calls `wait_room` first.
+was lost. A sender whose frames must not be lost calls `wait_for_capacity` first.
 
 **Keepalive.** If a proxy or a tunnel forgets a connection, both ends still consider it open, but no
 data arrives. So each end sends an empty frame when it has sent nothing else for a second, and
@@ -62,7 +62,7 @@ RECEIVING = b"\x00\x43"
 """The body that answers a part of a large message. No message is that short."""
 
 _RECEIVING_FRAME = frame(RECEIVING)
-_CUT = "the connection was closed too early: the other end's log may say why"
+_CLOSED_EARLY = "the connection was closed too early: the other end's log may say why"
 
 Stream: TypeAlias = trio.SocketStream | TlsStream
 
@@ -71,7 +71,7 @@ class Connection:
     """A connection after its handshake; its sending task runs in the nursery.
 
     `part_received` is called while a large message is on its way in either direction, at most once
-    in `notice_seconds`. `buffers_grew` is called with the bytes that `buffered` has gained.
+    in `chunk_ack_seconds`. `buffers_grew` is called with the bytes that `buffered` has gained.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Connection:
         nursery: trio.Nursery,
         *,
         part_received: Callable[[], None] = lambda: None,
-        notice_seconds: float = 0.05,
+        chunk_ack_seconds: float = 0.05,
         buffers_grew: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.scope = trio.CancelScope()
@@ -89,15 +89,15 @@ class Connection:
         self._stream = stream
         self._reader = reader
         self._nursery = nursery
-        self._part_received = part_received
-        self._notice_seconds = notice_seconds
-        self._next_notice = 0.0
+        self._on_chunk_received = part_received
+        self._chunk_ack_seconds = chunk_ack_seconds
+        self._next_chunk_ack_at = 0.0
         self._buffers_grew = buffers_grew
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
         self._draining_bytes = 0
-        self._senders = trio.lowlevel.ParkingLot()
+        self._blocked_senders = trio.lowlevel.ParkingLot()
         self._has_sent = self._has_received = True  # since the last check
         self._silent_checks = 0
 
@@ -123,15 +123,15 @@ class Connection:
             self._buffers_grew(size)
             return
         data = frames[0] if len(frames) == 1 else b"".join(frames)
-        if rest := send_now(self._stream, data):
+        if unsent := send_now(self._stream, data):
             self._draining, self._draining_bytes = True, len(data)
             self._buffers_grew(len(data))
-            self._nursery.start_soon(self._drain, rest)
+            self._nursery.start_soon(self._drain, unsent)
 
-    async def wait_room(self, size: int) -> None:
+    async def wait_for_capacity(self, size: int) -> None:
         """Wait until `send` can take this many bytes without dropping any. Not a checkpoint."""
         while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
-            await self._senders.park()
+            await self._blocked_senders.park()
 
     async def receive(self) -> list[bytes]:
         """Return the bodies of the frames that one read completed; none at the end of the stream.
@@ -149,10 +149,10 @@ class Connection:
             if not bodies:
                 if self._reader.buffered:
                     self._buffers_grew(len(data))
-                    self._acknowledge_part()
+                    self._acknowledge_chunk()
                 continue
             if RECEIVING in bodies:
-                self._part_received()
+                self._on_chunk_received()
                 bodies = [body for body in bodies if body != RECEIVING]
             if bodies:
                 return bodies
@@ -166,13 +166,13 @@ class Connection:
         if self._silent_checks == silent_checks_max:
             self.scope.cancel()
 
-    def _acknowledge_part(self) -> None:
+    def _acknowledge_chunk(self) -> None:
         """Tell both ends that a message larger than one read is arriving."""
         now = trio.current_time()
-        if now >= self._next_notice:
-            self._next_notice = now + self._notice_seconds
+        if now >= self._next_chunk_ack_at:
+            self._next_chunk_ack_at = now + self._chunk_ack_seconds
             self.send((_RECEIVING_FRAME,))
-            self._part_received()
+            self._on_chunk_received()
 
     async def _drain(self, data: Bytes) -> None:
         """Send the rest that `send_now` has left, and then the outbox until it is empty."""
@@ -191,40 +191,40 @@ class Connection:
     def _clear_outbox(self) -> None:
         self._outbox.clear()
         self._outbox_bytes = 0
-        if self._senders:
-            self._senders.unpark_all()
+        if self._blocked_senders:
+            self._blocked_senders.unpark_all()
 
 
-async def greet(
+async def initiate_handshake(
     stream: Stream,
-    ours: Hello,
+    own_hello: Hello,
     *,
     limit: int,
     magic: bytes = MAGIC,
     on_hello: Callable[[Hello], None] = lambda _: None,
 ) -> tuple[Hello, FrameReader]:
-    """Do the dialler's side of the handshake. `limit` applies to the frames that follow.
+    """Do the dialer's side of the handshake. `limit` applies to the frames that follow.
 
     `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs to
     another cluster. `on_hello` gets the answer before the cluster IDs are compared.
     """
     if isinstance(stream, trio.SocketStream):
-        tune(stream)
-    await stream.send_all(magic + frame(encode_hello(ours)))
+        disable_nagle(stream)
+    await stream.send_all(magic + frame(encode_hello(own_hello)))
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies: list[bytes] = []
     while not bodies:  # read only the Hello, because messages may follow immediately
         if not (data := await _receive_some(stream, reader.missing)):
             if isinstance(stream, trio.SocketStream) and not reader.buffered:
                 raise ProtocolError(NO_REPLY)
-            raise ProtocolError(f"{_CUT}; if this lasts, {SECRET_HINT}")
+            raise ProtocolError(f"{_CLOSED_EARLY}; if this lasts, {SECRET_HINT}")
         bodies = reader.feed(data)
-    on_hello(_decode_with_any_id(bodies[0], ours))
-    return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
+    on_hello(_decode_with_any_id(bodies[0], own_hello))
+    return decode_hello(bodies[0], ours=own_hello), FrameReader(limit=limit)
 
 
-async def welcome(
-    stream: Stream, ours: Hello, *, limit: int, check: Callable[[Hello], None] | None = None
+async def accept_handshake(
+    stream: Stream, own_hello: Hello, *, limit: int, check: Callable[[Hello], None] | None = None
 ) -> tuple[Hello, FrameReader]:
     """Do the acceptor's side of the handshake.
 
@@ -235,7 +235,7 @@ async def welcome(
     """
     start = b""
     if isinstance(stream, trio.SocketStream):
-        tune(stream)
+        disable_nagle(stream)
         start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
         if start.startswith(TLS_HANDSHAKE):
             await signal_refusal(stream)
@@ -243,15 +243,15 @@ async def welcome(
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
     if check is not None:
-        check(_decode_with_any_id(bodies[0], ours))
-    await stream.send_all(frame(encode_hello(ours)))
+        check(_decode_with_any_id(bodies[0], own_hello))
+    await stream.send_all(frame(encode_hello(own_hello)))
     if len(bodies) > 1 or reader.buffered:
         raise ProtocolError("the caller did not wait for an answer")
-    return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
+    return decode_hello(bodies[0], ours=own_hello), FrameReader(limit=limit)
 
 
-def _decode_with_any_id(body: bytes, ours: Hello) -> Hello:
-    return decode_hello(body, ours=evolve(ours, identity=ANONYMOUS))
+def _decode_with_any_id(body: bytes, own_hello: Hello) -> Hello:
+    return decode_hello(body, ours=evolve(own_hello, identity=ANONYMOUS))
 
 
 async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
@@ -268,19 +268,21 @@ async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
 async def read_bodies(stream: trio.abc.Stream, reader: FrameReader) -> list[bytes]:
     """Return at least one frame body; raise ProtocolError at the end of the stream."""
     while True:
-        bodies = reader.feed(await _receive_some(stream) or _cut())
+        bodies = reader.feed(await _receive_some(stream) or _raise_closed_early())
         if bodies:
             return bodies
 
 
-def _cut() -> NoReturn:
-    raise ProtocolError(_CUT)
+def _raise_closed_early() -> NoReturn:
+    raise ProtocolError(_CLOSED_EARLY)
 
 
-async def _receive_some(stream: trio.abc.Stream, most: int | None = None) -> bytes:
+async def _receive_some(stream: trio.abc.Stream, bytes_max: int | None = None) -> bytes:
     """Read from a plain or TLS stream; raise ConnectionError if it is broken."""
     try:
-        return bytes(await (receive_next(stream) if most is None else stream.receive_some(most)))
+        return bytes(
+            await (receive_next(stream) if bytes_max is None else stream.receive_some(bytes_max))
+        )
     except trio.BrokenResourceError as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):
@@ -288,6 +290,6 @@ async def _receive_some(stream: trio.abc.Stream, most: int | None = None) -> byt
         raise ConnectionError("the connection broke: the other end's log may say why") from error
 
 
-def tune(stream: trio.SocketStream) -> None:
+def disable_nagle(stream: trio.SocketStream) -> None:
     """Disable Nagle's algorithm, so that small frames are sent immediately."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -48,11 +48,11 @@ class FrameReader:
     @property
     def missing(self) -> int:
         """The number of bytes (at least 1) that can be read without passing the frame's end."""
-        have = len(self._buffer)
-        if have < _FRAME.size:
-            return _FRAME.size - have
+        buffered = len(self._buffer)
+        if buffered < _FRAME.size:
+            return _FRAME.size - buffered
         length, _ = _FRAME.unpack_from(self._buffer)
-        return max(_FRAME.size + int(length) - have, 1)
+        return max(_FRAME.size + int(length) - buffered, 1)
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the bodies that this data completes, in order; empty ones are skipped.

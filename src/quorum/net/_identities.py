@@ -29,7 +29,7 @@ class OwnIdentity:
         """Send a new identity on all open connections."""
         self.identity, self.frames = hello.identity, (frame(encode_hello(hello)),)
         for peer in peers:
-            peer.forget_waiting()  # these frames belong to the earlier identity
+            peer.clear_outbox()  # these frames belong to the earlier identity
             for connection in peer.connections:
                 connection.send(self.frames)
 

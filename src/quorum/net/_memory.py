@@ -23,7 +23,7 @@ from quorum.net._link import FindsCluster, Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 
 BOOTSTRAP_WAIT = 1.5
-"""How long an empty founder waits for the other servers to start, if its cluster has grown."""
+"""How long an empty initial voter waits for the others to start, if its cluster has grown."""
 
 
 class MemoryNetwork:
@@ -38,7 +38,7 @@ class MemoryNetwork:
         """The probability of losing a message, from 0 to 1. Snapshots are never lost this way."""
         self._random = random or Random(0)
         self._links: dict[NodeId, MemoryLink] = {}
-        self._cut: dict[tuple[NodeId, NodeId], None] = {}
+        self._partitions: dict[tuple[NodeId, NodeId], None] = {}
 
     def link(self, id: NodeId) -> MemoryLink:
         """Return a server's link, which stays the same when the server restarts."""
@@ -46,7 +46,7 @@ class MemoryNetwork:
 
     def cut(self, source: NodeId, target: NodeId) -> None:
         """Drop all traffic from `source` to `target`, in that direction only, until `heal`."""
-        self._cut[source, target] = None
+        self._partitions[source, target] = None
 
     def isolate(self, *group: NodeId) -> None:
         """Partition these servers from all others known so far, both ways, until `heal`."""
@@ -57,7 +57,7 @@ class MemoryNetwork:
 
     def heal(self) -> None:
         """Remove all partitions."""
-        self._cut.clear()
+        self._partitions.clear()
 
     def loses(self) -> bool:
         """Decide whether the next message is lost."""
@@ -70,7 +70,7 @@ class MemoryNetwork:
     def reach(self, source: NodeId, target: NodeId) -> MemoryLink | None:
         """Return the target's link if it is reachable now."""
         link = self._links.get(target)
-        if link is None or link.receiver is None or (source, target) in self._cut:
+        if link is None or link.receiver is None or (source, target) in self._partitions:
             return None
         return link
 
@@ -83,10 +83,10 @@ class MemoryLink(FindsCluster):
         self.receiver: Receiver | None = None
         """The server at this end, while it runs."""
         self._network = network
-        self._refused: set[Identity] = set()
+        self._refused_identities: set[Identity] = set()
         """Servers of other clusters that were mentioned in the log."""
-        self._travelling: deque[tuple[float, Received]] = deque()
-        self._news = trio.Event()
+        self._in_flight: deque[tuple[float, Received]] = deque()
+        self._message_queued = trio.Event()
         self.contacts: set[NodeId] = set()
         """The servers to which this one has ever tried to send."""
 
@@ -101,23 +101,23 @@ class MemoryLink(FindsCluster):
         task_status.started()
         try:
             while True:
-                await self._news.wait()
-                while self._travelling:
-                    due, event = self._travelling.popleft()
+                await self._message_queued.wait()
+                while self._in_flight:
+                    due, event = self._in_flight.popleft()
                     await trio.sleep_until(due)
                     receiver.received((event,))
-                self._news = trio.Event()
+                self._message_queued = trio.Event()
         finally:
             self.receiver = None
-            self._travelling.clear()
-            self._news = trio.Event()
+            self._in_flight.clear()
+            self._message_queued = trio.Event()
 
     @property
     def identity(self) -> Identity:
         """The identity of the server at this end; see `Receiver.identity`."""
         return self.receiver.identity if self.receiver is not None else ANONYMOUS
 
-    def _reach(self, name: NodeId) -> MemoryLink | None:
+    def _reachable_peer(self, name: NodeId) -> MemoryLink | None:
         """Return the peer's link, unless it is unreachable or belongs to another cluster."""
         peer = self._network.reach(self.id, name)
         if peer is None or peer.identity.cluster_id == self.identity.cluster_id:
@@ -130,8 +130,8 @@ class MemoryLink(FindsCluster):
         try:
             check_clusters(self.identity, peer.identity, peer.id)
         except WrongCluster as error:
-            if peer.identity not in self._refused:
-                self._refused.add(peer.identity)
+            if peer.identity not in self._refused_identities:
+                self._refused_identities.add(peer.identity)
                 text = "%(server)s refuses messages from %(peer)s: %(error)s"
                 log_event(WARNING, "refused", text, server=self.id, peer=peer.id, error=str(error))
             return False
@@ -141,26 +141,26 @@ class MemoryLink(FindsCluster):
         """See `Link.send`."""
         for send in sends:
             self.contacts.add(send.to)
-            peer = self._reach(send.to)
+            peer = self._reachable_peer(send.to)
             if peer is not None and not self._network.loses():
                 peer.deliver((Received(self.id, send.message, self.identity),))
 
     def deliver(self, events: Iterable[Received]) -> None:
         """Deliver these messages after the network's delay."""
-        if self._network.delay == 0.0 and not self._travelling:
+        if self._network.delay == 0.0 and not self._in_flight:
             assert self.receiver is not None, "reach() found this link running"
             self.receiver.received(tuple(events))
             return
         due = trio.current_time() + self._network.delay
-        self._travelling.extend((due, event) for event in events)
-        self._news.set()
+        self._in_flight.extend((due, event) for event in events)
+        self._message_queued.set()
 
     async def send_snapshot(
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
     ) -> None:
         """See `Link.send_snapshot`."""
         await trio.sleep(self._network.delay)
-        peer = self._reach(to)
+        peer = self._reachable_peer(to)
         if peer is None or peer.receiver is None:
             raise ConnectionError(f"{to} cannot be reached")
         peer.receiver.received((Received(self.id, message, self.identity),))
@@ -178,14 +178,16 @@ class MemoryLink(FindsCluster):
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
         """See `FindsCluster`. It asks the servers that have ever sent to this one.
 
-        As with `TcpLinks`, a founder that is cut off does not prevent the bootstrap, but any other
+        As with `TcpLinks`, an unreachable initial voter does not block bootstrap, but any other
         server does.
         """
         if any(peer.id not in founders for peer in self._network.callers(self.id)):
             await trio.sleep(BOOTSTRAP_WAIT)
         for peer in self._network.callers(self.id):
-            is_heard = peer.id not in founders or self._network.reach(peer.id, self.id) is not None
-            if peer.identity.cluster_id and is_heard:
+            is_reachable = (
+                peer.id not in founders or self._network.reach(peer.id, self.id) is not None
+            )
+            if peer.identity.cluster_id and is_reachable:
                 return peer.id, peer.identity.cluster_id
         return None
 

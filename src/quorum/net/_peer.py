@@ -15,28 +15,28 @@ from quorum.net._addresses import candidates
 from quorum.net._connection import Connection
 from quorum.net._framing import frame
 from quorum.net.wire import Announcement, encode
-from quorumkit._dialler import Dialler
+from quorumkit._dialer import Dialer
 from quorumkit._net.addresses import Address
 from quorumkit._tasks.outage import Outage
 
-WAITING_BYTES_MAX = 1 << 20
+OUTBOX_BYTES_MAX = 1 << 20
 """Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one
 is kept whatever its size."""
 
-CHECKS_MAX = 10
+CRASH_PROBES_MAX = 10
 """Attempts to find out whether a peer has stopped. While a process ends, its port may still accept
 connections."""
 
 
 @define(eq=False)
-class Process:
+class PeerProcess:
     """The server at the other end of one connection, as its handshake describes it."""
 
     server_id: ServerId
     announced: Announcement
     host: str = ""
     """The IP address of that end; empty if it is not known."""
-    probed: list[Address] = field(factory=list)
+    probed_addresses: list[Address] = field(factory=list)
     """The addresses at which it is being looked for, or was last."""
 
 
@@ -45,31 +45,31 @@ class Peer:
     """Another server of the cluster."""
 
     name: NodeId
-    dialler: Dialler
+    dialer: Dialer
     address: Address | None = None
     """The address that the cluster has stored, or that `Link.learn` was told."""
     given: Address | None = None
     """Its entry in the setting `members`, which is tried second."""
     connections: list[Connection] = field(factory=list)
-    """Open connections, the one in use last. There are two when both servers dialled at once."""
-    processes: dict[Connection, Process] = field(factory=dict)
+    """Open connections, the one in use last. There are two when both servers dialed at once."""
+    processes: dict[Connection, PeerProcess] = field(factory=dict)
     """Who is at the other end of each connection, in the order in which they were opened."""
-    is_wanted: bool = False
-    """True if it is to be dialled once, although there is nothing to send."""
-    dialling: bool = False
+    needs_dial: bool = False
+    """True if it is to be dialed once, although there is nothing to send."""
+    is_dialing: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
-    checks: int = 0
+    probes_left: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
     outage: Outage = field(factory=Outage)
-    receipt_wait: trio.CancelScope | None = None
-    """Cancels the wait for the receipt of the newest snapshot, when a connection falls silent.
+    ack_scope: trio.CancelScope | None = None
+    """Cancels the wait for the ack of the newest snapshot, when a connection falls silent.
 
     A peer that has lost power closes no connection. Without this, the transfer would take minutes
     to time out, and the next one could not begin.
     """
-    waiting: deque[bytes] = field(factory=deque)
+    outbox: deque[bytes] = field(factory=deque)
     """Frames to be sent when there is a connection."""
-    _waiting_bytes: int = 0
+    _outbox_bytes: int = 0
     _member_id: ServerId = ""
     _members_index: Index = 0
 
@@ -79,15 +79,15 @@ class Peer:
         return [one for one in dict.fromkeys((self.address, self.given)) if one]
 
     @property
-    def process(self) -> Process | None:
+    def process(self) -> PeerProcess | None:
         """The server that gets the messages; None without a connection."""
         return self.processes[self.connections[-1]] if self.connections else None
 
-    def candidates(self, process: Process) -> list[Address]:
+    def candidates(self, process: PeerProcess) -> list[Address]:
         """Return the addresses that a connected server may have, the best one first."""
         return candidates(process.announced, self.address, process.host)
 
-    def follow(self, member_id: ServerId, members_index: Index) -> None:
+    def update_membership(self, member_id: ServerId, members_index: Index) -> None:
         """Note which data directory the configuration at this index names for the peer, if any."""
         self._member_id, self._members_index = member_id, members_index
         self._sort_connections()
@@ -118,10 +118,10 @@ class Peer:
         if self.connections:
             self.connections[-1].send(frames)
             return True
-        self.waiting.extend(frames)
-        self._waiting_bytes += sum(map(len, frames))
-        while self._waiting_bytes > WAITING_BYTES_MAX and len(self.waiting) > 1:
-            self._waiting_bytes -= len(self.waiting.popleft())
+        self.outbox.extend(frames)
+        self._outbox_bytes += sum(map(len, frames))
+        while self._outbox_bytes > OUTBOX_BYTES_MAX and len(self.outbox) > 1:
+            self._outbox_bytes -= len(self.outbox.popleft())
         return False
 
     def check_caller(self, caller: Identity) -> None:
@@ -138,26 +138,26 @@ class Peer:
                 f"server a unique name, or stop one of the two"
             )
 
-    def opened(self, connection: Connection, process: Process) -> None:
+    def opened(self, connection: Connection, process: PeerProcess) -> None:
         """Use a new connection, first for the frames that wait."""
         self.processes[connection] = process
         self._sort_connections()
-        if self.waiting:
-            connection.send(tuple(self.waiting))
-            self.forget_waiting()
+        if self.outbox:
+            connection.send(tuple(self.outbox))
+            self.clear_outbox()
 
-    def closed(self, connection: Connection, *, lasted: bool) -> None:
-        """Stop using a connection. If it had `lasted`, the peer's process may have stopped."""
+    def closed(self, connection: Connection, *, was_stable: bool) -> None:
+        """Stop using a connection. If it had `was_stable`, the peer's process may have stopped."""
         self.connections.remove(connection)
         del self.processes[connection]
-        if lasted:
-            self.checks = CHECKS_MAX
-            self.dialler.reset_backoff()
+        if was_stable:
+            self.probes_left = CRASH_PROBES_MAX
+            self.dialer.reset_backoff()
 
-    def forget_waiting(self) -> None:
+    def clear_outbox(self) -> None:
         """Drop the frames that wait."""
-        self.waiting.clear()
-        self._waiting_bytes = 0
+        self.outbox.clear()
+        self._outbox_bytes = 0
 
 
 def frames_by_peer(sends: Sequence[Send]) -> Iterable[tuple[NodeId, Sequence[bytes]]]:

@@ -41,17 +41,17 @@ from quorum.storage import IncomingSnapshot, StoredSnapshot
 SNAPSHOT_BYTES_MAX = 1 << 36
 """The largest snapshot that a server accepts; it goes to its disk as it comes."""
 
-STALL_MAX = 30.0
+STALL_SECONDS_MAX = 30.0
 """Seconds without progress after which a transfer is given up."""
 
-SAVE_MAX = 120.0
+SAVE_SECONDS_MAX = 120.0
 """Seconds that the receiver may take to make the snapshot durable."""
 
 _DIGEST_BYTES = sha256().digest_size
 
 
 @define(eq=False)
-class Partial:
+class PartialSnapshot:
     """The received part of one snapshot."""
 
     sender: NodeId
@@ -60,7 +60,7 @@ class Partial:
     digest: Any = field(factory=sha256)
     """The running hash of `data`."""
 
-    async def begin_anew(self, receiver: Receiver) -> None:
+    async def restart(self, receiver: Receiver) -> None:
         """Discard the received data."""
         self.data.discard()
         self.data, self.digest = await receiver.receive_snapshot(self.mark), sha256()
@@ -75,26 +75,26 @@ class ResumeCache:
     """Keeps the data of the most recently interrupted transfer, so that it can be resumed."""
 
     def __init__(self) -> None:
-        self.kept: Partial | None = None
+        self.partial: PartialSnapshot | None = None
 
-    def put(self, partial: Partial) -> None:
+    def put(self, partial: PartialSnapshot) -> None:
         """Keep this partial snapshot, and discard the previous one."""
         self.clear()
-        self.kept = partial
+        self.partial = partial
 
-    def take(self, sender: NodeId, mark: SnapshotMark) -> Partial | None:
+    def take(self, sender: NodeId, mark: SnapshotMark) -> PartialSnapshot | None:
         """Remove and return the partial snapshot, if it matches this sender and mark."""
-        kept = self.kept
-        if kept is None or (kept.sender, kept.mark) != (sender, mark):
+        cached = self.partial
+        if cached is None or (cached.sender, cached.mark) != (sender, mark):
             return None
-        self.kept = None
-        return kept
+        self.partial = None
+        return cached
 
     def clear(self) -> None:
         """Discard what is kept."""
-        if self.kept is not None:
-            self.kept.data.discard()
-            self.kept = None
+        if self.partial is not None:
+            self.partial.data.discard()
+            self.partial = None
 
 
 async def send(
@@ -103,26 +103,26 @@ async def send(
     message: InstallSnapshot,
     snapshot: StoredSnapshot,
     *,
-    receipt_wait: trio.CancelScope | None = None,
+    ack_scope: trio.CancelScope | None = None,
 ) -> None:
-    """Send what the receiver does not have, and wait for the receipt; raise if it does not come.
+    """Send what the receiver does not have, and wait for the ack; raise if it does not come.
 
-    Cancelling `receipt_wait` ends the wait for the receipt, but not the sending.
+    Cancelling `ack_scope` ends the wait for the ack, but not the sending.
     """
     total = snapshot.size
     await stream.send_all(frame(encode(message)))
-    start = await _agreed_start(stream, reader, snapshot)
+    start = await _negotiate_resume_offset(stream, reader, snapshot)
     for offset in range(start, max(total, 1), CHUNK_BYTES_MAX):
-        piece = await snapshot.read(offset, CHUNK_BYTES_MAX)
-        with _fail_after(STALL_MAX, "the receiver has stopped reading"):
-            await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, piece))))
+        data = await snapshot.read(offset, CHUNK_BYTES_MAX)
+        with _fail_after(STALL_SECONDS_MAX, "the receiver has stopped reading"):
+            await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, data))))
     bodies: list[bytes] = []
-    with _fail_after(SAVE_MAX, "no receipt came"), receipt_wait or trio.CancelScope():
+    with _fail_after(SAVE_SECONDS_MAX, "no receipt came"), ack_scope or trio.CancelScope():
         bodies = await read_bodies(stream, reader)
     if not bodies:
         raise ProtocolError("the receiver fell silent before it sent a receipt")
-    receipt = decode_chunk(bodies[0])
-    if (receipt.offset, receipt.total, receipt.data) != (total, total, b""):
+    ack = decode_chunk(bodies[0])
+    if (ack.offset, ack.total, ack.data) != (total, total, b""):
         raise ProtocolError("the receipt is not for this snapshot")
 
 
@@ -136,20 +136,20 @@ async def receive(
     identity: Identity = ANONYMOUS,
 ) -> None:
     """Receive, save and acknowledge a snapshot. Keep the partial data if the transfer fails."""
-    with _fail_after(STALL_MAX, "the sender has stopped sending"):
+    with _fail_after(STALL_SECONDS_MAX, "the sender has stopped sending"):
         bodies = await read_bodies(stream, reader)
-    message = _announced(bodies.pop(0))
+    message = _decode_install_snapshot(bodies.pop(0))
     if bodies or reader.buffered:
         raise ProtocolError("the sender did not wait for the resume offset")
     receiver.received((Received(sender, message, identity),))
     mark = message.mark
     partial = resume_cache.take(sender, mark)
     if partial is None:
-        partial = Partial(sender, mark, await receiver.receive_snapshot(mark))
+        partial = PartialSnapshot(sender, mark, await receiver.receive_snapshot(mark))
     interrupted = False
     try:
         try:
-            total = await _collect(stream, reader, partial, receiver)
+            total = await _receive_chunks(stream, reader, partial, receiver)
         except (OSError, ProtocolError, trio.BrokenResourceError):
             interrupted = partial.data.size > 0
             raise
@@ -162,11 +162,11 @@ async def receive(
             partial.data.discard()
 
 
-async def _agreed_start(
+async def _negotiate_resume_offset(
     stream: trio.abc.Stream, reader: FrameReader, snapshot: StoredSnapshot
 ) -> int:
     """Return the resume offset: the receiver's size if its digest matches, or else 0."""
-    with _fail_after(STALL_MAX, "the receiver sent no valid resume offset"):
+    with _fail_after(STALL_SECONDS_MAX, "the receiver sent no valid resume offset"):
         bodies = await read_bodies(stream, reader)
     offer = decode_chunk(bodies[0])
     if len(bodies) > 1 or len(offer.data) != _DIGEST_BYTES:
@@ -180,37 +180,37 @@ async def _agreed_start(
     return offer.offset if digest.digest() == offer.data else 0
 
 
-async def _collect(
-    stream: trio.abc.Stream, reader: FrameReader, partial: Partial, receiver: Receiver
+async def _receive_chunks(
+    stream: trio.abc.Stream, reader: FrameReader, partial: PartialSnapshot, receiver: Receiver
 ) -> int:
     """Send the resume offset, receive the remaining chunks, and return the snapshot's size.
 
     If the sender starts at offset 0, the partial data is discarded.
     """
-    have, digest = partial.data.size, partial.digest.digest()
-    offer = SnapshotChunk(have, have + len(digest), digest)
+    resume_offset, digest = partial.data.size, partial.digest.digest()
+    offer = SnapshotChunk(resume_offset, resume_offset + len(digest), digest)
     await stream.send_all(frame(encode_chunk(offer)))
     bodies: list[bytes] = []
     total: int | None = None
     while total is None or partial.data.size < total:
         if not bodies:
-            with _fail_after(STALL_MAX, "the sender has stopped sending"):
+            with _fail_after(STALL_SECONDS_MAX, "the sender has stopped sending"):
                 bodies = await read_bodies(stream, reader)
         chunk = decode_chunk(bodies.pop(0))
         if total is None:
             total = chunk.total
-            if chunk.offset == 0 and have > 0:
-                await partial.begin_anew(receiver)
+            if chunk.offset == 0 and resume_offset > 0:
+                await partial.restart(receiver)
         if total > SNAPSHOT_BYTES_MAX:
             raise ProtocolError(f"a snapshot of {total} bytes; the limit is {SNAPSHOT_BYTES_MAX}")
-        known = partial.data.size
-        if chunk.total != total or chunk.offset != known or not (chunk.data or not total):
+        received_bytes = partial.data.size
+        if chunk.total != total or chunk.offset != received_bytes or not (chunk.data or not total):
             raise ProtocolError("a chunk of a snapshot is not the next one")
         await partial.add(chunk.data)
     return total
 
 
-def _announced(body: bytes) -> InstallSnapshot:
+def _decode_install_snapshot(body: bytes) -> InstallSnapshot:
     message = decode(body)
     if not isinstance(message, InstallSnapshot):
         raise ProtocolError("a snapshot begins with InstallSnapshot")
@@ -218,10 +218,10 @@ def _announced(body: bytes) -> InstallSnapshot:
 
 
 @contextmanager
-def _fail_after(seconds: float, complaint: str) -> Iterator[None]:
+def _fail_after(seconds: float, message: str) -> Iterator[None]:
     """Like `trio.fail_after`, but raise an error with a descriptive message."""
     try:
         with trio.fail_after(seconds):
             yield
     except trio.TooSlowError as error:
-        raise ProtocolError(f"{complaint} for {seconds:g} s") from error
+        raise ProtocolError(f"{message} for {seconds:g} s") from error

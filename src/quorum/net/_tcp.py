@@ -42,17 +42,17 @@ from quorum.net._connection import (
     SILENT_CHECKS_MAX,
     Connection,
     Stream,
-    greet,
-    welcome,
+    accept_handshake,
+    initiate_handshake,
 )
 from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
-from quorum.net._peer import Peer, Process, frames_by_peer
+from quorum.net._peer import Peer, PeerProcess, frames_by_peer
 from quorum.net._tls import BaseTls, Tls, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
-from quorumkit._dialler import DialError, Dialler, on_trio
+from quorumkit._dialer import Dialer, DialError, on_trio
 from quorumkit._net.addresses import (
     WILDCARDS,
     Address,
@@ -80,7 +80,7 @@ REFUSED_BACKOFF_MAX = 0.25
 """The longest pause between attempts while a peer's port is closed. Such attempts are cheap, and a
 peer that returns with an empty disk must hear from its cluster before it bootstraps another one."""
 
-LASTING_SECONDS = 1.0
+STABLE_SECONDS = 1.0
 """A connection that lasted this long was healthy. If it ends, the peer may have stopped."""
 
 SEARCH_SECONDS = 10.0
@@ -90,7 +90,7 @@ service starts.
 A peer that is reached, but does not answer, delays it for ever.
 """
 
-CHECK_PAUSE = 0.005
+CRASH_PROBE_SECONDS = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
 _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
@@ -164,7 +164,7 @@ class TcpLinks(FindsCluster):
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
             bootstrap_wait = _default_bootstrap_wait(config, listen)
-        self._bootstrap_wait, self._await_founders = bootstrap_wait, await_founders
+        self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_founders
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
             id,
@@ -176,9 +176,9 @@ class TcpLinks(FindsCluster):
         )
         for name, address in given.items():
             self.look_for(name, address)
-        self._met: set[NodeId] = set()
+        self._peers_ever_connected: set[NodeId] = set()
         """The peers that have been connected at least once."""
-        self._unknown: set[NodeId] = set()
+        self._logged_unknown_peers: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
         self._receiver: Receiver | None = None
         self._nursery: trio.Nursery | None = None
@@ -189,10 +189,10 @@ class TcpLinks(FindsCluster):
         Set it if your program learns the ID elsewhere, for example through gossip, while the log is
         still empty.
         """
-        self._own = OwnIdentity(ANONYMOUS)
-        self._accepted = trio.CapacityLimiter(CONNECTIONS_MAX)
+        self._own_identity = OwnIdentity(ANONYMOUS)
+        self._connection_limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._refusals = Outage()
-        self._snapshots = 0
+        self._incoming_snapshot_count = 0
         self._resume_cache = transfer.ResumeCache()
 
     @property
@@ -232,8 +232,8 @@ class TcpLinks(FindsCluster):
         return self._peers[name]
 
     def _new_peer(self, name: NodeId) -> Peer:
-        dialler = Dialler((), seconds=HANDSHAKE_TIMEOUT, faults=(QuorumError,), random=self._random)
-        return Peer(name, dialler)
+        dialer = Dialer((), seconds=HANDSHAKE_TIMEOUT, faults=(QuorumError,), random=self._random)
+        return Peer(name, dialer)
 
     async def run(
         self,
@@ -242,7 +242,7 @@ class TcpLinks(FindsCluster):
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """See `Link.run`."""
-        self._receiver, self._own = receiver, OwnIdentity(receiver.identity)
+        self._receiver, self._own_identity = receiver, OwnIdentity(receiver.identity)
         listeners = await self._open_listeners()
         try:
             async with trio.open_nursery() as nursery:
@@ -254,12 +254,15 @@ class TcpLinks(FindsCluster):
             self._nursery = self._receiver = self._address = None
             self._resume_cache.clear()
             for peer in self._peers.values():
-                peer.dialling = False
+                peer.is_dialing = False
 
     def send(self, sends: Sequence[Send]) -> None:
         """See `Link.send`."""
-        if self._receiver is not None and self._receiver.identity is not self._own.identity:
-            self._own.announce(self._hello(), self._peers.values())
+        if (
+            self._receiver is not None
+            and self._receiver.identity is not self._own_identity.identity
+        ):
+            self._own_identity.announce(self._hello(), self._peers.values())
         for name, frames in frames_by_peer(sends):
             peer = self._peers.get(name)
             if peer is None:
@@ -277,8 +280,8 @@ class TcpLinks(FindsCluster):
             addresses, server_id = addresses + peer.candidates(process), process.server_id
         stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT, addresses, server_id)
         try:
-            peer.receipt_wait = wait = trio.CancelScope()
-            await transfer.send(stream, reader, message, snapshot, receipt_wait=wait)
+            peer.ack_scope = wait = trio.CancelScope()
+            await transfer.send(stream, reader, message, snapshot, ack_scope=wait)
         except trio.BrokenResourceError as error:
             raise ConnectionError("the connection broke") from error
         finally:
@@ -297,33 +300,33 @@ class TcpLinks(FindsCluster):
 
         async def ask(name: NodeId) -> None:
             nonlocal found
-            if cluster_id := await self._ask_cluster_id(name, is_founder=name in founders):
+            if cluster_id := await self._fetch_cluster_id(name, is_initial_voter=name in founders):
                 found = name, cluster_id
                 nursery.cancel_scope.cancel()
 
         await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
         async with trio.open_nursery() as nursery:
-            awaited = founders if self._await_founders else ()
+            awaited = founders if self._awaits_initial_voters else ()
             for name in sorted({*self.peer_addresses, *awaited} - {self.id}):
                 nursery.start_soon(ask, name)
         return found
 
-    async def _ask_cluster_id(self, name: NodeId, *, is_founder: bool) -> ClusterId:
+    async def _fetch_cluster_id(self, name: NodeId, *, is_initial_voter: bool) -> ClusterId:
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
         deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
-            peer, began = self._peer(name), trio.current_time()
+            peer, started_at = self._peer(name), trio.current_time()
             try:
                 stream, hello, _ = await self._connect(peer, Purpose.MESSAGES, peer.addresses)
             except DialError as error:
                 now = trio.current_time()
                 # The peer, or the name service, has not answered at all.
-                is_silent = now >= began + HANDSHAKE_TIMEOUT
-                may_live = is_silent or (now < deadline and not error.refused)
-                if not (self._await_founders if is_founder else may_live):
+                has_timed_out = now >= started_at + HANDSHAKE_TIMEOUT
+                may_be_alive = has_timed_out or (now < deadline and not error.refused)
+                if not (self._awaits_initial_voters if is_initial_voter else may_be_alive):
                     break
-                why = "it may belong to a living cluster, so this server does not bootstrap yet"
-                self._log_unreachable(peer, f"{error}; {why}")
+                reason = "it may belong to a living cluster, so this server does not bootstrap yet"
+                self._log_unreachable(peer, f"{error}; {reason}")
                 await trio.sleep(REFUSED_BACKOFF_MAX)
             else:
                 await trio.aclose_forcefully(stream)
@@ -340,8 +343,8 @@ class TcpLinks(FindsCluster):
         try:
             listeners = await open_tcp_listeners(self._listen)
         except OSError as error:
-            why = f"cannot listen on {host}:{port}: {error.strerror}"
-            raise OSError(error.errno, why) from error
+            reason = f"cannot listen on {host}:{port}: {error.strerror}"
+            raise OSError(error.errno, reason) from error
         port = listeners[0].socket.getsockname()[1]
         self._address = format_address((host, port))
         self.announcer.own.listen = host, port
@@ -355,12 +358,12 @@ class TcpLinks(FindsCluster):
             if await self.clients.take(raw):
                 return
             with self.clients.handshakes.limited(host, HANDSHAKE_TIMEOUT):
-                stream, hello, reader = await self._welcome(raw)
+                stream, hello, reader = await self._accept_handshake(raw)
             caller = hello.sender
-            if not self._accepted.available_tokens:
+            if not self._connection_limiter.available_tokens:
                 self._log_closed(caller, host, f"this server has {CONNECTIONS_MAX} connections")
                 return
-            async with self._accepted:
+            async with self._connection_limiter:
                 await self._serve_peer(stream, reader, hello)
         except trio.TooSlowError:
             self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
@@ -385,22 +388,22 @@ class TcpLinks(FindsCluster):
             peer.check_caller(hello.identity)
             await self._exchange_messages(stream, reader, peer, hello)
 
-    def _log_closed(self, caller: NodeId | None, host: str, why: str) -> None:
-        """Warn of strangers only now and then, because a refused server keeps coming back."""
-        level = WARNING if caller or self._refusals.failed(why, trio.current_time()) else DEBUG
+    def _log_closed(self, caller: NodeId | None, host: str, reason: str) -> None:
+        """Rate-limit warnings about unknown peers, because a refused server keeps reconnecting."""
+        level = WARNING if caller or self._refusals.failed(reason, trio.current_time()) else DEBUG
         peer = caller or f"a stranger at {host}"
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
-        log_event(level, "connection_closed", text, server=self.id, peer=peer, error=why)
+        log_event(level, "connection_closed", text, server=self.id, peer=peer, error=reason)
 
-    async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
+    async def _accept_handshake(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello()
         if self.tls is None:
-            return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
+            return raw, *await accept_handshake(raw, ours, limit=FRAME_BYTES_MAX)
         stream = await self.tls.accept(raw)
         if uses_secret(stream):
-            return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX)
+            return stream, *await accept_handshake(stream, ours, limit=FRAME_BYTES_MAX)
         check = partial(self._check_certificate, stream)
-        return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, check=check)
+        return stream, *await accept_handshake(stream, ours, limit=FRAME_BYTES_MAX, check=check)
 
     def _check_certificate(self, stream: TlsStream, hello: Hello) -> None:
         """A caller need not be a known member, because we may be new, or behind its addition."""
@@ -409,7 +412,7 @@ class TcpLinks(FindsCluster):
             raise ProtocolError(
                 f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
             )
-        # A server that joins is a client at first, and probes us only to see our greeting.
+        # A server that joins is a client at first, and probes us only to see our handshake.
         if self._is_client(stream, hello) and hello.purpose is not Purpose.PROBE:
             raise ProtocolError(
                 f"{sender} calls as a server, but has the certificate of a client. If it has "
@@ -440,9 +443,11 @@ class TcpLinks(FindsCluster):
     async def _receive_snapshot(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
         assert self._receiver is not None
         self._check_cluster(hello.sender, hello.identity)
-        if self._snapshots >= SNAPSHOTS_MAX:
-            raise ProtocolError(f"{self._snapshots} snapshots are being received already")
-        self._snapshots += 1
+        if self._incoming_snapshot_count >= SNAPSHOTS_MAX:
+            raise ProtocolError(
+                f"{self._incoming_snapshot_count} snapshots are being received already"
+            )
+        self._incoming_snapshot_count += 1
         try:
             await transfer.receive(
                 stream,
@@ -453,15 +458,15 @@ class TcpLinks(FindsCluster):
                 identity=hello.identity,
             )
         finally:
-            self._snapshots -= 1
-            kept = self._resume_cache.kept
-            if kept is not None and kept.sender == hello.sender and self._nursery is not None:
-                self._nursery.start_soon(self._forget, kept)
+            self._incoming_snapshot_count -= 1
+            cached = self._resume_cache.partial
+            if cached is not None and cached.sender == hello.sender and self._nursery is not None:
+                self._nursery.start_soon(self._expire_partial_snapshot, cached)
 
-    async def _forget(self, kept: transfer.Partial) -> None:
+    async def _expire_partial_snapshot(self, cached: transfer.PartialSnapshot) -> None:
         """Discard a partial snapshot whose transfer is not resumed in time."""
         await trio.sleep(PARTIAL_SECONDS_MAX)
-        if self._resume_cache.kept is kept:
+        if self._resume_cache.partial is cached:
             self._resume_cache.clear()
 
     async def _exchange_messages(
@@ -472,32 +477,32 @@ class TcpLinks(FindsCluster):
         assert self._nursery is not None
         identity, announced = hello.identity, hello.announcement
         self._check_cluster(peer.name, identity)
-        receiver, name, began = self._receiver, peer.name, trio.current_time()
+        receiver, name, started_at = self._receiver, peer.name, trio.current_time()
         connection = Connection(
             stream,
             reader,
             self._nursery,
             part_received=lambda: receiver.part_received(name, identity.server_id),
-            notice_seconds=self._heartbeat,
+            chunk_ack_seconds=self._heartbeat,
         )
         sender = Sender(name, identity, self._hello)
-        if self._own.frames:
-            connection.send(self._own.frames)
+        if self._own_identity.frames:
+            connection.send(self._own_identity.frames)
         host = peer_host(stream, default="") if announced.listen else ""
-        peer.opened(connection, Process(identity.server_id, announced, host))
+        peer.opened(connection, PeerProcess(identity.server_id, announced, host))
         self._log_connected(peer, has_cluster=bool(receiver.identity.cluster_id))
         try:
             with connection.scope:
                 while bodies := await connection.receive():
                     receiver.received(sender.decode(bodies))
             if connection.scope.cancelled_caught:
-                if peer.receipt_wait is not None:
-                    peer.receipt_wait.cancel()
+                if peer.ack_scope is not None:
+                    peer.ack_scope.cancel()
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")
         finally:
-            peer.closed(connection, lasted=trio.current_time() - began > LASTING_SECONDS)
-            if peer.checks:
+            peer.closed(connection, was_stable=trio.current_time() - started_at > STABLE_SECONDS)
+            if peer.probes_left:
                 self._dial_if_needed(peer)
             if not peer.addresses and not peer.connections:
                 self._peers.pop(name, None)
@@ -505,17 +510,17 @@ class TcpLinks(FindsCluster):
     def _log_connected(self, peer: Peer, *, has_cluster: bool) -> None:
         """Log a new connection, but only once per peer until this server has joined a cluster.
 
-        If it listens at another member's address, the cluster keeps dialling it and hanging up.
+        If it listens at another member's address, the cluster keeps dialing it and hanging up.
         Those lines would bury the warning that explains why it cannot join.
         """
         text = "%(server)s is connected to %(peer)s"
         if peer.outage.ended():
             log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=peer.name)
         else:
-            level = INFO if has_cluster or peer.name not in self._met else DEBUG
+            level = INFO if has_cluster or peer.name not in self._peers_ever_connected else DEBUG
             log_event(level, "connected", text, server=self.id, peer=peer.name)
-        if len(self._met) < CONNECTIONS_MAX:
-            self._met.add(peer.name)
+        if len(self._peers_ever_connected) < CONNECTIONS_MAX:
+            self._peers_ever_connected.add(peer.name)
 
     async def _check_connections(self) -> None:
         """Keep connections alive, and end those that carry no data any more."""
@@ -525,11 +530,11 @@ class TcpLinks(FindsCluster):
                 for connection in peer.connections:
                     connection.check()
 
-    # Dialling.
+    # Dialing.
 
     def _dial_if_needed(self, peer: Peer) -> None:
-        if self._nursery is not None and not peer.dialling and peer.addresses:
-            peer.dialling = True
+        if self._nursery is not None and not peer.is_dialing and peer.addresses:
+            peer.is_dialing = True
             self._nursery.start_soon(self._dial, peer)
 
     async def _dial(self, peer: Peer) -> None:
@@ -538,9 +543,9 @@ class TcpLinks(FindsCluster):
         One is needed to send queued frames, to announce this server's address, or to check whether
         the peer's process has stopped. That check must not wait for an outdated address.
         """
-        while not peer.connections and (peer.waiting or peer.checks or peer.is_wanted):
-            is_refused = peer.is_wanted = False
-            addresses = peer.addresses[:1] if peer.checks else peer.addresses
+        while not peer.connections and (peer.outbox or peer.probes_left or peer.needs_dial):
+            is_refused = peer.needs_dial = False
+            addresses = peer.addresses[:1] if peer.probes_left else peer.addresses
             try:
                 stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
                 async with stream:
@@ -549,18 +554,18 @@ class TcpLinks(FindsCluster):
                 if not peer.connections:  # the peer may have called meanwhile
                     self._log_unreachable(peer, str(error))
                 is_refused = isinstance(error, DialError) and error.refused
-            if peer.checks and is_refused:
+            if peer.probes_left and is_refused:
                 assert self._receiver is not None
                 self._receiver.stopped(peer.name)
-                peer.checks = 0
-            peer.forget_waiting()  # the queued frames would be outdated by the next attempt
-            if peer.checks:
-                peer.checks -= 1
-                await trio.sleep(CHECK_PAUSE)
+                peer.probes_left = 0
+            peer.clear_outbox()  # the queued frames would be outdated by the next attempt
+            if peer.probes_left:
+                peer.probes_left -= 1
+                await trio.sleep(CRASH_PROBE_SECONDS)
             else:
-                pause = peer.dialler.pause()
+                pause = peer.dialer.pause()
                 await trio.sleep(min(pause, REFUSED_BACKOFF_MAX) if is_refused else pause)
-        peer.dialling = False
+        peer.is_dialing = False
 
     def _log_unreachable(self, peer: Peer, error: str) -> None:
         """Log why a peer cannot be reached, unless the log has said so lately."""
@@ -570,12 +575,15 @@ class TcpLinks(FindsCluster):
 
     def _log_unknown(self, name: NodeId) -> None:
         """Log once that a server has neither a connection nor a known address."""
-        if name not in self._unknown and len(self._unknown) < CONNECTIONS_MAX:
-            self._unknown.add(name)
+        if (
+            name not in self._logged_unknown_peers
+            and len(self._logged_unknown_peers) < CONNECTIONS_MAX
+        ):
+            self._logged_unknown_peers.add(name)
             self._log_unreachable(self._new_peer(name), _NO_ADDRESS)
 
     async def _open_probe(self, name: NodeId, server_id: ServerId, address: Address) -> Stream:
-        peer = self._new_peer(name)  # a dialler of its own does not disturb other attempts
+        peer = self._new_peer(name)  # a dialer of its own does not disturb other attempts
         stream, _, _ = await self._connect(peer, Purpose.PROBE, [address], server_id)
         return stream
 
@@ -588,12 +596,12 @@ class TcpLinks(FindsCluster):
         """
         if not addresses or self._nursery is None:
             raise DialError(f"the address of {peer.name} is not known")
-        peer.dialler.update(addresses)
-        peer.dialler.prefer(addresses[0])
-        handshake = partial(self._introduce, peer.name, server_id, purpose)
-        return await on_trio.dial(peer.dialler, handshake, self._nursery)
+        peer.dialer.update(addresses)
+        peer.dialer.prefer(addresses[0])
+        handshake = partial(self._initiate_handshake, peer.name, server_id, purpose)
+        return await on_trio.dial(peer.dialer, handshake, self._nursery)
 
-    async def _introduce(
+    async def _initiate_handshake(
         self,
         name: NodeId,
         server_id: ServerId,
@@ -604,12 +612,14 @@ class TcpLinks(FindsCluster):
         """Exchange handshakes; the other end must be the server that the address was given for."""
         ours = self._hello(purpose)
 
-        def note(hello: Hello) -> None:
+        def on_hello(hello: Hello) -> None:
             if hello.sender == name and hello.identity.cluster_id != ours.identity.cluster_id:
                 self.announcer.note_foreign(name, address, hello.identity)
 
         stream, magic = (raw, MAGIC) if self.tls is None else (await self.tls.dial(raw, name), b"")
-        hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=magic, on_hello=note)
+        hello, reader = await initiate_handshake(
+            stream, ours, limit=FRAME_BYTES_MAX, magic=magic, on_hello=on_hello
+        )
         if hello.sender != name:
             raise ProtocolError(f"{hello.sender} is there, not {name}: correct the address")
         if server_id not in ("", hello.identity.server_id):

@@ -1,6 +1,6 @@
 """Mutual TLS between servers: both ends of a connection authenticate by name.
 
-    dialler:  MAGIC (in clear), then the TLS handshake, then Hello and everything else inside it
+    dialer:  MAGIC (in clear), then the TLS handshake, then Hello and everything else inside it
 
 `MAGIC` is sent in cleartext so that protocols sharing a port can be told apart by their first
 bytes. Both ends present a certificate from the same certificate authority. Its subject alternative
@@ -27,7 +27,7 @@ from attrs import field, frozen
 
 from quorum._log import log_event
 from quorum.errors import ConfigError, ProtocolError
-from quorum.net._connection import read_magic, tune
+from quorum.net._connection import disable_nagle, read_magic
 from quorum.net._framing import MAGIC
 from quorumkit._net.streams import TlsStream
 from quorumkit._tls.certificates import (
@@ -66,7 +66,7 @@ class BaseTls:
 
     async def dial(self, stream: trio.SocketStream, name: str) -> TlsStream:
         """Perform the client handshake; raise `ProtocolError` unless the peer is server `name`."""
-        tune(stream)
+        disable_nagle(stream)
         await stream.send_all(MAGIC)
         secure = await start_tls(stream, self._certificates, ProtocolError)
         check_server_name(secure, name)
@@ -86,7 +86,7 @@ class BaseTls:
 
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
         """Perform the server handshake with a client, for which a subclass may relax the checks."""
-        tune(stream)
+        disable_nagle(stream)
         start = await read_magic(stream, len(MAGIC))
         assert start == b"", "no byte behind the magic was read"
         first = await stream.socket.recv(len(TLS_HANDSHAKE), trio.socket.MSG_PEEK)

@@ -94,7 +94,7 @@ class Purpose(IntEnum):
     MESSAGES = 0
     SNAPSHOT = 1
     PROBE = 2
-    """One frame follows, with the address that was dialled."""
+    """One frame follows, with the address that was dialed."""
 
 
 @frozen
@@ -235,7 +235,7 @@ def _encode(message: Message) -> bytes:
 
 def _pack_digests(message: Digests) -> bytes:
     counts = len(message.rows), len(message.schemas)
-    fields = message.term, *counts, message.outvoted, message.outvoted_code
+    fields = message.term, *counts, message.diverged, message.diverged_code
     parts = [_DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields), *map(_pack_row, message.rows)]
     for name, schemas in message.schemas:
         parts += _SCHEMAS_ROW.pack(len(name.encode()), len(schemas)), name.encode(), schemas
@@ -259,15 +259,15 @@ def _read_append_entries(data: bytes) -> AppendEntries:
         raise ValueError("the entries do not follow the one before them, or terms fall")
     if not entries.only_commands():  # validate these payloads here, because the core trusts its log
         for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
-            if kind in _READ_CHANGE:
-                _READ_CHANGE[kind](payload)
+            if kind in _PAYLOAD_VALIDATORS:
+                _PAYLOAD_VALIDATORS[kind](payload)
     return AppendEntries(term, previous_index, previous_term, commit, round_, entries, time)
 
 
 def _read_append_reply(data: bytes) -> AppendReply:
     numbers = _APPEND_REPLY_BODY.unpack(data)
-    _, _, term, round_, known, index, hint_index, hint_term, version, lease, release = numbers
-    match, read_lease = _optional(known, index), _lease_length(lease)
+    _, _, term, round_, is_present, index, hint_index, hint_term, version, lease, release = numbers
+    match, read_lease = _optional(is_present, index), _lease_length(lease)
     return AppendReply(term, round_, match, hint_index, hint_term, version, read_lease, release)
 
 
@@ -306,14 +306,14 @@ def _read_read_index(data: bytes) -> ReadIndex:
 
 
 def _read_read_index_reply(data: bytes) -> ReadIndexReply:
-    _, _, term, context, known, index, lease = _READ_INDEX_REPLY_BODY.unpack(data)
-    reply = ReadIndexReply(term, context, _optional(known, index), _lease_length(lease))
-    if lease and not known:
+    _, _, term, context, is_present, index, lease = _READ_INDEX_REPLY_BODY.unpack(data)
+    reply = ReadIndexReply(term, context, _optional(is_present, index), _lease_length(lease))
+    if lease and not is_present:
         raise ValueError("a read that was refused has no lease")
     return reply
 
 
-_READ_CHANGE: dict[int, Callable[[bytes], object]] = {
+_PAYLOAD_VALIDATORS: dict[int, Callable[[bytes], object]] = {
     Kind.MEMBERS: unpack_members,
     Kind.VERSION: read_version,
 }
@@ -321,7 +321,7 @@ _READ_CHANGE: dict[int, Callable[[bytes], object]] = {
 
 
 def _read_forward(data: bytes) -> Forward:
-    _, _, term, context, kind, known, expected = _FORWARD_BODY.unpack_from(data)
+    _, _, term, context, kind, is_present, expected = _FORWARD_BODY.unpack_from(data)
     run = unpack(data[_FORWARD_BODY.size :])
     if run.first != 1 or any(run.kinds) or any(run.terms) or any(run.stamps) or not run:
         raise ValueError("forwarded requests must not have a log position")
@@ -329,28 +329,28 @@ def _read_forward(data: bytes) -> Forward:
         raise ValueError("the forwarded commands are too many or too large to be replicated")
     if kind != Kind.COMMAND:
         (payload,) = run.payloads
-        _READ_CHANGE[kind](payload)
-    return Forward(term, context, tuple(run.payloads), Kind(kind), _optional(known, expected))
+        _PAYLOAD_VALIDATORS[kind](payload)
+    return Forward(term, context, tuple(run.payloads), Kind(kind), _optional(is_present, expected))
 
 
 def _read_forward_reply(data: bytes) -> ForwardReply:
-    _, _, term, context, known, index = _FORWARD_REPLY_BODY.unpack_from(data)
+    _, _, term, context, is_present, index = _FORWARD_REPLY_BODY.unpack_from(data)
     detail, newline, refusal = data[_FORWARD_REPLY_BODY.size :].decode().rpartition("\n")
     if newline and not (refusal and detail and detail.isprintable()):
         raise ValueError("only a refusal has a detail, which is one line of printable text")
-    if refusal not in ([""] if known else Refusal.__members__):
+    if refusal not in ([""] if is_present else Refusal.__members__):
         raise ValueError("the answer to a request has either an index or a known reason")
-    return ForwardReply(term, context, _optional(known, index), refusal, detail)
+    return ForwardReply(term, context, _optional(is_present, index), refusal, detail)
 
 
 def _read_digests(data: bytes) -> Digests:
     source = BytesIO(data)
-    _, _, term, row_count, schemas_count, outvoted, code = _take_fields(source, _DIGESTS_BODY)
+    _, _, term, row_count, schemas_count, diverged, code = _take_fields(source, _DIGESTS_BODY)
     rows = tuple(_take_row(source) for _ in range(row_count))
     schemas = tuple(_take_schemas(source) for _ in range(schemas_count))
     if source.read(1):
         raise ValueError(f"it has more than the digests of {row_count} servers")
-    return Digests(term, rows, _boolean(outvoted), code, schemas)
+    return Digests(term, rows, _boolean(diverged), code, schemas)
 
 
 def _take_row(source: BytesIO) -> ServerDigests:
@@ -419,10 +419,10 @@ def _read_announcement(data: bytes) -> Announcement:
     """Return an empty announcement if the additions to a handshake do not begin with one."""
     try:
         index, *lengths = _ANNOUNCEMENT.unpack_from(data)
-        edges = accumulate(lengths, initial=_ANNOUNCEMENT.size)
+        offsets = accumulate(lengths, initial=_ANNOUNCEMENT.size)
         given, listen = (
             parse_address(data[start:stop].decode()) if start < stop else None
-            for start, stop in pairwise(edges)
+            for start, stop in pairwise(offsets)
         )
     except (struct.error, ValueError):
         return Announcement()
@@ -451,13 +451,13 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
         )
     try:
         version, type_, oldest, purpose, *lengths = _HELLO_BODY.unpack_from(data)
-        edges = list(accumulate(lengths, initial=_HELLO_BODY.size))
-        cluster, sender, *ids = [data[start:stop].decode() for start, stop in pairwise(edges)]
-        announced = _read_announcement(data[edges[-1] :])
+        offsets = list(accumulate(lengths, initial=_HELLO_BODY.size))
+        cluster, sender, *ids = [data[start:stop].decode() for start, stop in pairwise(offsets)]
+        announced = _read_announcement(data[offsets[-1] :])
         hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version, oldest, announced)
     except (struct.error, ValueError) as error:
         raise ProtocolError(f"the first frame is not a handshake: {error}") from error
-    if type_ != _HELLO or edges[-1] > len(data) or not all(lengths[:2]):
+    if type_ != _HELLO or offsets[-1] > len(data) or not all(lengths[:2]):
         raise ProtocolError("the first frame is not a handshake: it has the wrong type or length")
     if not all(map(_ID.fullmatch, ids)):
         raise ProtocolError(
@@ -513,9 +513,9 @@ def _lease_length(seconds: float) -> float:
     return seconds
 
 
-def _optional(known: int, number: int) -> int | None:
-    if known == 1:
+def _optional(is_present: int, number: int) -> int | None:
+    if is_present == 1:
         return number
-    if _boolean(known) or number:
+    if _boolean(is_present) or number:
         raise ValueError("a field that is absent has a value")
     return None

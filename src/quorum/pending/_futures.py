@@ -22,7 +22,7 @@ from quorum.errors import (
     ProposalError,
     QuorumError,
     ServerRemoved,
-    StateDiffers,
+    StateDiverged,
     Stopped,
     Superseded,
     Unavailable,
@@ -76,14 +76,14 @@ class Future:
     results: Sequence[Any] = ()
     """The results that have arrived so far, if the caller waits for a list."""
     _callback: Callback | None = None
-    _early: outcome.Maybe[Any] | None = None
+    _early_outcome: outcome.Maybe[Any] | None = None
     """The outcome, if it came before the caller began to wait."""
 
     def then(self, callback: Callback) -> None:
         """Register the single callback, calling it immediately if the future is complete."""
         self._callback = callback
-        if self._early is not None:
-            callback(self._early)
+        if self._early_outcome is not None:
+            callback(self._early_outcome)
 
     def settle(self, result: object) -> None:
         """Complete the future with a result."""
@@ -106,7 +106,7 @@ class Future:
         if self._callback is not None:
             self._callback(result)
         else:
-            self._early = result
+            self._early_outcome = result
 
 
 class SharedFuture:
@@ -143,7 +143,7 @@ class SharedFuture:
 
 
 @define(eq=False)
-class Group:
+class RequestGroup:
     """Callers that share one request to the core."""
 
     waiters: list[Future] = field(factory=list)
@@ -183,32 +183,32 @@ class Group:
     def fail(self, error: MakeError) -> None:
         """Fail all callers with this error."""
         for waiter in self.waiters:
-            waiter.fail(_partly(waiter) if waiter.results else error())
+            waiter.fail(_partial_result_error(waiter) if waiter.results else error())
         self.waiters.clear()
 
-    def hand_out(self, results: Sequence[Any]) -> None:
+    def deliver_results(self, results: Sequence[Any]) -> None:
         """Distribute the results among the callers in order."""
         if len(results) == len(self.waiters) and not self.has_lists:
             Future.settle_each(self.waiters, results)
             self.waiters.clear()
             return
-        taken = served = 0
+        consumed = completed = 0
         stop = len(results)
         for waiter in self.waiters:
-            if taken == stop:
+            if consumed == stop:
                 break
             if not waiter.result_count:
-                waiter.settle(results[taken])
-                taken += 1
+                waiter.settle(results[consumed])
+                consumed += 1
             else:
                 missing = waiter.result_count - len(waiter.results)
-                waiter.results = [*waiter.results, *results[taken : taken + missing]]
-                taken = min(taken + missing, stop)
+                waiter.results = [*waiter.results, *results[consumed : consumed + missing]]
+                consumed = min(consumed + missing, stop)
                 if len(waiter.results) < waiter.result_count:
                     break
                 waiter.settle(waiter.results)
-            served += 1
-        del self.waiters[:served]
+            completed += 1
+        del self.waiters[:completed]
 
 
 def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
@@ -224,11 +224,11 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
         case Refusal.REMOVED:
             return removed()
         case Refusal.DIFFERS:
-            return differs()
+            return diverged_error()
         case Refusal.TIED:
-            return StateDiffers(
+            return StateDiverged(
                 f"{refusal.reason.value}, so this server serves no linearizable read: follow "
-                f'"Replicas differ" in the runbook, docs/raft/operations.md'
+                f'"Replicas diverge" in the runbook, docs/raft/operations.md'
             )
         case Refusal.OVERLOADED:
             return Overloaded(
@@ -264,9 +264,9 @@ def removed() -> ServerRemoved:
     )
 
 
-def differs() -> StateDiffers:
+def diverged_error() -> StateDiverged:
     """Return the error for a request to a server that has diverged from the majority."""
-    return StateDiffers(
+    return StateDiverged(
         f"{Refusal.DIFFERS.value}: ask another server, and see this one's log. {CHOOSE_A_STATE}"
     )
 
@@ -319,7 +319,7 @@ def stopped() -> QuorumError:
     return Stopped("this server has stopped: ask another one", in_doubt=False)
 
 
-def _partly(waiter: Future) -> ProposalError:
+def _partial_result_error(waiter: Future) -> ProposalError:
     return Indeterminate(
         f"the first {len(waiter.results)} of {waiter.result_count} commands happened, in order, "
         f"and the others have no result"

@@ -11,9 +11,9 @@ A proposal goes through three stages:
    log.
 
 A server that lost its leader may never apply an entry that decides the outcome. Its callers then
-wait for `DOUBT_TIMEOUTS` election timeouts at most. No request waits longer than `Pending.timeout`.
-One timer serves all requests, because a cancel scope for each request would cost much of the
-throughput.
+wait for `LEADER_LOST_TIMEOUTS` election timeouts at most. No request waits longer than
+`Pending.timeout`. One timer serves all requests, because a cancel scope for each request would cost
+much of the throughput.
 
 Each proposal has its own `Future`. Reads that arrive between the same two steps share a
 `SharedFuture`, because one confirmation serves them all.
@@ -51,8 +51,8 @@ from quorum.codec import COMMANDS_MAX
 from quorum.errors import Overloaded
 from quorum.pending._futures import (
     Future,
-    Group,
     MakeError,
+    RequestGroup,
     SharedFuture,
     interrupted,
     overdue,
@@ -64,10 +64,10 @@ from quorum.pending._futures import (
     timed_out,
 )
 
-DOUBT_TIMEOUTS = 10
+LEADER_LOST_TIMEOUTS = 10
 """Election timeouts for which a proposal waits for its result after the leader was lost."""
 
-LONE_BATCHES = 8
+SINGLE_REQUEST_BATCHES = 8
 """After so many batches in a row with a single request, the next one is expected to be alone."""
 
 
@@ -107,20 +107,20 @@ class Pending(Generic[F, S]):
         self._future: type[F] = futures[0]
         self._shared_future: type[S] = futures[1]
         self._tags = count(1)
-        self._waiting = 0
-        self._waiting_max = config.tuning.pending_max
-        self._bytes = 0
+        self._pending_count = 0
+        self._pending_max = config.tuning.pending_max
+        self._pending_bytes = 0
         """The size of the commands that are gathered or asked."""
-        self._gathered: list[Group] = []
+        self._unsubmitted_groups: list[RequestGroup] = []
         self._new_reads: dict[tuple[bool, float], S] = {}
         """Reads that the core has not seen yet. Only these may be joined by further callers."""
         self._reads: dict[Tag, S] = {}
         self._events: list[Event] = []
-        self._asked: dict[Tag, Group] = {}
-        self._admitted: list[Group] = []
-        self._closed: MakeError | None = None
+        self._submitted_groups: dict[Tag, RequestGroup] = {}
+        self._appended_groups: list[RequestGroup] = []
+        self._closed_error: MakeError | None = None
         self._entries_max = min(config.tuning.entries_max, COMMANDS_MAX)
-        self._lone_batches = 0
+        self._single_request_batches = 0
         self.on_request: Callable[[], None] = lambda: None
         """Called when `gather` has a new event to return.
 
@@ -135,11 +135,11 @@ class Pending(Generic[F, S]):
         """The time, on the driver's clock, at which `expire` must be called."""
 
     def __len__(self) -> int:
-        return self._waiting
+        return self._pending_count
 
     def has_lone_caller(self) -> bool:
         """Return whether requests have recently been arriving one at a time, and still are."""
-        return self._waiting == 1 and self._lone_batches >= LONE_BATCHES
+        return self._pending_count == 1 and self._single_request_batches >= SINGLE_REQUEST_BATCHES
 
     # Requests of callers.
 
@@ -147,7 +147,7 @@ class Pending(Generic[F, S]):
         """Request replication of a command."""
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        group = self._group_with_room(1, len(command))
+        group = self._group_with_capacity(1, len(command))
         waiter = self._future()
         group.waiters.append(waiter)
         group.commands.append(command)
@@ -163,7 +163,7 @@ class Pending(Generic[F, S]):
             raise TypeError("each command must be bytes")
         waiter = self._future()
         waiter.result_count = len(commands)
-        group = self._group_with_room(len(commands), sum(map(len, commands)))
+        group = self._group_with_capacity(len(commands), sum(map(len, commands)))
         group.waiters.append(waiter)
         group.commands.extend(commands)
         group.has_lists = True
@@ -172,9 +172,9 @@ class Pending(Generic[F, S]):
 
     def read(self, *, lease: bool = False, max_age: float = 0.0) -> S:
         """Request a read barrier. Identical requests in one turn share a round (thesis 6.4)."""
-        if self._waiting >= self._waiting_max:
+        if self._pending_count >= self._pending_max:
             self._reject()
-        self._waiting += 1
+        self._pending_count += 1
         waiter = self._new_reads.get((lease, max_age))
         if waiter is None:
             tag = next(self._tags)
@@ -194,7 +194,7 @@ class Pending(Generic[F, S]):
                 f"the members and their addresses take {size} bytes, the limit is {limit}"
             )
         waiter = self._new_waiter()
-        tag = self._ask(Group([waiter], change=True, leaves=leaves))
+        tag = self._register_group(RequestGroup([waiter], change=True, leaves=leaves))
         self._events.append(MembersProposed(tag, members, expected))
         self.on_request()
         return waiter
@@ -202,7 +202,7 @@ class Pending(Generic[F, S]):
     def upgrade(self, version: int, rehearsed: Index | None = None, *, founding: bool = False) -> F:
         """Request that the cluster switch to this state machine version."""
         waiter = self._new_waiter()
-        tag = self._ask(Group([waiter]))
+        tag = self._register_group(RequestGroup([waiter]))
         self._events.append(UpgradeProposed(tag, version, rehearsed, founding))
         self.on_request()
         return waiter
@@ -210,37 +210,39 @@ class Pending(Generic[F, S]):
     def transfer(self, to: NodeId) -> F:
         """Request a leadership transfer."""
         waiter = self._new_waiter()
-        self._events.append(TransferRequested(self._ask(Group([waiter])), to))
+        self._events.append(TransferRequested(self._register_group(RequestGroup([waiter])), to))
         self.on_request()
         return waiter
 
     def gather(self) -> list[Event]:
         """Return the requests since the last call, as events for the core."""
         events, self._events = self._events, []
-        for group in self._gathered:
-            events.append(Proposed(self._ask(group), tuple(group.commands)))
-        self._gathered.clear()
+        for group in self._unsubmitted_groups:
+            events.append(Proposed(self._register_group(group), tuple(group.commands)))
+        self._unsubmitted_groups.clear()
         self._new_reads.clear()
         if events:
-            self._lone_batches = self._lone_batches + 1 if self._waiting == 1 else 0
+            self._single_request_batches = (
+                self._single_request_batches + 1 if self._pending_count == 1 else 0
+            )
         return events
 
     # Answers of the core.
 
     def admit(self, tag: Tag, first: Index, term: Term) -> None:
         """Record the log index and term assigned to a request."""
-        group = self._take(tag)
+        group = self._pop_group(tag)
         group.first, group.stop, group.term = first, first + group.entries, term
         group.commands.clear()
-        self._admitted.append(group)
+        self._appended_groups.append(group)
 
     def answer(self, tag: Tag, index: Index) -> None:
         """Complete a request and wake its callers."""
         if tag in self._reads:
-            self._take_read(tag).settle(index)
+            self._pop_read(tag).settle(index)
             return
-        group = self._take(tag)
-        self._waiting -= len(group.waiters)
+        group = self._pop_group(tag)
+        self._pending_count -= len(group.waiters)
         group.settle(index)
 
     def refuse(self, refusal: Refuse) -> None:
@@ -248,9 +250,9 @@ class Pending(Generic[F, S]):
         silent = () if refusal.leader else self.silent_voters()
         error = partial(refused, refusal, silent)
         if refusal.tag in self._reads:
-            self._take_read(refusal.tag).fail(error)
+            self._pop_read(refusal.tag).fail(error)
         else:
-            self._fail(self._take(refusal.tag), error)
+            self._fail(self._pop_group(refusal.tag), error)
 
     # Results from the log.
 
@@ -261,20 +263,20 @@ class Pending(Generic[F, S]):
                 f"{len(results)} results for {len(run.terms)} entries; no caller was answered: "
                 f"give one for each entry, and None for those that are not commands"
             )
-        for group in self._admitted:
+        for group in self._appended_groups:
             if group.first <= run.last and group.first < group.stop:
-                self._decide(group, run, results)
+                self._resolve_group(group, run, results)
             elif group.first < group.stop and group.term < run.terms[-1]:
                 self._fail(group, superseded)
-        self._sweep()
+        self._drop_finished_groups()
 
     def configured(self, index: Index) -> None:
         """Complete the membership changes up to `index`, which holds a final configuration."""
-        for group in self._admitted:
+        for group in self._appended_groups:
             if group.change and group.first == group.stop <= index + 1:
-                self._waiting -= len(group.waiters)
+                self._pending_count -= len(group.waiters)
                 group.settle(index)
-        self._sweep()
+        self._drop_finished_groups()
 
     def skipped(self, index: Index, term: Term) -> None:
         """Settle requests after a snapshot has replaced all entries up to `index`.
@@ -283,91 +285,96 @@ class Pending(Generic[F, S]):
         is the term of the entry at `index`. A request with a later index and an older term can no
         longer be applied, and fails as superseded.
         """
-        for group in self._admitted:
+        for group in self._appended_groups:
             if group.first <= index:
                 self._fail(group, skipped)
             elif group.first < group.stop and group.term < term:
                 self._fail(group, superseded)
-        self._sweep()
+        self._drop_finished_groups()
 
     def doubt(self, now: float) -> None:
         """Set a deadline for pending results, which may never arrive after a leader change."""
-        expires = now + DOUBT_TIMEOUTS * self._config.election_timeout
-        for group in self._admitted:
+        expires = now + LEADER_LOST_TIMEOUTS * self._config.election_timeout
+        for group in self._appended_groups:
             group.expires, group.has_lost_leader = min(group.expires, expires), True
             self.deadline = min(self.deadline, group.expires)
 
     def disk_stalled(self) -> None:
         """Fail requests that are waiting for entries, so callers can try another server."""
-        for group in self._admitted:
+        for group in self._appended_groups:
             self._fail(group, stalled)
-        self._sweep()
+        self._drop_finished_groups()
 
     def server_removed(self) -> None:
         """Fail requests that are waiting for entries, which a removed server never receives."""
-        for group in self._admitted:
+        for group in self._appended_groups:
             if group.leaves:
-                self._waiting -= len(group.waiters)
+                self._pending_count -= len(group.waiters)
                 group.settle(group.first)
             else:
                 self._fail(group, interrupted)
-        self._sweep()
+        self._drop_finished_groups()
 
     def expire(self, now: float) -> None:
         """Fail the requests whose results are overdue."""
         silent = self.silent_voters()
-        for group in self._admitted:
+        for group in self._appended_groups:
             if group.expires <= now:
                 self._fail(group, partial(overdue, silent) if group.has_lost_leader else timed_out)
-        self._sweep()
-        for tag in [tag for tag, group in self._asked.items() if group.expires <= now]:
-            self._fail(self._take(tag), timed_out)
+        self._drop_finished_groups()
+        for tag in [tag for tag, group in self._submitted_groups.items() if group.expires <= now]:
+            self._fail(self._pop_group(tag), timed_out)
         for tag in [tag for tag, waiter in self._reads.items() if waiter.expires <= now]:
-            self._take_read(tag).fail(read_timed_out)
+            self._pop_read(tag).fail(read_timed_out)
         self._new_reads = {key: it for key, it in self._new_reads.items() if it.expires > now}
-        waiting: list[Group | SharedFuture] = [*self._admitted, *self._asked.values()]
+        waiting: list[RequestGroup | SharedFuture] = [
+            *self._appended_groups,
+            *self._submitted_groups.values(),
+        ]
         waiting += self._reads.values()
         self.deadline = min((each.expires for each in waiting), default=inf)
 
     def close(self, error: MakeError) -> None:
         """Fail all requests at shutdown. Later requests raise this error immediately."""
-        self._closed, self._waiting_max = self._closed or error, 0
-        for group in self._admitted:
+        self._closed_error, self._pending_max = self._closed_error or error, 0
+        for group in self._appended_groups:
             self._fail(group, interrupted)
-        for group in self._asked.values():  # commands may have been forwarded to the leader
+        for (
+            group
+        ) in self._submitted_groups.values():  # commands may have been forwarded to the leader
             self._fail(group, interrupted if group.commands else error)
-        for group in self._gathered:
+        for group in self._unsubmitted_groups:
             self._fail(group, error)
         for tag in list(self._reads):
-            self._take_read(tag).fail(error)
-        self._admitted.clear()
-        self._gathered.clear()
+            self._pop_read(tag).fail(error)
+        self._appended_groups.clear()
+        self._unsubmitted_groups.clear()
         self._new_reads.clear()
-        self._asked.clear()
+        self._submitted_groups.clear()
         self._events.clear()
         self.deadline = inf
 
     def raise_if_closed(self) -> None:
         """Raise the error that was passed to `close`, if any."""
-        if self._closed is not None:
-            raise self._closed()
+        if self._closed_error is not None:
+            raise self._closed_error()
 
     # Helpers.
 
     def _new_waiter(self) -> F:
-        if self._waiting >= self._waiting_max:
+        if self._pending_count >= self._pending_max:
             self._reject()
-        self._waiting += 1
+        self._pending_count += 1
         return self._future()
 
     def _reject(self) -> NoReturn:
         self.raise_if_closed()
         raise Overloaded(
-            f"{self._waiting} requests wait for an answer here, which is the limit: back off, then "
-            f"retry"
+            f"{self._pending_count} requests wait for an answer here, which is the limit: back "
+            f"off, then retry"
         )
 
-    def _group_with_room(self, entries: int, size: int) -> Group:
+    def _group_with_capacity(self, entries: int, size: int) -> RequestGroup:
         """Count a caller, and return the group to which its commands are added.
 
         The core admits or refuses a group as a whole, so a group is kept to the size of one
@@ -378,18 +385,18 @@ class Pending(Generic[F, S]):
                 f"{size} bytes in one call are above command_bytes_max "
                 f"({self._config.command_bytes_max})"
             )
-        if self._waiting >= self._waiting_max:
+        if self._pending_count >= self._pending_max:
             self._reject()
-        if self._bytes >= self._config.tuning.pending_bytes_max:
+        if self._pending_bytes >= self._config.tuning.pending_bytes_max:
             self.raise_if_closed()
             raise Overloaded(
-                f"commands of {self._bytes} bytes wait for the leader here, which is the limit: "
-                f"back off, then retry"
+                f"commands of {self._pending_bytes} bytes wait for the leader here, which is the "
+                f"limit: back off, then retry"
             )
-        self._waiting += 1
-        self._bytes += size
-        if self._gathered:
-            group = self._gathered[-1]
+        self._pending_count += 1
+        self._pending_bytes += size
+        if self._unsubmitted_groups:
+            group = self._unsubmitted_groups[-1]
             count = len(group.commands) + entries
             if (
                 count <= self._entries_max
@@ -397,13 +404,13 @@ class Pending(Generic[F, S]):
             ):
                 group.size += size
                 return group
-        group = Group(size=size)
-        self._gathered.append(group)
+        group = RequestGroup(size=size)
+        self._unsubmitted_groups.append(group)
         return group
 
-    def _ask(self, group: Group) -> Tag:
+    def _register_group(self, group: RequestGroup) -> Tag:
         tag = next(self._tags)
-        self._asked[tag] = group
+        self._submitted_groups[tag] = group
         group.expires = self._next_expiry()
         return tag
 
@@ -415,18 +422,18 @@ class Pending(Generic[F, S]):
         self.deadline = min(self.deadline, expires)
         return expires
 
-    def _take(self, tag: Tag) -> Group:
+    def _pop_group(self, tag: Tag) -> RequestGroup:
         """Remove and return a group; an empty one if `close` or `expire` has settled it already."""
-        group = self._asked.pop(tag, None) or Group()
-        self._bytes -= group.size
+        group = self._submitted_groups.pop(tag, None) or RequestGroup()
+        self._pending_bytes -= group.size
         return group
 
-    def _take_read(self, tag: Tag) -> S:
+    def _pop_read(self, tag: Tag) -> S:
         waiter = self._reads.pop(tag)
-        self._waiting -= waiter.callers
+        self._pending_count -= waiter.callers
         return waiter
 
-    def _decide(self, group: Group, run: Entries, results: Sequence[Any]) -> None:
+    def _resolve_group(self, group: RequestGroup, run: Entries, results: Sequence[Any]) -> None:
         """Answer the callers of this group whose indexes are among these applied entries."""
         start = group.first - run.first
         stop = min(group.stop, run.last + 1) - run.first
@@ -435,39 +442,39 @@ class Pending(Generic[F, S]):
                 f"entry {run.first} was applied before entry {group.first}: report each `Apply` "
                 f"to `applied` in order, and each `Restore` to `skipped`"
             )
-        happened = _count_from(run.terms, start, stop, group.term)
-        if happened < stop - start:
+        matching = _count_entries_of_term(run.terms, start, stop, group.term)
+        if matching < stop - start:
             # Another leader's entry replaced this one, and so all that followed it.
             group.first = group.stop
-            self._hand_out(group, results[start : start + happened])
+            self._deliver_results(group, results[start : start + matching])
             self._fail(group, superseded)
             return
         group.first = run.first + stop
         if not group.change:
-            self._hand_out(group, results[start:stop])
+            self._deliver_results(group, results[start:stop])
 
-    def _hand_out(self, group: Group, results: Sequence[Any]) -> None:
+    def _deliver_results(self, group: RequestGroup, results: Sequence[Any]) -> None:
         before = len(group.waiters)
-        group.hand_out(results)
-        self._waiting -= before - len(group.waiters)
+        group.deliver_results(results)
+        self._pending_count -= before - len(group.waiters)
 
-    def _fail(self, group: Group, error: MakeError) -> None:
-        self._waiting -= len(group.waiters)
+    def _fail(self, group: RequestGroup, error: MakeError) -> None:
+        self._pending_count -= len(group.waiters)
         group.fail(error)
 
-    def _sweep(self) -> None:
-        if self._admitted:
-            self._admitted = [group for group in self._admitted if group.waiters]
+    def _drop_finished_groups(self) -> None:
+        if self._appended_groups:
+            self._appended_groups = [group for group in self._appended_groups if group.waiters]
 
 
-def _count_from(terms: Sequence[Term], start: int, stop: int, term: Term) -> int:
+def _count_entries_of_term(terms: Sequence[Term], start: int, stop: int, term: Term) -> int:
     """Count the consecutive entries of `term` from `start` on, up to `stop`.
 
     Terms never decrease along a log, so if the first and the last entry have the term, all do.
     """
     if terms[start] == term == terms[stop - 1]:
         return stop - start
-    happened = start
-    while happened < stop and terms[happened] == term:
-        happened += 1
-    return happened - start
+    matching = start
+    while matching < stop and terms[matching] == term:
+        matching += 1
+    return matching - start

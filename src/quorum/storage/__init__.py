@@ -24,7 +24,7 @@ CHUNK_BYTES = 1 << 20
 """Snapshots are read from a storage in chunks of this many bytes."""
 
 COMPACTIONS_MAX = 2
-"""Snapshots that are taken to make room for one write. If it fails once more, the server refuses
+"""Snapshots that are taken to free space for a write. If it fails once more, the server refuses
 further commands, so a storage may then give up any space that it has kept for a snapshot."""
 
 SPARE_SNAPSHOTS_MAX = 2

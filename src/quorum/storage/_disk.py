@@ -108,7 +108,7 @@ class Disk(Protocol):
         ...
 
 
-def finish(disk: Disk, file: File, path: Path, name: str, *, sync: bool) -> None:
+def commit_file(disk: Disk, file: File, path: Path, name: str, *, sync: bool) -> None:
     """Make a complete file durable under its final name; a crash leaves all of it or nothing."""
     if sync:
         file.sync()

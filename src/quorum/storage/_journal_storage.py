@@ -45,7 +45,7 @@ from quorum.storage._journal_files import (
     Layout,
     Report,
 )
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorum.storage._segment_writer import NO_SPACE
 from quorum.storage._snapshot_file import Draft, SnapshotFile
 from quorum.storage._worker_thread import Job, WorkerThread
@@ -75,7 +75,7 @@ CLOSE_SECONDS_MAX = 10.0
 
 # Each write moves the estimated duration up or down by this factor, so the estimate follows the
 # median.
-_STEP = 1.25
+_ESTIMATE_FACTOR = 1.25
 
 
 class _InThread(Protocol):
@@ -183,9 +183,9 @@ class JournalStorage:
                 f"to be added later"
             )
         # The application may change its working directory later.
-        place = Path(directory).absolute() if disk is None else Path(directory)
-        layout = Layout(place, node, cluster, sync, segment_bytes, fill_bytes)
-        outline = Outline(mark=mark, server_id=new_server_id(random))
+        path = Path(directory).absolute() if disk is None else Path(directory)
+        layout = Layout(path, node, cluster, sync, segment_bytes, fill_bytes)
+        metadata = LogMetadata(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
         self.node: NodeId = node
         self.cluster: str = cluster
@@ -195,23 +195,23 @@ class JournalStorage:
         """The directory for an `OnDisk` state machine; None on a simulated disk."""
         self._layout = layout
         disk = disk if disk is not None else RealDisk()
-        self._files = JournalFiles(layout, outline, disk, founding=members)
-        self._closed = "the journal is not open: load it first"
+        self._files = JournalFiles(layout, metadata, disk, bootstrap_members=members)
+        self._closed_reason = "the journal is not open: load it first"
         """The reason why no call is accepted; empty while the storage is open."""
         self._is_threaded = in_thread
         self._thread = WorkerThread(f"journal of {node}")
-        self._jobs = 0
+        self._pending_job_count = 0
         """Calls that the thread has not finished."""
-        self._started: Job[None] | None = None
+        self._pending_write: Job[None] | None = None
         """A write that `persist_nowait` began and did not wait for."""
-        self._failures = 0
+        self._disk_full_count = 0
         """How often in a row `persist` has found the disk full."""
-        self._seconds, self._writes = 2 * SHORT_SECONDS, 0
+        self._write_seconds, self._write_count = 2 * SHORT_SECONDS, 0
 
     @property
     def is_full(self) -> bool:
         """True if a write has found the disk full since the last trim; see `Storage.is_full`."""
-        return self._files.reserve.is_needed
+        return self._files.reserve.is_disk_full
 
     async def load(self) -> Recovered:
         """Lock the directory and recover its durable state; see `Storage.load`.
@@ -220,7 +220,7 @@ class JournalStorage:
         use.
         """
         recovered, self.report = await self._call(self._files.load)
-        self._closed = ""
+        self._closed_reason = ""
         if self.report.dropped_bytes:
             log_event(
                 WARNING,
@@ -236,7 +236,7 @@ class JournalStorage:
 
     def persist_nowait(self, order: Persist) -> bool:
         """See `Storage.persist_nowait`. Blocks only for writes that are expected to be fast."""
-        if self._jobs or self._started is not None:
+        if self._pending_job_count or self._pending_write is not None:
             return False
         self._check_open()
         try:
@@ -244,42 +244,44 @@ class JournalStorage:
         except DiskFull:
             return False  # `persist` reports it
 
-    def _write_now(self, order: Persist) -> bool:
-        call = partial(self._guard, lambda: self._persist((order,)))
+    def _write_now(self, effect: Persist) -> bool:
+        call = partial(self._close_on_error, lambda: self._persist((effect,)))
         if not self._is_threaded:
             call()
             return True
-        is_short = self._is_short(order)
+        is_fast = self._is_fast_write(effect)
         job = self._thread.start(call)
-        if is_short and job.ends_within(2 * SHORT_SECONDS):
+        if is_fast and job.ends_within(2 * SHORT_SECONDS):
             job.result_now()
             return True
-        self._started = job
+        self._pending_write = job
         return False
 
     async def persist(self, batch: Sequence[Persist]) -> None:
         """See `Storage.persist`."""
         try:
             # `persist_nowait` has already started the first write of this batch.
-            if self._started is not None:
-                started, self._started = self._started, None
-                await self._wait(started)
+            if self._pending_write is not None:
+                job, self._pending_write = self._pending_write, None
+                await self._wait(job)
                 batch = batch[1:]
             if batch:
                 self._check_open()
                 await self._call(partial(self._persist, batch))
         except DiskFull:
-            self._failures += 1
-            if self._failures > COMPACTIONS_MAX:
-                await self._call(self._files.reserve.give_up)
+            self._disk_full_count += 1
+            if self._disk_full_count > COMPACTIONS_MAX:
+                await self._call(self._files.reserve.release_for_log)
             raise
-        self._failures = 0
+        self._disk_full_count = 0
 
     async def trim(self, order: Trim) -> None:
         """See `Storage.trim`."""
         self._check_open()
         if await self._call(partial(self._files.trim, order)):
-            await self._call_aside(partial(self._guard, self._files.delete_unneeded))
+            await self._call_in_other_thread(
+                partial(self._close_on_error, self._files.delete_unneeded)
+            )
 
     async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
         """See `Storage.save_snapshot`."""
@@ -295,8 +297,8 @@ class JournalStorage:
 
     async def open_snapshot(self, mark: SnapshotMark) -> JournalSnapshot:
         """See `Storage.open_snapshot`."""
-        file = await self._call_aside(partial(self._files.open_snapshot, mark))
-        return JournalSnapshot(file, self._call_aside)
+        file = await self._call_in_other_thread(partial(self._files.open_snapshot, mark))
+        return JournalSnapshot(file, self._call_in_other_thread)
 
     async def load_applied(self) -> bytes:
         """See `Storage.load_applied`."""
@@ -304,7 +306,7 @@ class JournalStorage:
 
     async def save_applied(self, record: bytes) -> None:
         """See `Storage.save_applied`."""
-        await self._call_aside(partial(self._files.save_applied, record))
+        await self._call_in_other_thread(partial(self._files.save_applied, record))
 
     def note_applied(self, beginning: bytes) -> None:
         """See `Storage.note_applied`. Writes only to the page cache."""
@@ -312,19 +314,19 @@ class JournalStorage:
 
     async def sync_applied(self) -> None:
         """See `Storage.sync_applied`."""
-        await self._call_aside(self._files.sync_applied)
+        await self._call_in_other_thread(self._files.sync_applied)
 
     async def close(self) -> None:
         """See `Storage.close`."""
-        self._closed = self._closed or "the journal is closed"
+        self._closed_reason = self._closed_reason or "the journal is closed"
         if not self._is_threaded:
             self._files.close()
             return
         closing = self._thread.start(self._files.close)
         self._thread.close()
-        with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True) as patience:
+        with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True) as timeout_scope:
             await closing.result()
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             log_event(
                 WARNING,
                 "storage_stalled",
@@ -338,25 +340,25 @@ class JournalStorage:
 
     async def _call(self, call: Callable[[], T]) -> T:
         """Run a call after all calls before; if it fails, this storage is unusable."""
-        guarded = partial(self._guard, call)
+        guarded = partial(self._close_on_error, call)
         if not self._is_threaded:
             return guarded()
         return await self._wait(self._thread.start(guarded))
 
     async def _wait(self, job: Job[T]) -> T:
-        self._jobs += 1
+        self._pending_job_count += 1
         try:
             return await job.result()
         finally:
-            self._jobs -= 1
+            self._pending_job_count -= 1
 
-    async def _call_aside(self, call: Callable[[], T]) -> T:
+    async def _call_in_other_thread(self, call: Callable[[], T]) -> T:
         """Run a call in another thread: work on snapshots takes long, and must not delay writes."""
         return await trio.to_thread.run_sync(call) if self._is_threaded else call()
 
     async def _try_snapshot(self, mark: SnapshotMark, call: Callable[[], T]) -> T:
         try:
-            return await self._call_aside(call)
+            return await self._call_in_other_thread(call)
         except OSError as error:
             raise SnapshotFailed(
                 f"the snapshot at index {mark.index} was not saved: {_describe(error)} "
@@ -364,26 +366,28 @@ class JournalStorage:
                 f"the log grows until one can be saved"
             ) from error
 
-    def _is_short(self, order: Persist) -> bool:
+    def _is_fast_write(self, effect: Persist) -> bool:
         """Return whether the event loop should wait for this write."""
-        if order.reset is not None or (
-            order.entries is not None and len(order.entries.terms) > SHORT_ENTRIES
+        if effect.reset is not None or (
+            effect.entries is not None and len(effect.entries.terms) > SHORT_ENTRIES
         ):
             return False
-        bound = SHORT_SECONDS if self._writes % PROBE_WRITES else 10 * SHORT_SECONDS
-        return self._seconds < bound or not self._layout.sync
+        bound = SHORT_SECONDS if self._write_count % PROBE_WRITES else 10 * SHORT_SECONDS
+        return self._write_seconds < bound or not self._layout.sync
 
     def _persist(self, batch: Sequence[Persist]) -> None:
         seconds = self._files.persist(batch)
-        if self._writes % PROBE_WRITES == 0:
-            self._seconds = seconds
+        if self._write_count % PROBE_WRITES == 0:
+            self._write_seconds = seconds
         else:
-            self._seconds *= _STEP if seconds > self._seconds else 1 / _STEP
-        self._writes += 1
+            self._write_seconds *= (
+                _ESTIMATE_FACTOR if seconds > self._write_seconds else 1 / _ESTIMATE_FACTOR
+            )
+        self._write_count += 1
 
     # Errors.
 
-    def _guard(self, call: Callable[[], T]) -> T:
+    def _close_on_error(self, call: Callable[[], T]) -> T:
         """Run a call; after an error that may have changed something, accept no more calls."""
         try:
             return call()
@@ -392,35 +396,35 @@ class JournalStorage:
         except Exception as error:
             raise self._fail(error) from error
         except BaseException:
-            self._closed = "a write was interrupted: restart this server"
+            self._closed_reason = "a write was interrupted: restart this server"
             raise
 
     def _check_open(self) -> None:
-        if self._closed:
-            raise StorageError(self._closed)
+        if self._closed_reason:
+            raise StorageError(self._closed_reason)
 
     def _fail(self, error: Exception) -> StorageError:
         """Close this storage for calls, and return the error that says why."""
-        place = self._layout.directory
+        path = self._layout.directory
         match error:
             case StorageError():
-                self._closed = str(error)
+                self._closed_reason = str(error)
             case OSError(errno=errno.ENOSPC | errno.EDQUOT):
-                self._closed = (
-                    f"{_describe(error)} for {place}. This server acknowledges nothing more; what "
+                self._closed_reason = (
+                    f"{_describe(error)} for {path}. This server acknowledges nothing more; what "
                     "it acknowledged is safe. Free some space, then restart it"
                 )
             case PermissionError():
-                self._closed = (
-                    f"{place} cannot be used: {_describe(error)}. What this server acknowledged is "
+                self._closed_reason = (
+                    f"{path} cannot be used: {_describe(error)}. What this server acknowledged is "
                     "safe. Give the directory and its files to the server's user, then restart it"
                 )
             case _:
-                self._closed = (
-                    f"{place} failed: {_describe(error)}. This server acknowledges nothing more; "
+                self._closed_reason = (
+                    f"{path} failed: {_describe(error)}. This server acknowledges nothing more; "
                     "what it acknowledged is safe. Repair the disk, then restart it"
                 )
-        return StorageError(self._closed)
+        return StorageError(self._closed_reason)
 
 
 def _describe(error: Exception) -> str:

@@ -20,7 +20,7 @@ from quorum._core.messages import Index, Members, SnapshotMark, Term
 from quorum._machine.state_machine import SnapshotData
 from quorum.errors import StorageError
 from quorum.storage import SPARE_SNAPSHOTS_MAX, first_mark, new_server_id
-from quorum.storage._replay import Outline, Replay
+from quorum.storage._replay import LogMetadata, Replay
 
 
 @frozen
@@ -82,9 +82,11 @@ class MemoryStorage:
         added to a running cluster. `random` generates the server ID, and defaults to the operating
         system's random source.
         """
-        self._replay = Replay(Outline(mark=first_mark(members), server_id=new_server_id(random)))
+        self._replay = Replay(
+            LogMetadata(mark=first_mark(members), server_id=new_server_id(random))
+        )
         self._snapshots: dict[tuple[Index, Term], bytes] = {}
-        self._applied = bytearray()
+        self._applied_record = bytearray()
 
     async def load(self) -> Recovered:
         """See `Storage.load`."""
@@ -97,17 +99,17 @@ class MemoryStorage:
 
     async def persist(self, batch: Sequence[Persist]) -> None:
         """See `Storage.persist`."""
-        for order in batch:
-            self._persist(order)
+        for effect in batch:
+            self._persist(effect)
 
     async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
         """See `Storage.save_snapshot`. The whole snapshot is held in memory."""
         whole = data if isinstance(data, bytes) else await trio.to_thread.run_sync(b"".join, data)
-        self._keep(mark, whole)
+        self._store_snapshot(mark, whole)
 
     async def receive_snapshot(self, mark: SnapshotMark) -> MemoryIncoming:
         """See `Storage.receive_snapshot`."""
-        return MemoryIncoming(partial(self._keep, mark))
+        return MemoryIncoming(partial(self._store_snapshot, mark))
 
     async def open_snapshot(self, mark: SnapshotMark) -> MemorySnapshot:
         """See `Storage.open_snapshot`."""
@@ -118,22 +120,22 @@ class MemoryStorage:
 
     async def trim(self, order: Trim) -> None:
         """See `Storage.trim`."""
-        if not self._replay.outline.overtook(order):
+        if not self._replay.metadata.is_obsolete(order):
             self._check_saved(order.mark)
         self._replay.trim(order)
         self._delete_replaced()
 
     async def load_applied(self) -> bytes:
         """See `Storage.load_applied`."""
-        return bytes(self._applied)
+        return bytes(self._applied_record)
 
     async def save_applied(self, record: bytes) -> None:
         """See `Storage.save_applied`."""
-        self._applied = bytearray(record)
+        self._applied_record = bytearray(record)
 
     def note_applied(self, beginning: bytes) -> None:
         """See `Storage.note_applied`."""
-        self._applied[: len(beginning)] = beginning
+        self._applied_record[: len(beginning)] = beginning
 
     async def sync_applied(self) -> None:
         """See `Storage.sync_applied`."""
@@ -141,22 +143,22 @@ class MemoryStorage:
     async def close(self) -> None:
         """See `Storage.close`; `load` opens it again."""
 
-    def _persist(self, order: Persist) -> None:
-        if order.reset is not None:
-            self._check_saved(order.reset)
-        self._replay.persist(order)
-        if order.reset is not None:
+    def _persist(self, effect: Persist) -> None:
+        if effect.reset is not None:
+            self._check_saved(effect.reset)
+        self._replay.persist(effect)
+        if effect.reset is not None:
             self._delete_replaced()
 
-    def _keep(self, mark: SnapshotMark, data: bytes) -> None:
+    def _store_snapshot(self, mark: SnapshotMark, data: bytes) -> None:
         self._snapshots[mark.index, mark.term] = data
-        active = self._replay.outline.mark
+        active = self._replay.metadata.mark
         spare = sorted(self._snapshots.keys() - {(active.index, active.term)})
         for key in spare[:-SPARE_SNAPSHOTS_MAX]:
             del self._snapshots[key]
 
     def _delete_replaced(self) -> None:
-        active = self._replay.outline.mark.index
+        active = self._replay.metadata.mark.index
         for key in [key for key in self._snapshots if key[0] < active]:
             del self._snapshots[key]
 

@@ -1,11 +1,11 @@
 """The bodies of journal records, as values and as bytes. No I/O.
 
-    opening    kind u8 · version u8 · names · founding · hard state · log · mark
+    header     kind u8 · version u8 · names · bootstrap · hard state · log · mark
     names      of the server and of the cluster, and the server ID
     write      kind u8 · hard state · operations
     operation  kind u8 · length u32 · entries (packed), or a mark, or a trim
     hard state term u64 · vote
-    founding   length u32 · the members that the cluster was bootstrapped with, as JSON
+    bootstrap  length u32 · the members that the cluster was bootstrapped with, as JSON
     log        first u64 · base term u64 · last u64
     trim       first u64 · base term u64 · mark
 
@@ -27,7 +27,7 @@ from attrs import field, frozen
 from quorum._core.effects import Persist, Trim
 from quorum._core.messages import Members, NodeId, Term
 from quorum.codec import pack, pack_mark, unpack, unpack_mark, unpack_members
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 
 VERSION = 4
 """The version of the journal's format.
@@ -38,11 +38,11 @@ bytes. So each release can recognize the format of any other.
 
 NAME_BYTES_MAX = 255
 
-_OPENING, _WRITE = 1, 2
+_SEGMENT_HEADER, _WRITE = 1, 2
 _ENTRIES, _RESET, _TRIM = 1, 2, 3
 _NO_NAME = 0xFFFF
 
-_OPENING_HEAD = struct.Struct("<BB")
+_SEGMENT_HEAD = struct.Struct("<BB")
 _WRITE_HEAD = struct.Struct("<BQ")
 _TERM = struct.Struct("<Q")
 _LENGTH = struct.Struct("<H")
@@ -53,69 +53,69 @@ _TRIM_HEAD = struct.Struct("<QQ")
 
 
 @frozen
-class Opening:
+class SegmentHeader:
     """The first record of a segment."""
 
     node: NodeId
     cluster: str
-    outline: Outline
-    founded: Members = field(factory=Members)
-    """The members that the cluster was founded with; none on a server that was added later."""
+    metadata: LogMetadata
+    initial_members: Members = field(factory=Members)
+    """The cluster's initial members; none on a server that was added later."""
 
 
 @frozen
 class Write:
     """The record of one call of `persist` or `trim`."""
 
-    orders: tuple[Persist | Trim, ...]
+    effects: tuple[Persist | Trim, ...]
 
 
-Body: TypeAlias = Opening | Write
+Body: TypeAlias = SegmentHeader | Write
 
 
-def pack_opening(opening: Opening) -> bytes:
-    """Encode an opening record; raise ValueError if a name is too long."""
-    outline, founded = opening.outline, opening.founded.to_bytes()
+def pack_segment_header(header: SegmentHeader) -> bytes:
+    """Encode a segment header; raise ValueError if a name is too long."""
+    metadata, initial_members = header.metadata, header.initial_members.to_bytes()
     return b"".join(
         (
-            _OPENING_HEAD.pack(_OPENING, VERSION),
-            _pack_name(opening.node),
-            _pack_name(opening.cluster),
-            _pack_name(outline.server_id or None),
-            _SIZE.pack(len(founded)),
-            founded,
-            _TERM.pack(outline.term),
-            _pack_name(outline.vote),
-            _LOG.pack(outline.first, outline.base_term, outline.last),
-            pack_mark(outline.mark),
+            _SEGMENT_HEAD.pack(_SEGMENT_HEADER, VERSION),
+            _pack_name(header.node),
+            _pack_name(header.cluster),
+            _pack_name(metadata.server_id or None),
+            _SIZE.pack(len(initial_members)),
+            initial_members,
+            _TERM.pack(metadata.term),
+            _pack_name(metadata.vote),
+            _LOG.pack(metadata.first, metadata.base_term, metadata.last),
+            pack_mark(metadata.mark),
         )
     )
 
 
-def pack_write(orders: Sequence[Persist]) -> list[bytes]:
+def pack_write(effects: Sequence[Persist]) -> list[bytes]:
     """Encode a batch as parts of a body: the newest term and vote, then resets and entries."""
-    newest = orders[-1]
+    newest = effects[-1]
     parts = [_WRITE_HEAD.pack(_WRITE, newest.term), _pack_name(newest.vote)]
-    for order in orders:
-        if order.reset is not None:
-            parts += _operation(_RESET, pack_mark(order.reset))
-        if order.entries:
-            parts += _operation(_ENTRIES, pack(order.entries))
+    for effect in effects:
+        if effect.reset is not None:
+            parts += _operation(_RESET, pack_mark(effect.reset))
+        if effect.entries:
+            parts += _operation(_ENTRIES, pack(effect.entries))
     return parts
 
 
-def pack_trim(order: Trim, *, term: Term, vote: NodeId | None) -> bytes:
+def pack_trim(effect: Trim, *, term: Term, vote: NodeId | None) -> bytes:
     """Encode a trim together with the current hard state."""
-    trim = _TRIM_HEAD.pack(order.first, order.base_term) + pack_mark(order.mark)
+    trim = _TRIM_HEAD.pack(effect.first, effect.base_term) + pack_mark(effect.mark)
     head = _WRITE_HEAD.pack(_WRITE, term), _pack_name(vote)
     return b"".join((*head, *_operation(_TRIM, trim)))
 
 
 def unpack_body(data: bytes | memoryview) -> Body:
-    """Decode an opening, a write or a trim; raise ValueError for any other input."""
+    """Decode a segment header, a write or a trim; raise ValueError for any other input."""
     try:
-        if data[:1] == bytes([_OPENING]):
-            return _unpack_opening(bytes(data))
+        if data[:1] == bytes([_SEGMENT_HEADER]):
+            return _unpack_segment_header(bytes(data))
         if data[:1] == bytes([_WRITE]):
             return _unpack_write(data)
     except struct.error as error:
@@ -124,20 +124,20 @@ def unpack_body(data: bytes | memoryview) -> Body:
 
 
 def format_version(data: bytes | memoryview) -> int:
-    """Return the version that an opening of any release names; ours for any other body."""
-    return data[1] if len(data) >= _OPENING_HEAD.size and data[0] == _OPENING else VERSION
+    """Return the version that a header of any release names; ours for any other body."""
+    return data[1] if len(data) >= _SEGMENT_HEAD.size and data[0] == _SEGMENT_HEADER else VERSION
 
 
-def _unpack_opening(data: bytes) -> Opening:
-    _, version = _OPENING_HEAD.unpack_from(data)
+def _unpack_segment_header(data: bytes) -> SegmentHeader:
+    _, version = _SEGMENT_HEAD.unpack_from(data)
     if version != VERSION:
         raise ValueError(f"the format's version is {version}; this release reads {VERSION}")
-    node, offset = _unpack_name(data, _OPENING_HEAD.size)
+    node, offset = _unpack_name(data, _SEGMENT_HEAD.size)
     cluster, offset = _unpack_name(data, offset)
     server_id, offset = _unpack_name(data, offset)
     (size,) = _SIZE.unpack_from(data, offset)
     offset += _SIZE.size
-    founded = unpack_members(data[offset : offset + size])
+    initial_members = unpack_members(data[offset : offset + size])
     offset += size
     (term,) = _TERM.unpack_from(data, offset)
     vote, offset = _unpack_name(data, offset + _TERM.size)
@@ -145,31 +145,31 @@ def _unpack_opening(data: bytes) -> Opening:
     mark = unpack_mark(data[offset + _LOG.size :])
     if node is None or cluster is None:
         raise ValueError("a segment has no owner")
-    outline = Outline(term, vote, mark, first, base_term, last, server_id or "")
-    return Opening(node, cluster, outline, founded)
+    metadata = LogMetadata(term, vote, mark, first, base_term, last, server_id or "")
+    return SegmentHeader(node, cluster, metadata, initial_members)
 
 
 def _unpack_write(data: bytes | memoryview) -> Write:
     _, term = _WRITE_HEAD.unpack_from(data)
     vote, offset = _unpack_name(data, _WRITE_HEAD.size)
-    orders: list[Persist | Trim] = []
+    effects: list[Persist | Trim] = []
     while offset < len(data):
         kind, length = _OPERATION.unpack_from(data, offset)
         offset += _OPERATION.size
         content = data[offset : offset + length]
         offset += length
         if kind == _ENTRIES:
-            orders.append(Persist(0, term, vote, entries=unpack(content)))
+            effects.append(Persist(0, term, vote, entries=unpack(content)))
         elif kind == _RESET:
-            orders.append(Persist(0, term, vote, reset=unpack_mark(bytes(content))))
+            effects.append(Persist(0, term, vote, reset=unpack_mark(bytes(content))))
         elif kind == _TRIM:
             first, base_term = _TRIM_HEAD.unpack_from(content)
-            orders.append(Trim(unpack_mark(bytes(content[_TRIM_HEAD.size :])), first, base_term))
+            effects.append(Trim(unpack_mark(bytes(content[_TRIM_HEAD.size :])), first, base_term))
         else:
             raise ValueError(f"an operation of unknown kind {kind}")
     if offset != len(data):
         raise ValueError("an operation is cut short")
-    return Write((*orders, Persist(0, term, vote)))
+    return Write((*effects, Persist(0, term, vote)))
 
 
 def _operation(kind: int, content: bytes) -> tuple[bytes, bytes]:

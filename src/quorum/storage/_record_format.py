@@ -40,10 +40,10 @@ SECTOR = 512
 MAGIC = b"QJR\xe7"
 END = b"\xe7"
 
-_NUMBERS = struct.Struct("<IQIQ")
-_CHECK = struct.Struct("<I")
-HEADER_SIZE = _NUMBERS.size + _CHECK.size + len(MAGIC)
-TRAILER_SIZE = _CHECK.size + len(END)
+_HEADER_FIELDS = struct.Struct("<IQIQ")
+_CHECKSUM = struct.Struct("<I")
+HEADER_SIZE = _HEADER_FIELDS.size + _CHECKSUM.size + len(MAGIC)
+TRAILER_SIZE = _CHECKSUM.size + len(END)
 FRAME_SIZE = HEADER_SIZE + TRAILER_SIZE
 """Bytes that header and trailer add to a body."""
 
@@ -98,71 +98,73 @@ def pack_record(
     length = sum(map(len, body))
     if length > RECORD_BYTES_MAX:
         raise ValueError(f"a record of {length} bytes; the limit is {RECORD_BYTES_MAX}")
-    numbers = _NUMBERS.pack(length, chain_end.sequence + 1, chain_end.checksum, file_size)
-    header = numbers + _CHECK.pack(zlib.crc32(numbers)) + MAGIC
+    fields = _HEADER_FIELDS.pack(length, chain_end.sequence + 1, chain_end.checksum, file_size)
+    header = fields + _CHECKSUM.pack(zlib.crc32(fields)) + MAGIC
     checksum = zlib.crc32(header)
     for part in body:
         checksum = zlib.crc32(part, checksum)
-    record = b"".join((header, *body, _CHECK.pack(checksum), END))
+    record = b"".join((header, *body, _CHECKSUM.pack(checksum), END))
     return record, ChainEnd(chain_end.sequence + 1, checksum)
 
 
 def read_record(data: bytes, start: int) -> Record | None:
     """Return the record that begins at `start`, or None if there is no complete one."""
-    numbers = _read_header(data, start)
-    if numbers is None:
+    fields = _read_header(data, start)
+    if fields is None:
         return None
-    length, sequence, previous, file_size = numbers
-    body_at = start + HEADER_SIZE
-    check_at = body_at + length
-    stop = check_at + TRAILER_SIZE
+    length, sequence, previous, file_size = fields
+    body_offset = start + HEADER_SIZE
+    checksum_offset = body_offset + length
+    stop = checksum_offset + TRAILER_SIZE
     if stop > len(data) or data[stop - 1 : stop] != END:
         return None
     with memoryview(data) as view:
-        checksum = zlib.crc32(view[start:check_at])
-    if checksum != _CHECK.unpack_from(data, check_at)[0]:
+        checksum = zlib.crc32(view[start:checksum_offset])
+    if checksum != _CHECKSUM.unpack_from(data, checksum_offset)[0]:
         return None
     chain_end = ChainEnd(sequence, checksum)
-    return Record(start, stop, memoryview(data)[body_at:check_at], chain_end, previous, file_size)
+    return Record(
+        start, stop, memoryview(data)[body_offset:checksum_offset], chain_end, previous, file_size
+    )
 
 
-def judge_tail(data: bytes, start: int, chain_end: ChainEnd) -> Tail:
+def classify_tail(data: bytes, start: int, chain_end: ChainEnd) -> Tail:
     """Classify the bytes from `start` on, which follow the last record of the chain."""
     if data.count(0, start) == len(data) - start:
         return Tail.CLEAN
-    if read_record(data, start) is not None or _chain_goes_on(data, start, chain_end):
+    if read_record(data, start) is not None or _has_later_record(data, start, chain_end):
         return Tail.DAMAGED
-    numbers = _read_header(data, start)
-    stop = start + (HEADER_SIZE if numbers is None else numbers[0] + FRAME_SIZE)
-    if numbers is not None and data.count(0, stop) < len(data) - stop:
+    fields = _read_header(data, start)
+    stop = start + (HEADER_SIZE if fields is None else fields[0] + FRAME_SIZE)
+    if fields is not None and data.count(0, stop) < len(data) - stop:
         return Tail.DAMAGED
     return Tail.TORN if _is_torn(data, start, stop) else Tail.DAMAGED
 
 
 def is_unfinished(data: bytes, start: int) -> bool:
     """Return whether the record at `start` was read before it was written, whatever follows it."""
-    numbers = _read_header(data, start)
-    stop = start + (HEADER_SIZE if numbers is None else numbers[0] + FRAME_SIZE)
+    fields = _read_header(data, start)
+    stop = start + (HEADER_SIZE if fields is None else fields[0] + FRAME_SIZE)
     return _is_torn(data, start, stop)
 
 
 def _read_header(data: bytes, start: int) -> tuple[int, int, int, int] | None:
     """Return the numbers in the header at `start`, or None if it is not correct."""
-    check_at = start + _NUMBERS.size
-    if data[check_at + _CHECK.size : start + HEADER_SIZE] != MAGIC:
+    checksum_offset = start + _HEADER_FIELDS.size
+    if data[checksum_offset + _CHECKSUM.size : start + HEADER_SIZE] != MAGIC:
         return None
-    if zlib.crc32(data[start:check_at]) != _CHECK.unpack_from(data, check_at)[0]:
+    if zlib.crc32(data[start:checksum_offset]) != _CHECKSUM.unpack_from(data, checksum_offset)[0]:
         return None
-    length, sequence, previous, file_size = _NUMBERS.unpack_from(data, start)
+    length, sequence, previous, file_size = _HEADER_FIELDS.unpack_from(data, start)
     return (length, sequence, previous, file_size) if length <= RECORD_BYTES_MAX else None
 
 
-def _chain_goes_on(data: bytes, start: int, chain_end: ChainEnd) -> bool:
+def _has_later_record(data: bytes, start: int, chain_end: ChainEnd) -> bool:
     """Return whether a record follows that is later than the one expected at `start`."""
-    magic_at = HEADER_SIZE - len(MAGIC)
+    magic_offset = HEADER_SIZE - len(MAGIC)
     found = data.find(MAGIC, start + HEADER_SIZE)
     while found != -1:
-        record = read_record(data, found - magic_at)
+        record = read_record(data, found - magic_offset)
         if record is not None and record.chain_end.sequence > chain_end.sequence + 1:
             return True
         found = data.find(MAGIC, found + 1)

@@ -17,13 +17,13 @@ from attrs import define, field, frozen
 from quorum._core.effects import Persist
 from quorum._core.messages import Index, Members, NodeId
 from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory, how_to_rejoin
-from quorum.storage._record_bodies import VERSION, Body, Opening, format_version, unpack_body
+from quorum.storage._record_bodies import VERSION, Body, SegmentHeader, format_version, unpack_body
 from quorum.storage._record_format import (
     ChainEnd,
     Record,
     Tail,
+    classify_tail,
     is_unfinished,
-    judge_tail,
     read_record,
 )
 from quorum.storage._replay import Replay
@@ -69,7 +69,7 @@ class Recovery:
     """The result of reading a journal."""
 
     replay: Replay
-    founded: Members = field(factory=Members)
+    initial_members: Members = field(factory=Members)
     """The members that the cluster was bootstrapped with; none if this server joined later."""
     chain_end: ChainEnd = field(factory=ChainEnd)
     segments: list[SegmentSummary] = field(factory=list)
@@ -103,15 +103,15 @@ def recover(
     except CorruptJournal as error:
         if recovery.may_be_copy and accepts_copy:
             return recovery
-        intact = recovery.replay.outline.last if recovery.segments else None
+        intact = recovery.replay.metadata.last if recovery.segments else None
         damage = error.file, error.offset, error.what
-        advice = how_to_rescue_copy(directory, node) if recovery.may_be_copy else ""
+        advice = advice_for_live_copy(directory, node) if recovery.may_be_copy else ""
         refusal = corrupt(*damage, intact=intact, directory=directory, advice=advice)
         raise refusal from error.__cause__
     return recovery
 
 
-def how_to_rescue_copy(directory: str, node: NodeId) -> str:
+def advice_for_live_copy(directory: str, node: NodeId) -> str:
     """Return advice for corruption that can result from copying a running server."""
     return (
         f"If this is a file-level copy of a running server, and the best one that is left, make "
@@ -122,26 +122,29 @@ def how_to_rescue_copy(directory: str, node: NodeId) -> str:
 def _recover(
     recovery: Recovery, segments: Iterable[Segment], *, node: NodeId, cluster: str
 ) -> None:
-    final: Segment | None = None
+    last_segment: Segment | None = None
     for segment in segments:
-        record, opening = _read_opening(segment, recovery)
-        _check_owner(segment, opening, node=node, cluster=cluster)
+        record, header = _read_segment_header(segment, recovery)
+        _check_owner(segment, header, node=node, cluster=cluster)
         if not recovery.segments:
-            recovery.replay, recovery.founded = Replay(opening.outline), opening.founded
-        elif opening.outline != recovery.replay.outline:
+            recovery.replay, recovery.initial_members = (
+                Replay(header.metadata),
+                header.initial_members,
+            )
+        elif header.metadata != recovery.replay.metadata:
             raise corrupt(
                 segment.name, 0, "its opening does not match the previous segment's state"
             )
-        elif opening.founded != recovery.founded:
+        elif header.initial_members != recovery.initial_members:
             raise corrupt(segment.name, 0, "its cluster was bootstrapped with other members")
-        last_index = opening.outline.last
+        last_index = header.metadata.last
         last = _replay(segment, record, recovery)
         recovery.segments.append(SegmentSummary(segment.number, last_index, last.stop))
         start, stop, size = last.start, last.stop, len(segment.data)
         recovery.last_record = LastRecord(start, segment.data[start:stop], size)
-        final = segment
-    if final is not None:
-        _check_tail(final, recovery)
+        last_segment = segment
+    if last_segment is not None:
+        _check_tail(last_segment, recovery)
 
 
 def chained_records(data: bytes, start: int, chain_end: ChainEnd) -> Iterator[Record]:
@@ -186,50 +189,52 @@ def parse(name: str, record: Record) -> Body:
         raise corrupt(name, record.start, str(error)) from error
 
 
-def _read_opening(segment: Segment, recovery: Recovery) -> tuple[Record, Opening]:
+def _read_segment_header(segment: Segment, recovery: Recovery) -> tuple[Record, SegmentHeader]:
     record = read_record(segment.data, 0)
     if record is None:
         raise corrupt(segment.name, 0, "it does not begin with a whole record")
-    opening = parse(segment.name, record)
-    if not isinstance(opening, Opening):
+    header = parse(segment.name, record)
+    if not isinstance(header, SegmentHeader):
         raise corrupt(segment.name, 0, "it does not begin with an opening")
     if recovery.segments:
-        before = recovery.segments[-1]
-        if segment.number != before.number + 1:
-            raise corrupt(segment.name, 0, f"segment {before.number + 1} before it is missing")
+        previous = recovery.segments[-1]
+        if segment.number != previous.number + 1:
+            raise corrupt(segment.name, 0, f"segment {previous.number + 1} before it is missing")
         if not record.continues(recovery.chain_end):
-            raise corrupt(segment.name, 0, f"it does not go on where segment {before.number} ends")
-    return record, opening
+            raise corrupt(
+                segment.name, 0, f"it does not go on where segment {previous.number} ends"
+            )
+    return record, header
 
 
-def _check_owner(segment: Segment, opening: Opening, *, node: NodeId, cluster: str) -> None:
-    if (opening.node, opening.cluster) != (node, cluster):
+def _check_owner(segment: Segment, header: SegmentHeader, *, node: NodeId, cluster: str) -> None:
+    if (header.node, header.cluster) != (node, cluster):
         remedy = "correct the directory or the name"
-        if opening.node == node:
+        if header.node == node:
             remedy += (
                 f". A replicated class gives its name to the cluster, so if you have renamed the "
-                f"class, keep the cluster's name with the setting `cluster={opening.cluster!r}`"
+                f"class, keep the cluster's name with the setting `cluster={header.cluster!r}`"
             )
         raise WrongDirectory(
-            f"{segment.name} belongs to server {opening.node!r} of cluster {opening.cluster!r}, "
+            f"{segment.name} belongs to server {header.node!r} of cluster {header.cluster!r}, "
             f"not to {node!r} of {cluster!r}: {remedy}"
         )
 
 
-def _replay(segment: Segment, opening: Record, recovery: Recovery) -> Record:
-    """Replay the records after the opening; return the last record of the segment."""
-    last = opening
+def _replay(segment: Segment, header: Record, recovery: Recovery) -> Record:
+    """Replay the records after the header; return the last record of the segment."""
+    last = header
     recovery.records += 1
-    for record in chained_records(segment.data, opening.stop, opening.chain_end):
+    for record in chained_records(segment.data, header.stop, header.chain_end):
         body = parse(segment.name, record)
-        if isinstance(body, Opening):
+        if isinstance(body, SegmentHeader):
             raise corrupt(segment.name, record.start, "an opening in the middle of a segment")
         try:
-            for order in body.orders:
-                if isinstance(order, Persist):
-                    recovery.replay.persist(order)
+            for effect in body.effects:
+                if isinstance(effect, Persist):
+                    recovery.replay.persist(effect)
                 else:
-                    recovery.replay.trim(order)
+                    recovery.replay.trim(effect)
         except ValueError as error:
             raise corrupt(segment.name, record.start, str(error)) from error
         last = record
@@ -238,16 +243,16 @@ def _replay(segment: Segment, opening: Record, recovery: Recovery) -> Record:
     return last
 
 
-def _check_tail(final: Segment, recovery: Recovery) -> None:
+def _check_tail(last_segment: Segment, recovery: Recovery) -> None:
     """Check the bytes after the last record of the last segment."""
     stop = recovery.segments[-1].size
-    if len(final.data) < recovery.file_size:
+    if len(last_segment.data) < recovery.file_size:
         recovery.may_be_copy = True
         what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
-        raise corrupt(final.name, len(final.data), what)
-    tail = judge_tail(final.data, stop, recovery.chain_end)
+        raise corrupt(last_segment.name, len(last_segment.data), what)
+    tail = classify_tail(last_segment.data, stop, recovery.chain_end)
     if tail is Tail.DAMAGED:
-        recovery.may_be_copy = is_unfinished(final.data, stop)
-        raise corrupt(final.name, stop, tail.value)
+        recovery.may_be_copy = is_unfinished(last_segment.data, stop)
+        raise corrupt(last_segment.name, stop, tail.value)
     if tail is Tail.TORN:
-        recovery.dropped = len(final.data.rstrip(b"\0")) - stop
+        recovery.dropped = len(last_segment.data.rstrip(b"\0")) - stop

@@ -16,7 +16,7 @@ from quorum._core.messages import Entries, Index, NodeId, ServerId, SnapshotMark
 
 
 @define
-class Outline:
+class LogMetadata:
     """A storage's state without the entries: hard state, active snapshot, bounds of the log."""
 
     term: Term = 0
@@ -31,29 +31,29 @@ class Outline:
     server_id: ServerId = ""
     """Identifies the storage; it never changes."""
 
-    def persist(self, order: Persist) -> None:
+    def persist(self, effect: Persist) -> None:
         """Apply one write: hard state, then a reset, then entries that replace what they overlap.
 
         Raise ValueError, and change nothing, if the entries would leave a gap in the log.
         """
-        first, last, entries = self.first, self.last, order.entries
-        if order.reset is not None:
-            first, last = order.reset.index + 1, order.reset.index
+        first, last, entries = self.first, self.last, effect.entries
+        if effect.reset is not None:
+            first, last = effect.reset.index + 1, effect.reset.index
         if entries and not first <= entries.first <= last + 1:
             raise ValueError(f"entries from {entries.first} on do not fit a log {first} to {last}")
-        self.term, self.vote, self.first, self.last = order.term, order.vote, first, last
-        if order.reset is not None:
-            self.mark, self.base_term = order.reset, order.reset.term
+        self.term, self.vote, self.first, self.last = effect.term, effect.vote, first, last
+        if effect.reset is not None:
+            self.mark, self.base_term = effect.reset, effect.reset.term
         if entries:
             self.last = entries.last
 
-    def overtook(self, order: Trim) -> bool:
+    def is_obsolete(self, effect: Trim) -> bool:
         """Return True if a newer snapshot has made this trim obsolete."""
-        return order.mark.index < self.mark.index or order.first < self.first
+        return effect.mark.index < self.mark.index or effect.first < self.first
 
-    def trim(self, order: Trim) -> None:
+    def trim(self, effect: Trim) -> None:
         """Make a snapshot current, and drop the log before `order.first`."""
-        self.mark, self.first, self.base_term = order.mark, order.first, order.base_term
+        self.mark, self.first, self.base_term = effect.mark, effect.first, effect.base_term
         self.last = max(self.last, self.first - 1)
 
 
@@ -61,16 +61,16 @@ class Outline:
 class Replay:
     """Builds `Recovered` from the writes, in the order in which they became durable."""
 
-    outline: Outline = field(factory=Outline)
+    metadata: LogMetadata = field(factory=LogMetadata)
     runs: list[Entries] = field(factory=list)
 
-    def persist(self, order: Persist) -> None:
-        """See `Outline.persist`."""
-        self.outline.persist(order)
-        if order.reset is not None:
+    def persist(self, effect: Persist) -> None:
+        """See `LogMetadata.persist`."""
+        self.metadata.persist(effect)
+        if effect.reset is not None:
             self.runs.clear()
-        if order.entries:
-            self._append(order.entries)
+        if effect.entries:
+            self._append(effect.entries)
 
     def _append(self, entries: Entries) -> None:
         runs = self.runs
@@ -81,41 +81,41 @@ class Replay:
         columns = entries.terms, entries.stamps, entries.kinds, entries.payloads
         runs.append(Entries(entries.first, *columns))  # drop the packed bytes to save memory
 
-    def trim(self, order: Trim) -> None:
-        """See `Outline.trim`; an obsolete trim changes nothing."""
-        if self.outline.overtook(order):
+    def trim(self, effect: Trim) -> None:
+        """See `LogMetadata.trim`; an obsolete trim changes nothing."""
+        if self.metadata.is_obsolete(effect):
             return
-        self.outline.trim(order)
+        self.metadata.trim(effect)
         runs = self.runs
-        del runs[: sum(run.last < order.first for run in runs)]
-        if runs and runs[0].first < order.first:
-            runs[0] = runs[0].slice(order.first, runs[0].last + 1)
+        del runs[: sum(run.last < effect.first for run in runs)]
+        if runs and runs[0].first < effect.first:
+            runs[0] = runs[0].slice(effect.first, runs[0].last + 1)
 
     def recovered(self) -> Recovered:
         """Return the recovered state; raise ValueError if the log has a gap."""
-        outline, runs = self.outline, self.runs
-        expected = outline.first
+        metadata, runs = self.metadata, self.runs
+        expected = metadata.first
         for run in runs:
             if run.first != expected:
                 raise ValueError(f"entry {expected} is missing; the log goes on at {run.first}")
             expected = run.last + 1
-        if expected != outline.last + 1 or outline.first > outline.mark.index + 1:
+        if expected != metadata.last + 1 or metadata.first > metadata.mark.index + 1:
             raise ValueError(
-                f"the log holds {outline.first} to {expected - 1}, which does not join the "
-                f"snapshot at {outline.mark.index} to the last entry, {outline.last}"
+                f"the log holds {metadata.first} to {expected - 1}, which does not join the "
+                f"snapshot at {metadata.mark.index} to the last entry, {metadata.last}"
             )
         entries = Entries(
-            outline.first,
+            metadata.first,
             tuple(chain.from_iterable([run.terms for run in runs])),
             tuple(chain.from_iterable([run.stamps for run in runs])),
             b"".join([run.kinds for run in runs]),
             tuple(chain.from_iterable([run.payloads for run in runs])),
         )
         return Recovered(
-            outline.term,
-            outline.vote,
-            outline.mark,
+            metadata.term,
+            metadata.vote,
+            metadata.mark,
             entries,
-            outline.base_term,
-            outline.server_id,
+            metadata.base_term,
+            metadata.server_id,
         )

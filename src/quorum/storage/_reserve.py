@@ -21,17 +21,17 @@ class Reserve:
     """Disk space that the log cannot use. Any thread may call the methods."""
 
     def __init__(self, disk: Disk, directory: Path) -> None:
-        self.is_needed = False
+        self.is_disk_full = False
         """True if a write has found the disk full since the last `fill`."""
-        self.is_lent = False
-        """True from `lend` until `fill` or `give_up`. Meanwhile the log takes no commands."""
+        self.is_released_for_machine = False
+        """While true, the log takes no commands. `fill` and `release_for_log` reset it."""
         self._disk, self._path = disk, directory / RESERVE_NAME
         self._lock = threading.Lock()
 
     def fill(self, size: int) -> None:
         """Bring the file to this size. If the disk is too small, take half of what is free."""
         with self._lock:
-            self.is_needed = self.is_lent = False
+            self.is_disk_full = self.is_released_for_machine = False
             start = end = self.size()
             if start > 2 * size:  # the state has shrunk, or has moved to files of its own
                 self._disk.truncate(self._path, size)
@@ -50,7 +50,7 @@ class Reserve:
                 if self.size():
                     self._disk.truncate(self._path, (start + end) // 2)
 
-    def spend(self, write: Callable[[], T]) -> T:
+    def write_or_release(self, write: Callable[[], T]) -> T:
         """Call a write that can be repeated. If the disk is full, free the reserve and retry."""
         try:
             return write()
@@ -58,27 +58,27 @@ class Reserve:
             if error.errno not in NO_SPACE:
                 raise
             with self._lock:
-                self.is_needed = True
+                self.is_disk_full = True
                 if not self.size():
                     raise
                 self._disk.truncate(self._path, 0)
         return write()
 
-    def lend(self) -> None:
+    def release_for_machine(self) -> None:
         """Free the reserve for a state machine on disk.
 
         The log can be compacted only after that machine has applied it and synced, which needs
         space.
         """
         with self._lock:
-            self.is_needed = self.is_lent = True
+            self.is_disk_full = self.is_released_for_machine = True
             if self.size():
                 self._disk.truncate(self._path, 0)
 
-    def give_up(self) -> None:
-        """Free the reserve for the log, because no snapshot has made room."""
-        self.lend()
-        self.is_lent = False
+    def release_for_log(self) -> None:
+        """Free the reserve for the log, because no snapshot has freed enough space."""
+        self.release_for_machine()
+        self.is_released_for_machine = False
 
     def size(self) -> int:
         """Return the number of bytes that are reserved now."""

@@ -38,7 +38,7 @@ class SegmentWriter:
         self._file = file
         self._file_size = file_size
         """The size of the file at its last sync."""
-        self._zeros_end = file_size
+        self._preallocated_end = file_size
         self._fill_bytes = fill_bytes
 
     @classmethod
@@ -78,17 +78,17 @@ class SegmentWriter:
         Raise OSError if it failed. On a full disk only a record that may use the reserved space can
         still be written, as long as this space lasts.
         """
-        stop = self.make_room(body, may_use_reserve=may_use_reserve)
+        stop = self.preallocate(body, may_use_reserve=may_use_reserve)
         record, chain_end = pack_record(body, self.chain_end, file_size=self._file_size)
-        began = perf_counter()
+        started_at = perf_counter()
         self._file.write_at(record, self.offset)
         if self._fill_bytes:
             self._file.sync()
-        seconds = perf_counter() - began
-        self.offset, self.chain_end, self._file_size = stop, chain_end, self._zeros_end
+        seconds = perf_counter() - started_at
+        self.offset, self.chain_end, self._file_size = stop, chain_end, self._preallocated_end
         return seconds
 
-    def make_room(self, body: Sequence[bytes], *, may_use_reserve: bool) -> int:
+    def preallocate(self, body: Sequence[bytes], *, may_use_reserve: bool) -> int:
         """Write zeros if there are too few for this record; return where the record will end.
 
         If the disk is full, the journal is unchanged and this writer can still be used.
@@ -96,17 +96,19 @@ class SegmentWriter:
         stop = self.offset + FRAME_SIZE + sum(map(len, body))
         reserve = self._fill_bytes // 4
         if not self._fill_bytes:
-            self._zeros_end = stop
-        elif stop + reserve > self._zeros_end:
+            self._preallocated_end = stop
+        elif stop + reserve > self._preallocated_end:
             is_large = stop - self.offset > reserve
-            end = max(self._zeros_end, stop) + (reserve if is_large else self._fill_bytes)
+            end = max(self._preallocated_end, stop) + (reserve if is_large else self._fill_bytes)
             try:
                 if is_large:  # its sync changes the size anyway, so written zeros save no time
-                    self._file.allocate(end - self._zeros_end, self._zeros_end)
+                    self._file.allocate(end - self._preallocated_end, self._preallocated_end)
                 else:
-                    self._file.write_at(bytes(end - self._zeros_end), self._zeros_end)
-                self._zeros_end = end
+                    self._file.write_at(bytes(end - self._preallocated_end), self._preallocated_end)
+                self._preallocated_end = end
             except OSError as error:
-                if not (error.errno in NO_SPACE and may_use_reserve and stop <= self._zeros_end):
+                if not (
+                    error.errno in NO_SPACE and may_use_reserve and stop <= self._preallocated_end
+                ):
                     raise
         return stop

@@ -23,8 +23,8 @@ class Job(Generic[T]):
 
     def __init__(self, call: Callable[[], T], lock: Lock) -> None:
         self._call = call
-        self._lock = lock  # it guards `_ended` and `_token`
-        self._ended = False
+        self._lock = lock  # it guards `_is_done` and `_token`
+        self._is_done = False
         self._token: trio.lowlevel.TrioToken | None = None
         """The event loop in which the task sleeps, if it does."""
         self._task: trio.lowlevel.Task | None = None
@@ -39,7 +39,7 @@ class Job(Generic[T]):
         except BaseException as error:  # noqa: BLE001 - raised where the task waits
             self._error = error
         with self._lock:
-            self._ended = True
+            self._is_done = True
         self._running.release()
         if self._token is not None:
             with suppress(trio.RunFinishedError):
@@ -55,7 +55,7 @@ class Job(Generic[T]):
         The call cannot be withdrawn: if the caller is cancelled, it is still carried out.
         """
         with self._lock:
-            if not self._ended:
+            if not self._is_done:
                 self._token = trio.lowlevel.current_trio_token()
         if self._token is not None:
             self._task = trio.lowlevel.current_task()
@@ -64,7 +64,7 @@ class Job(Generic[T]):
 
     def result_now(self) -> T:
         """Return the result of a call that has finished, or raise its error."""
-        assert self._ended, "the call has ended"
+        assert self._is_done, "the call has ended"
         if self._error is not None:
             raise self._error
         return self._result

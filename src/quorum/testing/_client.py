@@ -17,11 +17,12 @@ from quorum._trio.server import Server
 from quorum.errors import Indeterminate, NotLeader, QuorumError, Stopped, Unavailable
 from quorum.testing._history import History
 from quorum.testing._simulated_cluster import SimulatedCluster
+from quorumkit._renamed import renamed_arguments
 
 M = TypeVar("M")
 T = TypeVar("T")
 
-PATIENCE: Final = 3
+REQUEST_TIMEOUTS: Final = 3
 """Election timeouts for which `Client.propose` and `Client.read` wait for an answer."""
 
 
@@ -41,7 +42,7 @@ class Client(Generic[M]):
         """A dict shared by all clients in this run. It starts empty; missing keys read as 0."""
         self._cluster, self._history = cluster, history
         self._replica: Replica[M] | None = None
-        self._next: NodeId | None = None
+        self._next_server: NodeId | None = None
         """The server that answered the last request, or the leader that it named."""
 
     @property
@@ -61,20 +62,25 @@ class Client(Generic[M]):
         The command goes to the presumed leader. `Indeterminate` may also mean that the request
         timed out. You can pass this method to `open_session`.
         """
-        unanswered = Indeterminate("there was no answer in time")
-        async with self._asking(unanswered) as server:
+        timeout_error = Indeterminate("there was no answer in time")
+        async with self._simulated_request(timeout_error) as server:
             return await server.propose(command)
 
-    async def read(self, look: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0) -> T:
-        """Wait for a read barrier on one server, then return `look` of its state machine.
+    @renamed_arguments(look="question")
+    async def read(
+        self, question: Callable[[M], T], *, lease: bool = False, max_age: float = 0.0
+    ) -> T:
+        """Wait for a read barrier on one server, then return `question` of its state machine.
 
         The result is copied. See `Server.read_barrier` for `lease`, `max_age` and the errors.
         """
         if self.random.random() < 0.5:
-            self._next = None
-        async with self._asking(Unavailable("there was no answer in time: ask again")) as server:
+            self._next_server = None
+        async with self._simulated_request(
+            Unavailable("there was no answer in time: ask again")
+        ) as server:
             await server.read_barrier(lease=lease, max_age=max_age)
-            result: T = deepcopy(self._cluster.look(server.id, look))
+            result: T = deepcopy(self._cluster.read_stale(server.id, question))
         return result
 
     def unique(self) -> int:
@@ -95,24 +101,24 @@ class Client(Generic[M]):
         return await self._history.get(self.name, key, call)
 
     @asynccontextmanager
-    async def _asking(self, unanswered: QuorumError) -> AsyncIterator[Server]:
+    async def _simulated_request(self, timeout_error: QuorumError) -> AsyncIterator[Server]:
         """Yield the server for one request, which travels over the network, as its answer does."""
         cluster, network = self._cluster, self._cluster.network
-        name = self._next or self.random.choice(cluster.members.voters)
+        name = self._next_server or self.random.choice(cluster.members.voters)
         await trio.sleep(network.delay)
-        self._next = None
+        self._next_server = None
         if name not in cluster.servers:
             raise Stopped(f"{name} is down: ask another server", in_doubt=False)
-        with trio.move_on_after(PATIENCE * cluster.config.election_timeout) as wait:
+        with trio.move_on_after(REQUEST_TIMEOUTS * cluster.config.election_timeout) as wait:
             try:
                 yield cluster.servers[name]
             except NotLeader as error:
-                self._next = error.leader
+                self._next_server = error.leader
                 raise
             await trio.sleep(inf if network.loses() else network.delay)
         if wait.cancelled_caught:
-            raise unanswered
-        self._next = name
+            raise timeout_error
+        self._next_server = name
 
 
 async def work_once(client: Client[M], workload: Callable[[Client[M]], Awaitable[object]]) -> None:

@@ -38,7 +38,7 @@ from quorum.testing._determinism import CAUSES
 
 M = TypeVar("M")
 
-LOOK_SECONDS = 0.01
+POLL_SECONDS = 0.01
 """The polling interval in seconds, for state changes that have no event."""
 
 COMPARISON_TIMEOUTS = 6
@@ -146,7 +146,7 @@ class Cluster(Generic[M]):
                 server = self.servers[name]
                 if server.is_leader and server.applied_index == server.statistics().last_index:
                     return server
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     def followers(self, leader: Server) -> list[Server]:
         """Return all running servers except this one."""
@@ -158,7 +158,7 @@ class Cluster(Generic[M]):
         Replicated objects are returned as copies.
         """
         while len({server.applied_index for server in self.servers.values()}) > 1:  # noqa: ASYNC110
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
         return [
             deepcopy(self.replicas[name]._state)  # noqa: SLF001 - also if it differs
             if name in self.replicas
@@ -170,17 +170,17 @@ class Cluster(Generic[M]):
 async def _check_replicas(cluster: Cluster[Any]) -> None:
     """Give the replicas time to compare their last states; raise `MachineFailed` if they differ."""
     servers = [replica.server for replica in cluster.replicas.values()]
-    goal = min((server.applied_index for server in servers), default=0)
+    target_index = min((server.applied_index for server in servers), default=0)
     with trio.move_on_after(COMPARISON_TIMEOUTS * cluster.config.election_timeout):
         while len(servers) > 1:
-            found = [server.statistics() for server in servers]
-            for each in found:
-                if (difference := each.last_difference) is not None:
-                    start = f"They were equal before entry {difference.first}"
-                    raise MachineFailed(f"{each.id} reports that {difference}. {start}: {CAUSES}")
-            if all(each.compared >= goal for each in found):
+            statistics = [server.statistics() for server in servers]
+            for each in statistics:
+                if (divergence := each.last_divergence) is not None:
+                    start = f"They were equal before entry {divergence.first}"
+                    raise MachineFailed(f"{each.id} reports that {divergence}. {start}: {CAUSES}")
+            if all(each.compared >= target_index for each in statistics):
                 return
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
 
 @asynccontextmanager

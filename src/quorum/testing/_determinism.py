@@ -87,10 +87,10 @@ def _digests(
 def _digest(machine: StateMachine, result: object) -> bytes:
     """Return a short hash of the state and of those results that are plain values."""
     try:
-        told = encode(result, bytes_max=1 << 30)
+        encoded_result = encode(result, bytes_max=1 << 30)
     except ValueError:
-        told = b""
-    return blake2b(state_bytes(machine) + told, digest_size=8).digest()
+        encoded_result = b""
+    return blake2b(state_bytes(machine) + encoded_result, digest_size=8).digest()
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import trio
 from attrs import define, evolve, field, frozen
 
-from quorum.testing._linearizability import TooHard, Values, explained
+from quorum.testing._linearizability import SearchLimitExceeded, Values, is_linearizable
 
 T = TypeVar("T", bound=Hashable)
 
@@ -47,7 +47,7 @@ class Access:
     """Virtual time of the return, in seconds."""
 
     def after(self, state: Values) -> Values | None:
-        """See `quorum.testing._linearizability.Timed`."""
+        """See `quorum.testing._linearizability.TimedOperation`."""
         return (self.value,) if self.put or state == (self.value,) else None
 
     def __str__(self) -> str:
@@ -66,7 +66,7 @@ class History:
     """See `Client.unique`."""
     accesses: dict[Hashable, list[Access]] = field(factory=dict)
     """The accesses to each key."""
-    _order: Iterator[int] = field(factory=count, init=False)
+    _sequence: Iterator[int] = field(factory=count, init=False)
     """Sequence numbers of calls and returns."""
 
     async def put(self, client: str, key: Hashable, value: Hashable, call: Awaitable[T]) -> T:
@@ -75,41 +75,41 @@ class History:
         Until it returns, and forever if it raises, its outcome is unknown: an error that says that
         nothing was written may refer only to the last attempt.
         """
-        access = Access(client, key, value, True, next(self._order), trio.current_time())
+        access = Access(client, key, value, True, next(self._sequence), trio.current_time())
         accesses = self.accesses.setdefault(key, [])
         accesses.append(access)
         result = await call
-        accesses[accesses.index(access)] = self._returned(access)
+        accesses[accesses.index(access)] = self._with_return_time(access)
         return result
 
     async def get(self, client: str, key: Hashable, call: Awaitable[T]) -> T:
         """Await the call, which gets the current value."""
-        invoked, invoked_at = next(self._order), trio.current_time()
+        invoked, invoked_at = next(self._sequence), trio.current_time()
         value = await call
         access = Access(client, key, value, False, invoked, invoked_at)
-        self.accesses.setdefault(key, []).append(self._returned(access))
+        self.accesses.setdefault(key, []).append(self._with_return_time(access))
         return value
 
-    def _returned(self, access: Access) -> Access:
-        return evolve(access, returned=next(self._order), returned_at=trio.current_time())
+    def _with_return_time(self, access: Access) -> Access:
+        return evolve(access, returned=next(self._sequence), returned_at=trio.current_time())
 
     def violation(self) -> str | None:
         """Describe the first key for which no order explains what the clients saw, if any."""
         for key, accesses in self.accesses.items():
-            if unexplained(accesses):
+            if violates_linearizability(accesses):
                 return _describe(key, accesses)
         return None
 
 
-def unexplained(history: Iterable[Access]) -> bool:
+def violates_linearizability(history: Iterable[Access]) -> bool:
     """Return True if no order explains the accesses to one key; False if that is undecided."""
     everything = list(history)
     # A put of unknown outcome whose value was never returned need not have happened.
-    got = {each.value for each in everything if not each.put}
-    seen = [one for one in everything if one.returned < inf or one.value in got]
+    read_values = {each.value for each in everything if not each.put}
+    seen = [one for one in everything if one.returned < inf or one.value in read_values]
     try:
-        return not explained(seen, (None,))
-    except TooHard:
+        return not is_linearizable(seen, (None,))
+    except SearchLimitExceeded:
         return False
 
 
@@ -126,7 +126,9 @@ def _describe(key: Hashable, accesses: list[Access]) -> str:
         ]
 
     moments = sorted({one.returned for one in accesses if one.returned < inf})
-    first = moments[bisect_left(moments, 1, key=lambda moment: unexplained(until(moment)))]
+    first = moments[
+        bisect_left(moments, 1, key=lambda moment: violates_linearizability(until(moment)))
+    ]
     *before, last = sorted(until(first), key=lambda one: (one.returned == first, one.invoked))
     recent = before[-SHOWN_MAX:]
     shown = [one for one in before if one.value == last.value or one in recent]

@@ -22,11 +22,11 @@ STATES_MAX = 100_000
 """The search limit in states. A typical history needs about one state per operation."""
 
 
-class TooHard(Exception):
+class SearchLimitExceeded(Exception):
     """The search gave up: neither a proof nor a refutation."""
 
 
-class Timed(Protocol):
+class TimedOperation(Protocol):
     """The interface of an operation in a history."""
 
     @property
@@ -48,7 +48,7 @@ class Timed(Protocol):
 class _Call:
     """A node in the list of calls and returns, in the order of time."""
 
-    operation: Timed | None
+    operation: TimedOperation | None
     """None in the head of the list."""
     bit: int
     match: _Call | None = None
@@ -57,21 +57,25 @@ class _Call:
     after: _Call | None = None
 
 
-def explained(operations: Sequence[Timed], state: Values) -> bool:
+def is_linearizable(operations: Sequence[TimedOperation], state: Values) -> bool:
     """Return True if the operations are linearizable, starting from this state."""
-    known = sum(1 << place for place, each in enumerate(operations) if each.returned < inf)
+    completed_mask = sum(
+        1 << position for position, each in enumerate(operations) if each.returned < inf
+    )
     head = _timeline(operations)
     done = 0
-    refuted: set[tuple[int, Values]] = set()
+    visited: set[tuple[int, Values]] = set()
     path: list[tuple[_Call, Values]] = []
     entry = head.after
-    while known & ~done:
+    while completed_mask & ~done:
         if entry is not None and entry.operation is not None and entry.match is not None:
             after = entry.operation.after(state)
-            if after is not None and (done | entry.bit, after) not in refuted:
-                if len(refuted) >= STATES_MAX:
-                    raise TooHard(f"over {STATES_MAX} states for {len(operations)} operations")
-                refuted.add((done | entry.bit, after))  # unless the search succeeds from there
+            if after is not None and (done | entry.bit, after) not in visited:
+                if len(visited) >= STATES_MAX:
+                    raise SearchLimitExceeded(
+                        f"over {STATES_MAX} states for {len(operations)} operations"
+                    )
+                visited.add((done | entry.bit, after))  # unless the search succeeds from there
                 path.append((entry, state))
                 done, state = done | entry.bit, after
                 _lift(entry)
@@ -89,14 +93,14 @@ def explained(operations: Sequence[Timed], state: Values) -> bool:
     return True
 
 
-def _timeline(operations: Sequence[Timed]) -> _Call:
+def _timeline(operations: Sequence[TimedOperation]) -> _Call:
     """Calls and returns as a linked list; at the same moment, calls come first."""
     moments: list[tuple[float, int, int, _Call]] = []
-    for place, operation in enumerate(operations):
-        back = _Call(operation, 1 << place)
-        call = _Call(operation, 1 << place, match=back)
-        moments.append((operation.invoked, 0, place, call))
-        moments.append((operation.returned, 1, place, back))
+    for position, operation in enumerate(operations):
+        return_node = _Call(operation, 1 << position)
+        call = _Call(operation, 1 << position, match=return_node)
+        moments.append((operation.invoked, 0, position, call))
+        moments.append((operation.returned, 1, position, return_node))
     moments.sort(key=lambda moment: moment[:3])
     head = last = _Call(None, 0)
     for *_, call in moments:

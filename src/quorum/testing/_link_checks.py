@@ -56,7 +56,7 @@ from quorum.errors import ProtocolError, StorageError
 from quorum.net._link import Link
 from quorum.storage import IncomingSnapshot
 from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
-from quorum.testing._link_cluster import LinkCluster, LinkFactory, expecting, introduce
+from quorum.testing._link_cluster import LinkCluster, LinkFactory, exchange_addresses, expecting
 
 DEFAULTS = Config()
 SLOW_ATTEMPTS = 3
@@ -75,14 +75,14 @@ class LinkCheck(Protocol):
 
 
 @define
-class Mailbox:
+class RecordingReceiver:
     """A server for the link, which records the messages and snapshots that arrive."""
 
     identity: Identity
     messages: list[tuple[NodeId, Message]] = field(factory=list)
     last_identity: Identity | None = None
     """The identity that came with the newest message."""
-    parts: list[tuple[NodeId, ServerId]] = field(factory=list)
+    chunks: list[tuple[NodeId, ServerId]] = field(factory=list)
     snapshots: list[tuple[NodeId, InstallSnapshot, bytes]] = field(factory=list)
     full: bool = False
     """True if snapshots cannot be saved."""
@@ -95,7 +95,7 @@ class Mailbox:
 
     def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """See `Receiver.part_received`."""
-        self.parts.append((peer, server_id))
+        self.chunks.append((peer, server_id))
 
     def stopped(self, peer: NodeId) -> None:
         """See `Receiver.stopped`, which a link may call or not."""
@@ -116,30 +116,33 @@ class Mailbox:
 
 
 @define
-class End:
+class Endpoint:
     """A running link and its mailbox."""
 
     link: Link
-    mailbox: Mailbox
+    mailbox: RecordingReceiver
     config: Config
 
 
 @asynccontextmanager
-async def running(make: LinkFactory, config: Config, *names: NodeId) -> AsyncIterator[list[End]]:
+async def running(
+    make: LinkFactory, config: Config, *names: NodeId
+) -> AsyncIterator[list[Endpoint]]:
     """Run links that know each other's addresses."""
     async with trio.open_nursery() as nursery:
         ends = {
-            name: End(make(name), Mailbox(Identity(f"disk-of-{name}")), config) for name in names
+            name: Endpoint(make(name), RecordingReceiver(Identity(f"disk-of-{name}")), config)
+            for name in names
         }
         for end in ends.values():
             with expecting("`run` to call `task_status.started()`", config):
                 await nursery.start(end.link.run, end.mailbox)
-        introduce({name: end.link for name, end in ends.items()})
+        exchange_addresses({name: end.link for name, end in ends.items()})
         yield list(ends.values())
         nursery.cancel_scope.cancel()
 
 
-async def insist(sender: End, receiver: End, send: Send) -> None:
+async def send_until_received(sender: Endpoint, receiver: Endpoint, send: Send) -> None:
     """Resend a message until it arrives, because any single copy may be lost."""
     with expecting(f"a {type(send.message).__name__} to arrive at {send.to}", sender.config):
         while send.message not in [message for _, message in receiver.mailbox.messages]:
@@ -158,7 +161,7 @@ def largest_payload(config: Config) -> int:
     return max(config.command_bytes_max, config.message_bytes_max - message_bytes(1, 0))
 
 
-async def send_largest(ann: End, bob: End) -> float:
+async def send_largest(ann: Endpoint, bob: Endpoint) -> float:
     """Resend the largest message until it arrives; return that copy's latency in seconds."""
     size = largest_payload(ann.config)
     large, arrived = append_entries(size), bob.mailbox.messages
@@ -168,12 +171,12 @@ async def send_largest(ann: End, bob: End) -> float:
     )
     with expecting(what, ann.config):
         while True:
-            began, before = trio.current_time(), len(arrived)
+            started_at, before = trio.current_time(), len(arrived)
             ann.link.send([Send("bob", large)])
             # When a later message is there, the large one has either arrived or been lost.
-            await insist(ann, bob, Send("bob", TimeoutNow(before)))
+            await send_until_received(ann, bob, Send("bob", TimeoutNow(before)))
             if ("ann", large) in arrived[before:]:
-                return trio.current_time() - began
+                return trio.current_time() - started_at
 
 
 async def carries_every_message(make: LinkFactory, config: Config = DEFAULTS) -> None:
@@ -195,9 +198,9 @@ async def carries_every_message(make: LinkFactory, config: Config = DEFAULTS) ->
     ]
     async with running(make, config, "ann", "bob") as (ann, bob):
         for message in messages:
-            await insist(ann, bob, Send("bob", message))
+            await send_until_received(ann, bob, Send("bob", message))
         assert {"ann"} == {sender for sender, _ in bob.mailbox.messages}
-        await insist(bob, ann, Send("ann", TimeoutNow(4)))
+        await send_until_received(bob, ann, Send("ann", TimeoutNow(4)))
         assert ("bob", TimeoutNow(4)) in ann.mailbox.messages
 
 
@@ -208,7 +211,7 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
         stages = first, evolve(first, proposed_id="c" * 16), evolve(first, cluster_id="c" * 16)
         for term, identity in enumerate(stages):
             ann.mailbox.identity = identity
-            await insist(ann, bob, Send("bob", TimeoutNow(term)))
+            await send_until_received(ann, bob, Send("bob", TimeoutNow(term)))
             assert bob.mailbox.last_identity == identity, (
                 "each `Received` must have the `Receiver.identity` that its sender had when it "
                 "sent the message; read it again for each one"
@@ -218,12 +221,12 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
 async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """It arrives. If it takes longer than an election timeout, both ends hear of its progress."""
     async with running(make, config, "ann", "bob") as (ann, bob):
-        await insist(ann, bob, Send("bob", TimeoutNow(0)))
+        await send_until_received(ann, bob, Send("bob", TimeoutNow(0)))
         for _ in range(SLOW_ATTEMPTS):
             if await send_largest(ann, bob) < config.election_timeout:
                 return
         for end, name, other in ((ann, "bob", bob), (bob, "ann", ann)):
-            assert (name, other.mailbox.identity.server_id) in end.mailbox.parts, (
+            assert (name, other.mailbox.identity.server_id) in end.mailbox.chunks, (
                 "the largest message takes longer than an election timeout, so both ends must call "
                 "`part_received` meanwhile, with the name and the server ID of the other end"
             )
@@ -232,9 +235,11 @@ async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAUL
 async def reports_no_parts_of_small_messages(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """Otherwise ordinary traffic keeps a follower waiting for the response to a lost request."""
     async with running(make, config, "ann", "bob") as (ann, bob):
-        await insist(ann, bob, Send("bob", append_entries(min(900, largest_payload(config)))))
-        await insist(bob, ann, Send("ann", TimeoutNow(1)))
-        assert not ann.mailbox.parts + bob.mailbox.parts, (
+        await send_until_received(
+            ann, bob, Send("bob", append_entries(min(900, largest_payload(config))))
+        )
+        await send_until_received(bob, ann, Send("ann", TimeoutNow(1)))
+        assert not ann.mailbox.chunks + bob.mailbox.chunks, (
             "call `part_received` only for messages of more than a kilobyte"
         )
 
@@ -242,12 +247,12 @@ async def reports_no_parts_of_small_messages(make: LinkFactory, config: Config =
 async def keeps_the_order_for_each_peer(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """Messages to one peer arrive in the order in which they were sent."""
     async with running(make, config, "ann", "bob", "cem") as (ann, bob, cem):
-        await insist(ann, bob, Send("bob", TimeoutNow(0)))
-        await insist(ann, cem, Send("cem", TimeoutNow(0)))
+        await send_until_received(ann, bob, Send("bob", TimeoutNow(0)))
+        await send_until_received(ann, cem, Send("cem", TimeoutNow(0)))
         for number in range(1, 201, 2):
             ann.link.send([Send("bob", TimeoutNow(number)), Send("cem", TimeoutNow(number + 1))])
-        await insist(ann, bob, Send("bob", TimeoutNow(999)))
-        await insist(ann, cem, Send("cem", TimeoutNow(1000)))
+        await send_until_received(ann, bob, Send("bob", TimeoutNow(999)))
+        await send_until_received(ann, cem, Send("cem", TimeoutNow(1000)))
         for end, remainder in ((bob, 1), (cem, 0)):
             terms = [message.term for _, message in end.mailbox.messages if message.term]
             assert terms == sorted(terms), "they came in another order"
@@ -255,7 +260,7 @@ async def keeps_the_order_for_each_peer(make: LinkFactory, config: Config = DEFA
 
 
 async def never_blocks_nor_raises(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """`send` drops messages for which there is no room or no peer."""
+    """`send` drops messages for which there is no buffer space or no peer."""
     async with running(make, config, "ann") as (ann,):
         large = append_entries(min(1 << 16, largest_payload(config)))
         for _ in range(200):
@@ -266,11 +271,11 @@ async def never_blocks_nor_raises(make: LinkFactory, config: Config = DEFAULTS) 
 async def reaches_a_server_that_comes_back(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """A link stops when it is cancelled, and peers reach its successor of the same name."""
     async with running(make, config, "ann") as (ann,):
-        for life in (1, 2):
+        for incarnation in (1, 2):
             async with running(make, config, "bob") as (bob,):
-                introduce({"ann": ann.link, "bob": bob.link})
-                await insist(ann, bob, Send("bob", TimeoutNow(life)))
-                await insist(bob, ann, Send("ann", TimeoutNow(life)))
+                exchange_addresses({"ann": ann.link, "bob": bob.link})
+                await send_until_received(ann, bob, Send("bob", TimeoutNow(incarnation)))
+                await send_until_received(bob, ann, Send("ann", TimeoutNow(incarnation)))
 
 
 async def drops_messages_of_a_former_cluster(make: LinkFactory, config: Config = DEFAULTS) -> None:
@@ -278,12 +283,12 @@ async def drops_messages_of_a_former_cluster(make: LinkFactory, config: Config =
     old = TimeoutNow(2)
     async with running(make, config, "ann") as (ann,):
         async with running(make, config, "bob") as (bob,):
-            introduce({"ann": ann.link, "bob": bob.link})
-            await insist(ann, bob, Send("bob", TimeoutNow(1)))
+            exchange_addresses({"ann": ann.link, "bob": bob.link})
+            await send_until_received(ann, bob, Send("bob", TimeoutNow(1)))
         ann.link.send([Send("bob", old)] * 10)
         await trio.sleep(config.election_timeout)
     async with running(make, config, "ann", "bob") as (ann, bob):
-        await insist(ann, bob, Send("bob", TimeoutNow(3)))
+        await send_until_received(ann, bob, Send("bob", TimeoutNow(3)))
         assert ("ann", old) not in bob.mailbox.messages, (
             "a message from before the start has arrived. With an empty disk, this server would "
             "wait for a cluster that may be gone: use no persistent queue, or drop such messages"
@@ -301,7 +306,7 @@ async def delivers_snapshots_whole(make: LinkFactory, config: Config = DEFAULTS)
             assert ("ann", message) in bob.mailbox.messages, (
                 "pass the `InstallSnapshot` to `received` when its transfer begins"
             )
-        await insist(ann, bob, Send("bob", TimeoutNow(1)))
+        await send_until_received(ann, bob, Send("bob", TimeoutNow(1)))
 
 
 async def says_when_a_snapshot_did_not_arrive(make: LinkFactory, config: Config = DEFAULTS) -> None:

@@ -18,7 +18,7 @@ from quorum.testing._cluster import Cluster
 LinkFactory: TypeAlias = Callable[[NodeId], Link]
 """A function that creates the link for the named server."""
 
-PATIENCE_TIMEOUTS = 60
+WAIT_TIMEOUTS = 60
 """Election timeouts after which an expected event counts as missing."""
 
 NAMES = ("ann", "bob", "cem")
@@ -27,14 +27,14 @@ NAMES = ("ann", "bob", "cem")
 @contextmanager
 def expecting(what: str, config: Config) -> Iterator[None]:
     """Raise `AssertionError` if the block does not end in time."""
-    seconds = PATIENCE_TIMEOUTS * config.election_timeout
-    with trio.move_on_after(seconds) as patience:
+    seconds = WAIT_TIMEOUTS * config.election_timeout
+    with trio.move_on_after(seconds) as timeout_scope:
         yield
-    if patience.cancelled_caught:
+    if timeout_scope.cancelled_caught:
         raise AssertionError(f"waited {seconds:g} s in vain for {what}")
 
 
-def introduce(links: Mapping[NodeId, Link]) -> None:
+def exchange_addresses(links: Mapping[NodeId, Link]) -> None:
     """Exchange the addresses of links that have one."""
     for name, link in links.items():
         address = getattr(link, "address", None)
@@ -43,7 +43,7 @@ def introduce(links: Mapping[NodeId, Link]) -> None:
                 other.learn(name, address)
 
 
-class Lines(StateMachine):
+class CommandSet(StateMachine):
     """The set of all commands, so that a repeated one does no harm."""
 
     def __init__(self) -> None:
@@ -63,17 +63,17 @@ class Lines(StateMachine):
         self.lines = set(snapshot.splitlines())
 
 
-class LinkCluster(Cluster[Lines]):
+class LinkCluster(Cluster[CommandSet]):
     """Three servers with storages in memory, which get a new link at each start."""
 
     def __init__(self, make: LinkFactory, config: Config, nursery: trio.Nursery) -> None:
-        super().__init__(nursery, Lines, Members(NAMES), config, make_link=make)
+        super().__init__(nursery, CommandSet, Members(NAMES), config, make_link=make)
         self._written: set[bytes] = set()
 
     async def start(self, *names: NodeId, members: Members | None = None) -> None:
         """See `Cluster.start`. The running servers learn each other's addresses."""
         await super().start(*names, members=members)
-        introduce({name: self.links[name] for name in self.servers})
+        exchange_addresses({name: self.links[name] for name in self.servers})
 
     def failed(self, name: NodeId, error: Exception) -> None:  # noqa: ARG002 - as in the base class
         """Fail the check with a server's error."""
@@ -99,6 +99,6 @@ class LinkCluster(Cluster[Lines]):
                 await trio.sleep(self.config.heartbeat)
 
     def _is_complete(self, name: NodeId) -> bool:
-        now = self.servers[name].statistics()
-        all_vote = now.vote_counts and len(now.members.server_ids) == len(NAMES)
+        statistics = self.servers[name].statistics()
+        all_vote = statistics.vote_counts and len(statistics.members.server_ids) == len(NAMES)
         return all_vote and self.machines[name].lines == self._written

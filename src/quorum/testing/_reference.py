@@ -25,17 +25,17 @@ from quorum._machine.state_machine import (
     switch_version,
 )
 from quorum._objects.replicated_object import Replicated
-from quorum.testing._differences import describe_difference, describe_results, is_call
+from quorum.testing._divergence import describe_divergence, describe_results, is_call
 from quorumkit._simulation.run import Run, describe, require_passed
 
 STATES_KEPT_MAX: Final = 100
-"""The newest states that are kept, to describe a difference. Older ones leave only a hash."""
+"""The newest states that are kept, to describe a divergence. Older ones leave only a hash."""
 
-SHARING: Final = (
+SHARED_STATE_CAUSES: Final = (
     "state in a class attribute or a global variable, a result that is a part of the state, and a "
     "read that changes it"
 )
-"""The causes of a difference besides those of `determinism.CAUSES`."""
+"""The causes of a divergence besides those of `determinism.CAUSES`."""
 
 SNAPSHOT_INTERVAL: Final = 10
 """Entries between two snapshots of the reference. Servers only log it if a snapshot fails."""
@@ -64,22 +64,22 @@ class Reference:
         """Apply the new entries; fail the run if a server produced different results."""
         for index, result in enumerate(results, entries.first):
             if index > self.index:
-                with self._failing(f"State machine, at entry {index}"):
+                with self._fail_run_on_error(f"State machine, at entry {index}"):
                     self._apply(entries.slice(index, index + 1))
             if self.run.failure is None and not _are_equal(result, self._results[index]):
-                how = describe_results(self._commands[index], result, self._results[index])
-                self._differs(name, how)
+                description = describe_results(self._commands[index], result, self._results[index])
+                self._report_divergence(name, description)
 
     def compare_state(self, name: NodeId, machine: StateMachine, index: Index, when: str) -> None:
         """Fail the run if a server has another state at this index, or breaks the invariant."""
         if self.run.failure is not None:
             return
-        with self._failing(f"State machine of {name}, at entry {index}"):
+        with self._fail_run_on_error(f"State machine of {name}, at entry {index}"):
             state = _state_of(machine)
             if _hash(state) != self._hashes[index]:
                 expected = self._states.get(index, b"")
-                how = describe_difference(self._commands, index, state, expected)
-                self._differs(name, f"{when}{how}")
+                description = describe_divergence(self._commands, index, state, expected)
+                self._report_divergence(name, f"{when}{description}")
         self._check_invariant(machine)
 
     def _apply(self, entry: Entries) -> None:
@@ -116,17 +116,17 @@ class Reference:
 
     def _check_invariant(self, machine: StateMachine) -> None:
         if self._invariant is not None:
-            with self._failing("Invariant"):
-                require_passed(self._invariant, self._invariant(inside(machine)))
+            with self._fail_run_on_error("Invariant"):
+                require_passed(self._invariant, self._invariant(user_object(machine)))
 
-    def _differs(self, name: NodeId, how: str) -> None:
+    def _report_divergence(self, name: NodeId, description: str) -> None:
         self.run.fail(
-            f"State Machine Safety: {name} differs from a replay of the log {how}. Also look for "
-            f"{SHARING}"
+            f"State Machine Safety: {name} differs from a replay of the log {description}. Also "
+            f"look for {SHARED_STATE_CAUSES}"
         )
 
     @contextmanager
-    def _failing(self, title: str) -> Iterator[None]:
+    def _fail_run_on_error(self, title: str) -> Iterator[None]:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - whatever the user's code raises is a finding
@@ -160,7 +160,7 @@ def without_sessions(machine: StateMachine) -> StateMachine:
     return machine.machine if isinstance(machine, Sessions) else machine
 
 
-def inside(machine: StateMachine) -> Any:
+def user_object(machine: StateMachine) -> Any:
     """Return the user's own object: a state machine, or an object with commands."""
     machine = without_sessions(machine)
     return machine.state if isinstance(machine, Replicated) else machine

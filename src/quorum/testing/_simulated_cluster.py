@@ -17,8 +17,8 @@ from quorum._trio.observer import OBSERVER
 from quorum._trio.server import Server
 from quorum.errors import Stopped
 from quorum.storage._memory_storage import MemoryStorage
-from quorum.testing._cluster import LOOK_SECONDS, Cluster
-from quorum.testing._reference import ComparingObserver, Reference, inside, without_sessions
+from quorum.testing._cluster import POLL_SECONDS, Cluster
+from quorum.testing._reference import ComparingObserver, Reference, user_object, without_sessions
 from quorumkit._simulation.faults import describe_partition
 from quorumkit._simulation.run import Run, describe
 
@@ -33,7 +33,7 @@ class SimulatedCluster(Cluster[Any]):
     run: Run = field(kw_only=True)
     reference: Reference = field(kw_only=True)
     _observers: dict[NodeId, ComparingObserver] = field(factory=dict, init=False)
-    _guests: dict[trio.CancelScope, NodeId] = field(factory=dict, init=False)
+    _workload_hosts: dict[trio.CancelScope, NodeId] = field(factory=dict, init=False)
     """The workloads that run in the process of a server."""
 
     def __attrs_post_init__(self) -> None:
@@ -59,22 +59,22 @@ class SimulatedCluster(Cluster[Any]):
         """True if the servers run an object with commands."""
         return not any(isinstance(machine, StateMachine) for machine in self.machines.values())
 
-    def look(self, name: NodeId, question: Callable[[Any], Any]) -> Any:
+    def read_stale(self, name: NodeId, query: Callable[[Any], Any]) -> Any:
         """Call a function with the user's object at a server that has applied an entry."""
         machine = self._observers[name].machine
         assert machine is not None, "a read barrier has passed"
         own = without_sessions(machine)
-        return own.look(question) if isinstance(own, Replicated) else question(own)
+        return own.read_stale(query) if isinstance(own, Replicated) else query(own)
 
     @contextmanager
     def in_process_of(self, name: NodeId) -> Iterator[None]:
         """Cancel the block when this server crashes, and raise `Stopped` after it."""
         with trio.CancelScope() as scope:
-            self._guests[scope] = name
+            self._workload_hosts[scope] = name
             try:
                 yield
             finally:
-                del self._guests[scope]
+                del self._workload_hosts[scope]
         if scope.cancelled_caught:
             raise Stopped(f"{name} has crashed, and so has the workload in its process")
 
@@ -85,8 +85,8 @@ class SimulatedCluster(Cluster[Any]):
                 last = (await self.leader()).applied_index
                 if all(server.applied_index == last for server in self.servers.values()):
                     machines = (self._observers[name].machine for name in self.servers)
-                    return [inside(machine) for machine in machines if machine is not None]
-                await trio.sleep(LOOK_SECONDS)
+                    return [user_object(machine) for machine in machines if machine is not None]
+                await trio.sleep(POLL_SECONDS)
         raise AssertionError(
             f"the servers do not agree {RECOVERY_TIMEOUTS} election timeouts after the faults"
         )
@@ -100,7 +100,7 @@ class SimulatedCluster(Cluster[Any]):
     async def crash(self, name: NodeId) -> None:
         """See `Target`."""
         del self.servers[name]
-        for scope, host in self._guests.items():
+        for scope, host in self._workload_hosts.items():
             if host == name:
                 scope.cancel()
         await self.stop(name)

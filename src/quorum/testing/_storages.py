@@ -58,7 +58,7 @@ async def reopened(make: StorageFactory) -> Recovered:
         await storage.close()
 
 
-async def after(make: StorageFactory, *batches: Sequence[Persist]) -> Recovered:
+async def recovered_after(make: StorageFactory, *batches: Sequence[Persist]) -> Recovered:
     """Load, persist these batches, close; return what a restart finds."""
     storage = make()
     await storage.load()
@@ -100,7 +100,7 @@ async def keeps_a_server_id(make: StorageFactory) -> None:
     assert re.fullmatch("[0-9a-f]{16,32}", server_id), (
         f"the server ID is {server_id!r}: draw it with `new_server_id` when the storage is created"
     )
-    found = await after(make, [write(entries(1, 1))])
+    found = await recovered_after(make, [write(entries(1, 1))])
     assert found.server_id == server_id, "the server ID must be the same after a restart"
 
 
@@ -154,7 +154,9 @@ async def begins_empty(make: StorageFactory) -> None:
 async def keeps_term_vote_and_entries(make: StorageFactory) -> None:
     """A restart recovers the term, the vote and the entries of all batches, in order."""
     run = Entries(1, (1, 1, 2), (5, 6, 6), b"\x01\x02\x00", (b"", b'{"a":1}', bytes(3000)))
-    found = await after(make, [write(run, term=2, vote="b")], [write(entries(4, 3), term=3)])
+    found = await recovered_after(
+        make, [write(run, term=2, vote="b")], [write(entries(4, 3), term=3)]
+    )
     assert (found.term, found.vote) == (3, None)
     assert list(found.entries) == [*run, *entries(4, 3)]
 
@@ -162,26 +164,26 @@ async def keeps_term_vote_and_entries(make: StorageFactory) -> None:
 async def keeps_the_newest_hard_state_of_a_batch(make: StorageFactory) -> None:
     """Several writes in one batch are done in order; the last term and vote count."""
     batch = [write(entries(1, 1), vote="a"), write(term=2), write(entries(2, 2), term=2, vote="c")]
-    found = await after(make, batch)
+    found = await recovered_after(make, batch)
     assert (found.term, found.vote, found.entries) == (2, "c", entries(1, 1, 2))
 
 
 async def replaces_what_overlaps(make: StorageFactory) -> None:
     """Entries replace everything from their first index on, be it in one batch or in two."""
-    found = await after(
+    found = await recovered_after(
         make,
         [write(entries(1, 1, 1, 1, 1))],
         [write(entries(3, 2, 2), term=2), write(entries(4, 3), term=3)],
     )
     assert entries(1, 1, 1, 2, 3) == found.entries
-    found = await after(make, [write(entries(1, 4), term=4)])
+    found = await recovered_after(make, [write(entries(1, 4), term=4)])
     assert entries(1, 4) == found.entries
 
 
 async def replaces_back_and_forth(make: StorageFactory) -> None:
     """An index written in term 1, 2 and 3 holds term 3, whatever was acknowledged between."""
     batches = [[write(entries(1, term), term=term, ticket=term)] for term in (1, 2, 3)]
-    assert entries(1, 3) == (await after(make, *batches)).entries
+    assert entries(1, 3) == (await recovered_after(make, *batches)).entries
 
 
 async def refuses_a_gap(make: StorageFactory) -> None:
@@ -377,9 +379,9 @@ async def writes_at_once_or_not_at_all(make: StorageFactory) -> None:
     storage = make()
     await storage.load()
     for index in range(1, 6):
-        order = write(entries(index, 1))
-        if not storage.persist_nowait(order):
-            await storage.persist([order])
+        effect = write(entries(index, 1))
+        if not storage.persist_nowait(effect):
+            await storage.persist([effect])
     await storage.close()
     assert entries(1, 1, 1, 1, 1, 1) == (await reopened(make)).entries
 

@@ -28,7 +28,7 @@ from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 
 _REMOVED: Final = "was removed or renamed: declare that with `@former_fields`"
 
-_LOST: Final = {
+_REMOVAL_PROBLEMS: Final = {
     "field": _REMOVED,
     "required field": _REMOVED,
     "member": "has lost a member of its enum or union: keep it",
@@ -37,7 +37,7 @@ _LOST: Final = {
 }
 """The problem with each kind of `Difference` that only the old release has."""
 
-_GAINED: Final = {
+_ADDITION_PROBLEMS: Final = {
     "required field": "is new: give it a default that is the same each time",
 }
 """The problem with each kind of `Difference` that only the new release has."""
@@ -67,7 +67,7 @@ def check_upgrade(
         new: the class or function for the release to be deployed.
         commands: commands of the old release (see `quorum.lowlevel.encode`), applied in this order.
         backup: a backup of the running replicated object. If given, the migrations are also
-            rehearsed on a copy of its state.
+            tried in a dry run on a copy of its state.
 
     """
     before, after = _machine(old), _machine(new)
@@ -78,9 +78,9 @@ def check_upgrade(
         problems += dict.fromkeys(_unsafe_changes(older, newer))
     if not problems:
         try:
-            problems += _rehearse(old, new, commands)
+            problems += _dry_run(old, new, commands)
             if backup is not None:
-                _rehearse_on_backup(new, Path(backup))
+                _dry_run_on_backup(new, Path(backup))
         except Exception as error:
             raise MachineFailed(f"this upgrade is not safe: it fails with {error!r}") from error
     if problems:
@@ -88,10 +88,10 @@ def check_upgrade(
 
 
 def _machine(make: Callable[[], Any]) -> StateMachine:
-    made = make()
-    if hasattr(made, "apply") and hasattr(made, "restore"):
-        return opened(made)
-    sessions = with_sessions(made)
+    instance = make()
+    if hasattr(instance, "apply") and hasattr(instance, "restore"):
+        return opened(instance)
+    sessions = with_sessions(instance)
     return opened(sessions) if isinstance(sessions, OnDisk) else sessions.machine
 
 
@@ -125,9 +125,9 @@ def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> It
 
 
 def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: str) -> Iterator[str]:
-    for source, target, problems in ((old, new, _LOST), (new, old, _GAINED)):
+    for source, target, problems in ((old, new, _REMOVAL_PROBLEMS), (new, old, _ADDITION_PROBLEMS)):
         for found in Translator(source.schemas[key], target.schemas[key]).differences():
-            _, is_tag, name = found.place.rpartition(f".{TAG_PREFIX}")
+            _, is_tag, name = found.path.rpartition(f".{TAG_PREFIX}")
             if is_tag:
                 yield (
                     f"`{name}` in {what} has gained or lost a twin with equal fields in its union, "
@@ -135,14 +135,14 @@ def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: st
                     f"own"
                 )
             elif found.kind in problems:
-                place = f"`{found.place.removeprefix('.')}` in " if found.place else ""
-                yield f"{place}{what} {problems[found.kind]}"
+                path = f"`{found.path.removeprefix('.')}` in " if found.path else ""
+                yield f"{path}{what} {problems[found.kind]}"
 
 
 # Behaviour.
 
 
-def _rehearse(
+def _dry_run(
     old: Callable[[], Any], new: Callable[[], Any], commands: Sequence[bytes]
 ) -> Iterator[str]:
     """Run both releases at the version of the old one, and then upgrade the new one."""
@@ -154,13 +154,13 @@ def _rehearse(
         if (this := _object_of(machine)) and (older := _object_of(before)):
             activation = older.encode_library_version(with_schema=True)
             this.apply(Entries(1, (1,), (0,), b"\x00", (activation,)))
-    if not _are_alike(before, after, old, new):
+    if not _states_match(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return
     for index, command in enumerate(commands, 1):
         entries = Entries(index, (1,), (1000 * index,), b"\x00", (command,))
         results = [list(machine.apply(entries)) for machine in (before, after)]
-        if results[0] != results[1] or not _are_alike(before, after, old, new):
+        if results[0] != results[1] or not _states_match(before, after, old, new):
             yield (
                 f"{command[:100]!r} has another result or effect: keep the old one below version "
                 f"{version + 1} (see `Moment.version`)"
@@ -170,7 +170,7 @@ def _rehearse(
     _restored(new, after.version, snapshot_bytes(after))
 
 
-def _rehearse_on_backup(new: Callable[[], Any], backup: Path) -> None:
+def _dry_run_on_backup(new: Callable[[], Any], backup: Path) -> None:
     limits: dict[str, Any] = {"window_max": WINDOW_MAX, "result_bytes_max": RESULT_BYTES_MAX}
     machine = opened(with_sessions(new(), **limits))
     with open_backup(backup) as (mark, chunks):
@@ -178,27 +178,27 @@ def _rehearse_on_backup(new: Callable[[], Any], backup: Path) -> None:
         machine.restore_chunks(chunks)()
     if replicated := _object_of(machine):
         replicated.library_version = NEWEST_LIBRARY_VERSION  # a cluster switches before it migrates
-    if rehearsal := machine.rehearsal(machine.version):
-        rehearsal()
+    if dry_run := machine.rehearsal(machine.version):
+        dry_run()
 
 
-def _are_alike(
+def _states_match(
     before: StateMachine, after: StateMachine, old: Callable[[], Any], new: Callable[[], Any]
 ) -> bool:
     """Return whether both states survive the other release, and are equal for the old one."""
     version, ours = before.version, snapshot_bytes(before)
     if (newer := _object_of(after)) and newer.schema and newer.schema.drops_values:
         # The states differ by intention, but it must not matter when a server was upgraded.
-        return _compared(_restored(new, version, ours)) == _compared(after)
+        return _comparable_state(_restored(new, version, ours)) == _comparable_state(after)
     theirs = snapshot_bytes(after)  # first, because its error names a new field that was filled
-    if newer and _compared(after) != _compared(before):
+    if newer and _comparable_state(after) != _comparable_state(before):
         return False
     snapshots = theirs, snapshot_bytes(_restored(new, version, ours))
-    expected = _compared(_restored(old, version, ours))
-    return all(_compared(_restored(old, version, each)) == expected for each in snapshots)
+    expected = _comparable_state(_restored(old, version, ours))
+    return all(_comparable_state(_restored(old, version, each)) == expected for each in snapshots)
 
 
-def _compared(machine: StateMachine) -> bytes:
+def _comparable_state(machine: StateMachine) -> bytes:
     """Return the digest of an object, which is what its servers compare, or else the state."""
     replicated = _object_of(machine)
     return state_bytes(machine) if replicated is None else replicated.state_digest()

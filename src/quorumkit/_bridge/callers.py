@@ -118,14 +118,14 @@ async def _run(
             try:
                 result = Value(await function())
             except BaseException as error:  # noqa: BLE001 - raised where the caller waits
-                result = _for_caller(error)
+                result = _error_outcome(error)
     except BaseException:
         portal.refuse(interrupted(writes=writes), reply)
         raise
     reply(result)
 
 
-def _for_caller(error: BaseException) -> Error:
+def _error_outcome(error: BaseException) -> Error:
     """Return an error, even `SystemExit`, as the outcome for the caller.
 
     A cancellation or a `KeyboardInterrupt` is meant for the trio task itself, so it is raised.
@@ -166,10 +166,10 @@ class ContextTask(Generic[T]):
         self._portal = portal
         self._on_end = on_end
         """Called when the block has to end, before the context manager cleans up."""
-        self._leave = trio.Event()
-        self._left = trio.Event()
+        self._exit_requested = trio.Event()
+        self._exited = trio.Event()
         self._interrupted = False
-        self.problem: Exception | None = None
+        self.exit_error: Exception | None = None
         """The error with which the context manager exited.
 
         It takes precedence over the caller's.
@@ -182,37 +182,37 @@ class ContextTask(Generic[T]):
 
     async def exit(self) -> None:
         """Exit the context manager and raise its error, if any, even if it exited earlier."""
-        self._leave.set()
-        await self._left.wait()
-        if self.problem is not None:
-            raise self.problem
+        self._exit_requested.set()
+        await self._exited.wait()
+        if self.exit_error is not None:
+            raise self.exit_error
         if self._interrupted:
             raise interrupted(writes=True)
 
     async def _run(self, *, task_status: trio.TaskStatus[T]) -> None:
         entered = False
-        self._portal.open_blocks[self._leave] = self._left
+        self._portal.open_blocks[self._exit_requested] = self._exited
         try:
             async with self._manager as value:
                 entered = True
                 task_status.started(value)
                 try:
-                    await self._leave.wait()
+                    await self._exit_requested.wait()
                 finally:
                     self._on_end()
         except Exception as error:
             if not entered:
                 raise
-            self.problem = error
+            self.exit_error = error
         except BaseException:
             self._interrupted = True
             raise
         finally:
-            del self._portal.open_blocks[self._leave]
-            self._left.set()
+            del self._portal.open_blocks[self._exit_requested]
+            self._exited.set()
 
 
-def mark_use(value: object, *, is_used: bool) -> None:
+def set_lease_in_use(value: object, *, is_used: bool) -> None:
     """Tell a lease, such as a lock, whether a block outside the trio thread relies on it."""
     if isinstance(value, Leased):
         value.is_used_elsewhere = is_used
@@ -249,7 +249,7 @@ class NextItem(Generic[T]):
                 try:
                     self._fetched.append(Value(await anext(self._iterator)))
                 except BaseException as error:  # noqa: BLE001 - raised where the caller takes it
-                    self._fetched.append(_for_caller(error))
+                    self._fetched.append(_error_outcome(error))
 
     def take(self) -> Maybe[T] | None:
         """Return what was fetched, or `None`. Any thread may call this."""

@@ -24,7 +24,7 @@ from quorumkit._bridge.callers import (
     NextItem,
     Startable,
     Watching,
-    mark_use,
+    set_lease_in_use,
     wrap_manager,
 )
 from quorumkit._bridge.opening import OPEN
@@ -38,8 +38,8 @@ P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
-GATHER_CALLERS_MIN: Final = 8
-"""If so many callers resume at once, the trio thread is woken only when all of them have run.
+BATCH_CALLERS_MIN: Final = 8
+"""If this many callers resume at once, the trio thread is woken only after all have run.
 
 With a server's short switch interval, it would interrupt them, and send their next calls in many
 small batches.
@@ -57,11 +57,11 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     ) -> None:
         super().__init__(portal, make_error, managers)
         self.loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
-        self._submitted: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
+        self._submitted_calls: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
         self._is_posted = False
-        """True from the first of the `_submitted` calls until the trio thread takes them."""
-        self._is_gathering = False
-        """True while many callers resume; see `GATHER_CALLERS_MIN`."""
+        """True from the first of the `_submitted_calls` calls until the trio thread takes them."""
+        self._is_batching = False
+        """True while many callers resume; see `BATCH_CALLERS_MIN`."""
 
     async def wait(self, start: Start[T]) -> T:
         """Start a call, and return or raise its result."""
@@ -81,7 +81,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
         future: asyncio.Future[Maybe[T]] = self.loop.create_future()
-        self._submitted.append((call, future))
+        self._submitted_calls.append((call, future))
         if not self._is_posted:
             # Set the flag before posting, because the trio thread may take the calls and clear it
             # at once.
@@ -90,9 +90,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
                 self._post(self._start_submitted, self._refuse_submitted)
             except Exception:  # posting fails in a forked process
                 self._is_posted = False
-                self._submitted.clear()
+                self._submitted_calls.clear()
                 raise
-            if not self._is_gathering:
+            if not self._is_batching:
                 self.portal.flush()
         try:
             return self._unwrap(await future)
@@ -103,8 +103,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     def _take_submitted(self) -> Iterator[tuple[Startable[Any], asyncio.Future[Any]]]:
         self._is_posted = False
         with suppress(IndexError):  # after the end of the portal, two threads may empty it at once
-            while self._submitted:
-                yield self._submitted.popleft()
+            while self._submitted_calls:
+                yield self._submitted_calls.popleft()
 
     def _start_submitted(self, _reply: object) -> None:
         for call, future in self._take_submitted():
@@ -133,7 +133,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Maybe[T]] = loop.create_future()
-        self._post(start, partial(self._reply if loop is self.loop else _reply_singly, result))
+        self._post(start, partial(self._reply if loop is self.loop else _reply_unbatched, result))
         self.portal.flush()
         return result
 
@@ -146,23 +146,23 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         try:
             await asyncio.wait([result])
         finally:
-            await outlast(result)
+            await wait_shielded(result)
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:
         _call_soon(self.loop, self._set_results)
 
     def _set_results(self) -> None:
-        are_many = len(self._results) >= GATHER_CALLERS_MIN
+        are_many = len(self._results) >= BATCH_CALLERS_MIN
         for future, result in self._take_results():
             if not future.done():
                 future.set_result(result)
         if are_many:
-            self._is_gathering = True
-            self.loop.call_soon(self._end_gathering)  # this runs after the callers
+            self._is_batching = True
+            self.loop.call_soon(self._end_batching)  # this runs after the callers
 
-    def _end_gathering(self) -> None:
-        self._is_gathering = False
+    def _end_batching(self) -> None:
+        self._is_batching = False
         self.portal.flush()
 
 
@@ -178,7 +178,7 @@ class _FutureReply:
         self.callers.settle(self.future, result, writes=self.writes)
 
 
-def _reply_singly(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
+def _reply_unbatched(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
     _call_soon(future.get_loop(), partial(_set_result, future, result))
 
 
@@ -216,12 +216,12 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         self._was_entered = True
         body = asyncio.current_task()
         assert body is not None, "coroutines run in tasks"
-        self._body, self._cancelled_before = body, body.cancelling()
+        self._body_task, self._initial_cancel_count = body, body.cancelling()
         try:
             value = self._value = await self._callers.run(self._task.enter)
-            mark_use(value, is_used=True)
+            set_lease_in_use(value, is_used=True)
             if isinstance(value, Leased):
-                self._cancel_when_over(value)
+                self._cancel_on_expiry(value)
             if self._cancelled:
                 # This raises the pending cancellation, so the block does not begin.
                 await asyncio.sleep(0)
@@ -237,10 +237,10 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         traceback: TracebackType | None,
     ) -> bool:
         self._exiting = True
-        mark_use(self._value, is_used=False)
+        set_lease_in_use(self._value, is_used=False)
         if self._timer is not None:
             self._timer.cancel()
-        if self._cancelled and self._body.uncancel() == self._cancelled_before:
+        if self._cancelled and self._body_task.uncancel() == self._initial_cancel_count:
             # Only this object has cancelled the block, so the cancellation ends here.
             error = None if isinstance(error, asyncio.CancelledError) else error
         try:
@@ -248,23 +248,23 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         except Exception:
             if error is None:
                 raise
-        if self._task.problem is not None and isinstance(error, Exception):
-            raise self._task.problem from error
+        if self._task.exit_error is not None and isinstance(error, Exception):
+            raise self._task.exit_error from error
         return error is None
 
-    def _cancel_when_over(self, lease: Leased) -> None:
+    def _cancel_on_expiry(self, lease: Leased) -> None:
         if seconds := lease.seconds_left():
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(seconds, self._cancel_when_over, lease)
+            self._timer = loop.call_later(seconds, self._cancel_on_expiry, lease)
         else:
             self._cancel()
 
     def _cancel_soon(self) -> None:
-        _call_soon(self._body.get_loop(), self._cancel)
+        _call_soon(self._body_task.get_loop(), self._cancel)
 
     def _cancel(self) -> None:
         if not self._exiting and not self._cancelled:
-            self._cancelled = self._body.cancel()
+            self._cancelled = self._body_task.cancel()
 
 
 class AsyncOpening(AbstractAsyncContextManager[T]):
@@ -273,7 +273,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
     def __init__(self, make: Callable[[AsyncOpening[T]], AbstractAsyncContextManager[T]]) -> None:
         self._manager = make(self)
         self._closing = asyncio.Event()
-        self._holder: asyncio.Task[None] | None = None
+        self._owner_task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> T:
         value = await self._manager.__aenter__()
@@ -296,41 +296,41 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
                 opened.set_result(value)
                 await self._closing.wait()
 
-        holder = self._holder = asyncio.create_task(hold())
-        either: list[asyncio.Future[Any]] = [opened, holder]
+        owner_task = self._owner_task = asyncio.create_task(hold())
+        either: list[asyncio.Future[Any]] = [opened, owner_task]
         try:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
-            holder.cancel()
-            await outlast(holder)
+            owner_task.cancel()
+            await wait_shielded(owner_task)
             raise
         if not opened.done():
-            holder.result()
+            owner_task.result()
         return opened.result()
 
     async def close(self) -> None:
         """Stop what `open` started, and raise its error if it failed. Idempotent."""
-        if self._holder is None:
+        if self._owner_task is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
         # It was cancelled with its loop, as at the end of `asyncio.run`.
-        if self._holder.cancelled():
+        if self._owner_task.cancelled():
             return
         is_first = not self._closing.is_set()
         self._closing.set()
         try:
-            await asyncio.wait([self._holder])
+            await asyncio.wait([self._owner_task])
         # Wait even after a cancellation, as `async with` does, so that files and ports are free
         # afterwards.
         finally:
             # Do not wait in a task that the opening has started: the opening waits for that task,
             # so this would deadlock.
             if _OWNER.get() is not self:
-                await outlast(self._holder)
+                await wait_shielded(self._owner_task)
         if is_first:
-            self._holder.result()
+            self._owner_task.result()
 
 
-async def outlast(future: asyncio.Future[Any]) -> None:
+async def wait_shielded(future: asyncio.Future[Any]) -> None:
     """Wait until a future is done, even if this task is cancelled."""
     while not future.done():
         with suppress(asyncio.CancelledError):
@@ -382,17 +382,17 @@ def context(
 
     @asynccontextmanager
     async def enter(
-        callers: AsyncioCallers, manager: AbstractAsyncContextManager[T], itself: list[object]
+        callers: AsyncioCallers, manager: AbstractAsyncContextManager[T], owner: list[object]
     ) -> AsyncIterator[F]:
         async with callers.enter(manager) as inner:
-            yield facade(callers.opened_by(itself), inner)
+            yield facade(callers.opened_by(owner), inner)
 
     def call(
         self: Facade[AsyncioCallers, S], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractAsyncContextManager[F]:
-        itself: list[object] = []
-        manager = enter(self.callers, method(self.inner, *args, **kwargs), itself)
-        itself.append(manager)
+        owner: list[object] = []
+        manager = enter(self.callers, method(self.inner, *args, **kwargs), owner)
+        owner.append(manager)
         return manager
 
     return wrap_manager(call, method, AbstractAsyncContextManager, facade)
@@ -404,7 +404,7 @@ def open_facade(
     make_error: MakeError,
 ) -> AsyncOpening[F]:
     """Wrap a trio context manager for asyncio; the block gets a facade of its value."""
-    return AsyncOpening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
+    return AsyncOpening(lambda owner: _open_facade(manager, facade, make_error, [owner]))
 
 
 @asynccontextmanager
@@ -412,12 +412,12 @@ async def _open_facade(
     manager: AbstractAsyncContextManager[S],
     facade: Callable[[AsyncioCallers, S], F],
     make_error: MakeError,
-    itself: list[object],
+    owner: list[object],
 ) -> AsyncIterator[F]:
     with start_portal() as started:
         callers = AsyncioCallers(await asyncio.wrap_future(started), make_error)
         async with callers.enter(with_portal(manager)) as (portal, inner):
-            yield facade(AsyncioCallers(portal, make_error, itself), inner)
+            yield facade(AsyncioCallers(portal, make_error, owner), inner)
 
 
 def opener(
@@ -445,9 +445,9 @@ def opener_with_functions(
     """
 
     @asynccontextmanager
-    async def enter(args: Any, kwargs: Any, itself: object) -> AsyncIterator[F]:
+    async def enter(args: Any, kwargs: Any, owner: object) -> AsyncIterator[F]:
         manager = call_adapted(open, args, kwargs, convert, UserLoop().adapt)
-        async with _open_facade(manager, facade, make_error, [itself]) as value:
+        async with _open_facade(manager, facade, make_error, [owner]) as value:
             yield value
 
     def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:

@@ -28,7 +28,7 @@ from quorumkit._bridge.callers import (
     NextItem,
     Startable,
     Watching,
-    mark_use,
+    set_lease_in_use,
     wrap_manager,
 )
 from quorumkit._bridge.opening import Opening
@@ -44,7 +44,7 @@ P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
-SPARE_SLEEPERS_MAX = 1024
+SLEEPER_POOL_MAX = 1024
 """How many `Sleeper` objects are kept for reuse. New ones would keep the garbage collector busy."""
 
 
@@ -108,7 +108,7 @@ class ThreadCallers(Callers[Sleeper]):
     ) -> None:
         super().__init__(portal, make_error, managers)
         self._chain = WakeChain(portal)
-        self._spare: deque[Sleeper] = deque(maxlen=SPARE_SLEEPERS_MAX)
+        self._sleeper_pool: deque[Sleeper] = deque(maxlen=SLEEPER_POOL_MAX)
 
     def check_thread(self) -> None:
         """Raise `RuntimeError` if the current thread must not block."""
@@ -120,7 +120,7 @@ class ThreadCallers(Callers[Sleeper]):
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
         self.check_thread()
         try:
-            sleeper = self._spare.pop()
+            sleeper = self._sleeper_pool.pop()
         except IndexError:
             sleeper = Sleeper(self._reply)
         sleeper.is_awake = get_ident() == main_thread().ident
@@ -141,7 +141,7 @@ class ThreadCallers(Callers[Sleeper]):
         # its lock later.
         if was_woken:
             sleeper.result = None
-            self._spare.append(sleeper)
+            self._sleeper_pool.append(sleeper)
         return self._unwrap(result)
 
     def run(self, function: Callable[[], Awaitable[T]], *, writes: bool = True) -> T:
@@ -163,16 +163,16 @@ class ThreadCallers(Callers[Sleeper]):
         task = ContextTask(manager, self.portal)
         try:
             value = self.run(task.enter)
-            mark_use(value, is_used=True)
+            set_lease_in_use(value, is_used=True)
             try:
                 yield value
             finally:
-                mark_use(value, is_used=False)
+                set_lease_in_use(value, is_used=False)
         except BaseException as error:
             with suppress(Exception):
                 self._exit(task)
-            if task.problem is not None and isinstance(error, Exception):
-                raise task.problem from error
+            if task.exit_error is not None and isinstance(error, Exception):
+                raise task.exit_error from error
             raise
         self._exit(task)
 
@@ -242,17 +242,17 @@ def context(
 
     @contextmanager
     def enter(
-        callers: ThreadCallers, manager: AbstractAsyncContextManager[T], itself: list[object]
+        callers: ThreadCallers, manager: AbstractAsyncContextManager[T], owner: list[object]
     ) -> Iterator[F]:
         with callers.enter(manager) as inner:
-            yield facade(callers.opened_by(itself), inner)
+            yield facade(callers.opened_by(owner), inner)
 
     def call(
         self: Facade[ThreadCallers, S], /, *args: P.args, **kwargs: P.kwargs
     ) -> AbstractContextManager[F]:
-        itself: list[object] = []
-        manager = enter(self.callers, method(self.inner, *args, **kwargs), itself)
-        itself.append(manager)
+        owner: list[object] = []
+        manager = enter(self.callers, method(self.inner, *args, **kwargs), owner)
+        owner.append(manager)
         return manager
 
     return wrap_manager(call, method, AbstractContextManager, facade)
@@ -264,7 +264,7 @@ def open_facade(
     make_error: MakeError,
 ) -> Opening[F]:
     """Wrap a trio context manager for threads; the block gets a facade of its value."""
-    return Opening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
+    return Opening(lambda owner: _open_facade(manager, facade, make_error, [owner]))
 
 
 @contextmanager
@@ -272,13 +272,13 @@ def _open_facade(
     manager: AbstractAsyncContextManager[S],
     facade: Callable[[ThreadCallers, S], F],
     make_error: MakeError,
-    itself: list[object],
+    owner: list[object],
 ) -> Iterator[F]:
     with (
         open_portal() as thread,
         ThreadCallers(thread, make_error).enter(with_portal(manager)) as (portal, inner),
     ):
-        yield facade(ThreadCallers(portal, make_error, itself), inner)
+        yield facade(ThreadCallers(portal, make_error, owner), inner)
 
 
 def opener(

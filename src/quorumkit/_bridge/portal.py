@@ -38,9 +38,9 @@ PROBE_SECONDS: Final = 0.05
 """If a cached worker thread of trio has not begun a job after this time, it counts as lost."""
 
 FORK_SECONDS_MAX: Final = 2.0
-"""A fork waits so long for the trio thread to pause, and that thread so long for the fork."""
+"""How long a fork waits for the trio thread to pause, and that thread waits for the fork."""
 
-_FIRST_PROCESS: Final = os.getpid()
+_INITIAL_PID: Final = os.getpid()
 
 
 class Cancellable(Protocol):
@@ -60,8 +60,8 @@ class Ended(InterruptedRequest):
 
 def not_started() -> Ended:
     """Return the error of a call that came too late."""
-    why = "its context manager has ended, or the event loop that opened it: open another one"
-    return Ended(why, in_doubt=False)
+    reason = "its context manager has ended, or the event loop that opened it: open another one"
+    return Ended(reason, in_doubt=False)
 
 
 def interrupted(*, writes: bool) -> Ended:
@@ -77,11 +77,11 @@ class Portal:
 
     def __init__(self) -> None:
         self._ending = self._ended = False
-        self._problem: Exception | None = None
+        self._exit_error: Exception | None = None
         """The error that ended the loop, if any; known once `_ended` is set."""
-        self._refused: deque[tuple[Ended, Reply[Any]]] = deque()
-        """Calls that fail as soon as `_problem` is known."""
-        self._process = os.getpid()
+        self._refused_calls: deque[tuple[Ended, Reply[Any]]] = deque()
+        """Calls that fail as soon as `_exit_error` is known."""
+        self._pid = os.getpid()
         self.thread: int = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
@@ -101,7 +101,7 @@ class Portal:
     @property
     def is_inherited(self) -> bool:
         """True if this is a forked process, and the loop runs in its parent."""
-        return self._process != os.getpid()
+        return self._pid != os.getpid()
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
         """Queue a call until `flush`. `reply` always receives its result or error."""
@@ -144,30 +144,30 @@ class Portal:
 
     def refuse(self, error: Ended, reply: Reply[Any]) -> None:
         """Fail a call, deferring until `close` supplies the reason for the shutdown."""
-        self._refused.append((error, reply))
+        self._refused_calls.append((error, reply))
         if self._ended:
-            self.close(self._problem)
+            self.close(self._exit_error)
 
     def close(self, problem: Exception | None) -> None:
         """Fail the refused calls, citing `problem` as the cause if there is one."""
-        self._ended, self._problem = True, self._problem or problem
-        while self._refused:
+        self._ended, self._exit_error = True, self._exit_error or problem
+        while self._refused_calls:
             try:
-                error, reply = self._refused.popleft()
+                error, reply = self._refused_calls.popleft()
             except IndexError:  # another thread empties the queue, too
                 return
-            if self._problem is not None:
-                text = f"{error.reason}. The cause: {self._problem!r}"
+            if self._exit_error is not None:
+                text = f"{error.reason}. The cause: {self._exit_error!r}"
                 error = Ended(text, in_doubt=error.in_doubt)
             reply(Error(error))
 
     async def exit_blocks(self) -> None:
         """Exit all context managers that other threads left open, then shut down."""
         blocks = dict(self.open_blocks)
-        for leave in blocks:
-            leave.set()
-        for left in blocks.values():
-            await left.wait()
+        for exit_requested in blocks:
+            exit_requested.set()
+        for exited in blocks.values():
+            await exited.wait()
         self.end()
 
     def _start_calls(self) -> None:
@@ -216,7 +216,7 @@ class TrioThread:
         self._started: Future[Portal] | None = None
         self._thread: Thread | None = None
         self._portal: Portal | None = None
-        self._users = 0
+        self._reference_count = 0
         self._forks: dict[int, Event] = {}
         """For each thread that is forking, the event at which the trio thread goes on."""
         atexit.register(self._exit_blocks)
@@ -230,9 +230,9 @@ class TrioThread:
         process = os.getpid()
         with self._lock:
             if self._started is None or _has_ended(self._started):
-                self._started, self._users = self._start(), 0
+                self._started, self._reference_count = self._start(), 0
             started = self._started
-            self._users += 1
+            self._reference_count += 1
         try:
             yield started
         finally:
@@ -244,8 +244,8 @@ class TrioThread:
     def _release(self, started: Future[Portal]) -> None:
         with self._lock:
             if started is self._started:
-                self._users -= 1
-                if self._users == 0:
+                self._reference_count -= 1
+                if self._reference_count == 0:
                     self._started = None
                     started.add_done_callback(_end_if_running)
 
@@ -261,7 +261,7 @@ class TrioThread:
 
         def run() -> None:
             try:
-                if os.getpid() != _FIRST_PROCESS:
+                if os.getpid() != _INITIAL_PID:
                     _discard_lost_threads()
                 trio.run(main)
             except BaseException as error:

@@ -15,7 +15,7 @@ class Handshakes:
     """The unfinished handshakes at one port.
 
     If a full port refused new connections, an unauthenticated peer could block it just by keeping
-    connections open. So the oldest handshake of the host that has the most makes room.
+    connections open. So the oldest handshake of the host that has the most is evicted.
     """
 
     def __init__(self, count_max: int | None = None) -> None:
@@ -27,17 +27,17 @@ class Handshakes:
 
     @contextmanager
     def limited(self, host: str, seconds: float) -> Iterator[None]:
-        """Run a handshake. Raise `trio.TooSlowError` if it times out or has to make room."""
+        """Run a handshake. Raise `trio.TooSlowError` if it times out or is evicted."""
         with trio.fail_after(seconds) as scope:
             self._by_host.setdefault(host, []).append(scope)
             if len(self) > self._count_max:
-                self._make_room()
+                self._evict_oldest()
             try:
                 yield
             finally:
                 self._forget(host, scope)
 
-    def _make_room(self) -> None:
+    def _evict_oldest(self) -> None:
         busiest = max(self._by_host, key=lambda host: len(self._by_host[host]))
         oldest = self._by_host[busiest][0]
         oldest.cancel()

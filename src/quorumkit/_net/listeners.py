@@ -46,8 +46,8 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
 
 def _warn_if_loopback(host: str, bound: list[str]) -> None:
     """Warn if a host name resolves only to loopback, as a machine's own name does on Debian."""
-    is_meant = is_ip_address(host) or is_localhost(host)
-    if not is_meant and all(ip_address(one).is_loopback for one in bound):
+    is_intentional = is_ip_address(host) or is_localhost(host)
+    if not is_intentional and all(ip_address(one).is_loopback for one in bound):
         log.warning(
             "the name %s means the loopback address %s on this machine, so no other machine can "
             "connect: to change that, listen on an IP address instead of the name",

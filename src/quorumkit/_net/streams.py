@@ -84,7 +84,7 @@ class TlsStream(trio.abc.Stream):
         await self.raw.send_all(encrypt_for(self, data))
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Wait until the socket has room."""
+        """Wait until the socket is writable."""
         await self.raw.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:

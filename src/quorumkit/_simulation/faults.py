@@ -44,7 +44,7 @@ class Target(Protocol):
         ...
 
 
-async def disturb(
+async def inject_faults(
     run: Run, target: Target, names: Sequence[str], *, seconds: float, interval: float
 ) -> None:
     """Inject a fault about every `interval`, for this many seconds; then repair all of them."""

@@ -64,12 +64,12 @@ class Run:
     """True if `finish` had to cancel all workloads."""
     scope: trio.CancelScope = field(factory=trio.CancelScope)
     """Contains the whole run; a failure cancels it."""
-    _repeating: int = field(default=0, init=False)
+    _repeating_tasks: int = field(default=0, init=False)
     """The number of tasks in `repeat`."""
-    _working: dict[trio.lowlevel.Task, trio.CancelScope] = field(factory=dict, init=False)
+    _workload_scopes: dict[trio.lowlevel.Task, trio.CancelScope] = field(factory=dict, init=False)
     """The tasks that are in a workload."""
     _is_ending: bool = field(default=False, init=False)
-    _cancelled_as: str = field(default="unfinished", init=False)
+    _cancel_outcome: str = field(default="unfinished", init=False)
     _outer_error: BaseException | None = field(factory=sys.exception, init=False)
     """The error that the caller of `simulate` is handling: it is the context of all others."""
 
@@ -89,13 +89,13 @@ class Run:
 
     async def repeat(self, work: Callable[[], Awaitable[object]], *, pause: float) -> None:
         """Repeat a workload until `finish`, with pauses of about this many seconds."""
-        self._repeating += 1
+        self._repeating_tasks += 1
         try:
             while not self._is_ending:
                 await self.attempt(work)
                 await trio.sleep(pause * self.random.uniform(0.1, 2.0))
         finally:
-            self._repeating -= 1
+            self._repeating_tasks -= 1
 
     async def attempt(self, work: Callable[[], Awaitable[object]]) -> str:
         """Run a workload once; count and return "completed", "interrupted" or "unfinished".
@@ -105,16 +105,20 @@ class Run:
         """
         task, end = trio.lowlevel.current_task(), "interrupted"
         try:
-            with trio.CancelScope() as self._working[task]:
+            with trio.CancelScope() as self._workload_scopes[task]:
                 await self.call(work)
-            end = self._cancelled_as if self._working[task].cancelled_caught else "completed"
+            end = (
+                self._cancel_outcome
+                if self._workload_scopes[task].cancelled_caught
+                else "completed"
+            )
         except* self.expected as errors:
             self.interruption = first_error(errors)
         except* Exception as errors:  # noqa: BLE001 - whatever a workload raises is a finding
             error = first_error(errors)
             self.fail(f"Workload: {describe(error)}", error)
         finally:
-            del self._working[task]
+            del self._workload_scopes[task]
             self.counts[end] += 1
         return end
 
@@ -124,7 +128,7 @@ class Run:
         A fault may interrupt a `finally` or an `except`, and Python does not tell which it was.
         """
         try:
-            await _started(work)
+            await _start_workload(work)
         except BaseException as errors:
             error = first_error(errors)
             failed = _first_assertion(errors, ignored=self._outer_error)
@@ -138,22 +142,22 @@ class Run:
 
     async def complete_all(self) -> None:
         """Cancel the workloads, and count them as completed: these are meant to run forever."""
-        self._cancelled_as = "completed"
+        self._cancel_outcome = "completed"
         await self._cancel_all()
 
-    async def finish(self, *, patience: float) -> None:
+    async def finish(self, *, grace_seconds: float) -> None:
         """Start no more workloads, and cancel any still running after this many seconds."""
-        self._is_ending, repeating = True, self._repeating
-        with trio.move_on_after(patience):
-            while self._working:  # noqa: ASYNC110 - in virtual time
-                await trio.sleep(patience / 100)
-        self.is_stuck = 0 < repeating <= len(self._working)
-        for task in self._working:
-            self.waiting_at = place_of(task.iter_await_frames())
+        self._is_ending, repeating = True, self._repeating_tasks
+        with trio.move_on_after(grace_seconds):
+            while self._workload_scopes:  # noqa: ASYNC110 - in virtual time
+                await trio.sleep(grace_seconds / 100)
+        self.is_stuck = 0 < repeating <= len(self._workload_scopes)
+        for task in self._workload_scopes:
+            self.waiting_at = user_code_location(task.iter_await_frames())
         await self._cancel_all()
 
     async def _cancel_all(self) -> None:
-        for scope in self._working.values():
+        for scope in self._workload_scopes.values():
             scope.cancel()
         await trio.testing.wait_all_tasks_blocked()
 
@@ -173,7 +177,7 @@ def _first_assertion(error: BaseException, ignored: BaseException | None) -> Ass
     return None
 
 
-def _started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
+def _start_workload(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
     """Call a workload; raise `TypeError` if it is not async."""
     result = work()
     if not inspect.isawaitable(result):
@@ -181,7 +185,7 @@ def _started(work: Callable[[], Awaitable[object]]) -> Awaitable[object]:
     return result
 
 
-async def objection(check: Callable[..., object], *subjects: object) -> Exception | None:
+async def run_check(check: Callable[..., object], *subjects: object) -> Exception | None:
     """Call a user's check, which may be async; return its error, or None if it passes."""
     try:
         with trio.move_on_after(CHECK_SECONDS_MAX):
@@ -210,15 +214,18 @@ def require_passed(check: Callable[..., object], result: object) -> None:
 
 def describe(error: BaseException) -> str:
     """Return the type and the text of an error, and the line of the user's code that raised it."""
-    kind, place = type(error).__name__, place_of(traceback.walk_tb(error.__traceback__))
-    said = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
-    text = f"{kind}{place and ' '}{place}{said and ': '}{said}"
+    kind, location = (
+        type(error).__name__,
+        user_code_location(traceback.walk_tb(error.__traceback__)),
+    )
+    message = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
+    text = f"{kind}{location and ' '}{location}{message and ': '}{message}"
     if "event loop" in str(error):
         return f"{text}: a workload runs on trio, not on asyncio"
     return text
 
 
-def place_of(frames: Iterable[tuple[FrameType, int]]) -> str:
+def user_code_location(frames: Iterable[tuple[FrameType, int]]) -> str:
     """Describe the innermost of these frames that has the user's code; "" if there is none."""
     for frame, line in reversed(list(frames)):
         if frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARIES:

@@ -17,33 +17,33 @@ from trio._core import _run
 @contextmanager
 def seeded(seed: int) -> Iterator[None]:
     """Make trio schedule the tasks of this block in the same order in each run with this seed."""
-    state, sorts = _run._r.getstate(), _run._ALLOW_DETERMINISTIC_SCHEDULING  # noqa: SLF001
+    state, was_deterministic = _run._r.getstate(), _run._ALLOW_DETERMINISTIC_SCHEDULING  # noqa: SLF001
     setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)  # noqa: B010 - it is final
     _run._r.seed(seed)  # noqa: SLF001
     try:
         yield
     finally:
-        setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", sorts)  # noqa: B010
+        setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", was_deterministic)  # noqa: B010
         _run._r.setstate(state)  # noqa: SLF001
 
 
 @contextmanager
 def without_threads() -> Iterator[None]:
     """Call the functions directly that would run in threads; a virtual clock waits for none."""
-    stand_ins: tuple[tuple[object, str, Callable[..., Any]], ...] = (
-        (trio.to_thread, "run_sync", _in_place),
-        (trio.from_thread, "run", _at_once),
+    replacements: tuple[tuple[object, str, Callable[..., Any]], ...] = (
+        (trio.to_thread, "run_sync", _run_inline),
+        (trio.from_thread, "run", _run_without_waiting),
         (trio.from_thread, "run_sync", lambda call, *arguments, **_options: call(*arguments)),
         (trio.from_thread, "check_cancelled", lambda: None),
     )
     with ExitStack() as stack:
-        for module, name, stand_in in stand_ins:
+        for module, name, replacement in replacements:
             stack.callback(setattr, module, name, getattr(module, name))
-            setattr(module, name, stand_in)
+            setattr(module, name, replacement)
         yield
 
 
-def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+def _run_inline(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
     """Call a function directly instead of in a thread."""
 
     async def do() -> Any:
@@ -53,7 +53,7 @@ def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any
     return do()
 
 
-def _at_once(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+def _run_without_waiting(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
     """Run a thread's call into the loop directly; it must not wait."""
     try:
         call(*arguments).send(None)

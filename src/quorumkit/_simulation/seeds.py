@@ -22,7 +22,7 @@ import trio
 from trio.testing import MockClock
 
 from quorumkit._errors import first_error
-from quorumkit._simulation.run import Failure, Run, describe, place_of
+from quorumkit._simulation.run import Failure, Run, describe, user_code_location
 from quorumkit._simulation.scheduling import seeded, without_threads
 from quorumkit._system import require_real_threads
 
@@ -32,7 +32,7 @@ SEED: Final = "SIMULATE_SEED"
 SHOWN_FAULTS_MAX: Final = 20
 """The number of recent faults that an error message lists."""
 
-STEPS_AT_ONCE_MAX: Final = 200_000
+LIVELOCK_STEPS_MAX: Final = 200_000
 """Steps of tasks without any virtual time between them, after which a run fails."""
 
 CALLER: Final = 3
@@ -58,21 +58,25 @@ def run_seeds(
     expected = (*expected, trio.TooSlowError)
     total: Counter[str] = Counter()
     stuck = 0
-    with _skipping_real_sleep() as sleeps, _quiet():
-        for seed in _chosen(seeds):
-            run = _play(play, seed, expected)
+    with _skipping_real_sleep() as sleeps, _suppress_warnings():
+        for seed in _selected_seeds(seeds):
+            run = _run_seed(play, seed, expected)
             if run.failure is not None:
-                again = run if SEED in os.environ else _play(play, seed, expected)
-                raise SimulationFailed(_report(run, run.failure, again)) from run.failure.cause
+                rerun = run if SEED in os.environ else _run_seed(play, seed, expected)
+                raise SimulationFailed(
+                    _failure_report(run, run.failure, rerun)
+                ) from run.failure.cause
             total.update(run.counts, runs=1)
             stuck += run.is_stuck
     if not total["runs"]:
         raise ValueError("`seeds` is empty, so nothing was tested: give at least one")
     if not total["completed"]:
-        raise SimulationFailed(_nothing_tested(run))
+        raise SimulationFailed(_describe_empty_run(run))
     if 2 * stuck > total["runs"]:
         text = f"in {stuck} of {total['runs']} runs all workloads came to wait for ever"
-        warnings.warn(f"{text}, so little was tested{_waiting(run)}", stacklevel=CALLER)
+        warnings.warn(
+            f"{text}, so little was tested{_describe_blocked_workload(run)}", stacklevel=CALLER
+        )
     if sleeps:
         text = f"`time.sleep` {sleeps[0]} was skipped, because no virtual time passes in it"
         warnings.warn(f"{text}: use `await trio.sleep`", stacklevel=CALLER)
@@ -88,7 +92,7 @@ def require_valid(*, seconds: float, **counts: int) -> None:
             raise ValueError(f"{name} is {count}, must be at least 1")
 
 
-def _chosen(seeds: Iterable[int]) -> Iterable[int]:
+def _selected_seeds(seeds: Iterable[int]) -> Iterable[int]:
     if (text := os.environ.get(SEED)) is None:
         return seeds
     try:
@@ -97,7 +101,7 @@ def _chosen(seeds: Iterable[int]) -> Iterable[int]:
         raise ValueError(f"the environment has {SEED}={text}, must be a whole number") from None
 
 
-def _play(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
+def _run_seed(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
     run, clock = Run(seed, expected, Random(seed)), MockClock(autojump_threshold=0)
 
     async def main() -> None:
@@ -106,7 +110,7 @@ def _play(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
 
     try:
         with seeded(seed), without_threads():
-            trio.run(main, clock=clock, instruments=[_Standstill(run)])
+            trio.run(main, clock=clock, instruments=[_LivelockDetector(run)])
     except BaseException as errors:  # noqa: BLE001 - `pytest.fail` raises no `Exception`
         error = first_error(errors)
         if isinstance(error, KeyboardInterrupt | SystemExit):
@@ -116,7 +120,7 @@ def _play(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
     return run
 
 
-def _report(run: Run, failure: Failure, again: Run) -> str:
+def _failure_report(run: Run, failure: Failure, rerun: Run) -> str:
     """Return the error message: the failure, the recent faults, and how to repeat the run."""
     test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
     command = ["python", "-m", "pytest", test] if test else ["python", *sys.orig_argv[1:]]
@@ -127,7 +131,7 @@ def _report(run: Run, failure: Failure, again: Run) -> str:
         *(f"  {line}" for line in run.faults[-SHOWN_FAULTS_MAX:]),
         f"  repeat it: {SEED}={run.seed} {shlex.join(command)}",
     ]
-    if again.failure is None or (again.failure.time, again.counts) != (failure.time, run.counts):
+    if rerun.failure is None or (rerun.failure.time, rerun.counts) != (failure.time, run.counts):
         lines.append(
             "  the repetition was different: your code uses a clock, a thread, random numbers of "
             "its own, the order of a set, or state that outlives a run"
@@ -135,23 +139,23 @@ def _report(run: Run, failure: Failure, again: Run) -> str:
     return "\n".join(lines)
 
 
-def _nothing_tested(last: Run) -> str:
+def _describe_empty_run(last: Run) -> str:
     text = "no workload was completed, so nothing was tested"
     if last.waiting_at:
         return (
-            f"{text}{_waiting(last)}. A workload must return after one round of its work; if that "
-            f"takes long, pass more `seconds`"
+            f"{text}{_describe_blocked_workload(last)}. A workload must return after one round of "
+            "its work; if that takes long, pass more `seconds`"
         )
     return (
         f"{text}; the last error was {describe(last.interruption)}" if last.interruption else text
     )
 
 
-def _waiting(run: Run) -> str:
+def _describe_blocked_workload(run: Run) -> str:
     return f"; at the end one was waiting {run.waiting_at}" if run.waiting_at else ""
 
 
-class _Standstill(trio.abc.Instrument):
+class _LivelockDetector(trio.abc.Instrument):
     """Fails a run whose tasks never wait, because virtual time passes only while all of them do."""
 
     def __init__(self, run: Run) -> None:
@@ -164,13 +168,13 @@ class _Standstill(trio.abc.Instrument):
         if (now := trio.current_time()) != self._now:
             self._now, self._steps = now, 0
         self._steps += 1
-        if self._steps < STEPS_AT_ONCE_MAX:
+        if self._steps < LIVELOCK_STEPS_MAX:
             return
-        place = place_of(task.iter_await_frames())
-        if not place and self._steps < 2 * STEPS_AT_ONCE_MAX:  # look for a task of the user
+        location = user_code_location(task.iter_await_frames())
+        if not location and self._steps < 2 * LIVELOCK_STEPS_MAX:  # look for a task of the user
             return
         self._steps = 0
-        loop = f"a loop {place or 'in a task'} never waits, so virtual time stands still"
+        loop = f"a loop {location or 'in a task'} never waits, so virtual time stands still"
         if self._run.scope.cancel_called and not self._is_reported:
             self._is_reported = True
             text = "simulate cannot end, because %s, even after it was cancelled: %s"
@@ -182,24 +186,26 @@ class _Standstill(trio.abc.Instrument):
 @contextmanager
 def _skipping_real_sleep() -> Iterator[list[str]]:
     """Let `time.sleep` return at once in this thread; yield a list for its first caller."""
-    places: list[str] = []
+    locations: list[str] = []
     real, thread = time.sleep, get_ident()
 
     def sleep(seconds: float) -> None:
         if get_ident() != thread:
             real(seconds)
-        elif not places:
-            places.append(place_of(reversed(list(traceback.walk_stack(inspect.currentframe())))))
+        elif not locations:
+            locations.append(
+                user_code_location(reversed(list(traceback.walk_stack(inspect.currentframe()))))
+            )
 
     setattr(time, "sleep", sleep)  # noqa: B010 - of another type than Python's
     try:
-        yield places
+        yield locations
     finally:
         time.sleep = real
 
 
 @contextmanager
-def _quiet() -> Iterator[None]:
+def _suppress_warnings() -> Iterator[None]:
     """Suppress the warnings that the injected faults cause, unless one seed is repeated."""
     with ExitStack() as stack:
         for name in () if SEED in os.environ else ("quorum", "rumor", "catalog"):

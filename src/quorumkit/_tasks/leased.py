@@ -31,21 +31,21 @@ class Leased:
         """
         is_in_trio = trio.lowlevel.in_trio_run()  # a unit test may make a token anywhere
         self._now = trio.lowlevel.current_clock().current_time if is_in_trio else monotonic
-        self._process = os.getpid()
-        self._is_over = False
+        self._pid = os.getpid()
+        self._has_expired = False
         self._ended = threading.Event()
         """Wakes the threads in `wait_until_over`."""
 
     def seconds_left(self) -> float:
         """Return the seconds until the deadline, or 0 if the lease has expired."""
         seconds = self.deadline - self._now()
-        if seconds <= 0 or os.getpid() != self._process:
-            self._is_over = True
-        return 0.0 if self._is_over else seconds
+        if seconds <= 0 or os.getpid() != self._pid:
+            self._has_expired = True
+        return 0.0 if self._has_expired else seconds
 
     def end(self) -> None:
         """Expire the lease before its deadline."""
-        self._is_over = True
+        self._has_expired = True
         self._ended.set()
 
     def wait_until_over(self, seconds: float) -> None:
@@ -72,8 +72,8 @@ class LeaseHolder:
     _retry_on: tuple[type[Exception], ...]
     problem: str = field(default="", init=False)
     """Why the current renewal has not succeeded; empty until it begins."""
-    _renewing: trio.CancelScope = field(factory=trio.CancelScope, init=False)
-    _guarded: trio.CancelScope | None = field(default=None, init=False)
+    _renewal_scope: trio.CancelScope = field(factory=trio.CancelScope, init=False)
+    _guarded_scope: trio.CancelScope | None = field(default=None, init=False)
     lease: Leased = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -85,31 +85,31 @@ class LeaseHolder:
         From now on, expiry is final. Without a guard, a late renewal revives the lease.
         """
         lease.deadline = self.lease.deadline
-        self.lease, self._guarded = lease, trio.CancelScope(deadline=lease.deadline)
-        return self._guarded
+        self.lease, self._guarded_scope = lease, trio.CancelScope(deadline=lease.deadline)
+        return self._guarded_scope
 
     def lose(self) -> None:
         """End the lease, and cancel `run` and the guarded scope."""
         self.lease.end()
-        self._renewing.cancel()
-        if self._guarded is not None:
-            self._guarded.cancel()
+        self._renewal_scope.cancel()
+        if self._guarded_scope is not None:
+            self._guarded_scope.cancel()
 
     def seconds_paused(self, now: float) -> float:
         """Return how long this process itself has delayed the current renewal."""
-        return min(now, self._began) - self._due
+        return min(now, self._renewal_started_at) - self._renewal_due_at
 
     async def run(self, scope: trio.CancelScope | None = None) -> None:
         """Renew until the servers end the lease, or `scope` is cancelled (default: by `lose`)."""
-        with scope or self._renewing:
+        with scope or self._renewal_scope:
             while True:
-                await trio.sleep_until(self._due)
+                await trio.sleep_until(self._renewal_due_at)
                 if not await self.renew():
                     return
 
     async def renew(self) -> bool:
         """Renew once, retrying through an outage. Return False if the lease is lost."""
-        self._began, self.problem = trio.current_time(), "no leader has answered"
+        self._renewal_started_at, self.problem = trio.current_time(), "no leader has answered"
         while True:
             sent = trio.current_time()
             try:
@@ -122,12 +122,15 @@ class LeaseHolder:
                 return is_held
 
     def _extend(self, sent: float) -> None:
-        if self._guarded is None:
+        if self._guarded_scope is None:
             self.lease = Leased(sent + self._trusted_for)
         elif self.lease.seconds_left():
-            self.lease.deadline = self._guarded.deadline = sent + self._trusted_for
+            self.lease.deadline = self._guarded_scope.deadline = sent + self._trusted_for
         else:
             self.lose()
         self.sent, self.problem = sent, ""
         # A slow response must not count as a pause of this process.
-        self._due, self._began = max(sent + self._period, trio.current_time()), inf
+        self._renewal_due_at, self._renewal_started_at = (
+            max(sent + self._period, trio.current_time()),
+            inf,
+        )

@@ -20,16 +20,16 @@ class Outage:
     """
 
     def __init__(self, patience: float = 0.0) -> None:
-        self._patience = patience
-        self._began: float | None = None
+        self._grace_seconds = patience
+        self._started_at: float | None = None
         self._logged_at = 0.0
         self._reasons: set[str] = set()
 
     def failed(self, reason: str, now: float) -> bool:
         """Record a failure and return whether to log it."""
-        if self._began is None:
-            self._began = now
-        if now - self._began < self._patience:
+        if self._started_at is None:
+            self._started_at = now
+        if now - self._started_at < self._grace_seconds:
             return False
         if now - self._logged_at >= REMINDER_SECONDS:
             self._reasons.clear()
@@ -42,6 +42,6 @@ class Outage:
     def ended(self) -> bool:
         """Record a success. Return whether to log the recovery, because a failure was logged."""
         was_logged = bool(self._reasons)
-        self._began = None
+        self._started_at = None
         self._reasons.clear()
         return was_logged

@@ -18,9 +18,9 @@ from typing import Any, Protocol, TypeAlias
 import trio
 from attrs import frozen
 
-from quorumkit._durable_files import fixed_path
+from quorumkit._durable_files import absolute_path
 from quorumkit._net.streams import Encryption, TlsStream
-from quorumkit._tls.secret import HOW_TO_GIVE
+from quorumkit._tls.secret import SECRET_OPTIONS
 from quorumkit._tls.tls_contexts import PrivateContext, SecretContext
 
 FilePath: TypeAlias = str | PathLike[str]
@@ -37,15 +37,15 @@ FIRST_UTC_YEAR = "50"
 DAY_SECONDS = 86_400.0
 WARNING_SECONDS = 30 * DAY_SECONDS
 """The warnings begin this long before a certificate expires."""
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 EXPIRY_METRIC = "certificate_expiry_seconds"
 EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
 
-OTHER_SECRET = f"it has another secret: give both ends the same one ({HOW_TO_GIVE})"
-SECRET_HINT = f"check that both ends have the same secret ({HOW_TO_GIVE})"
+OTHER_SECRET = f"it has another secret: give both ends the same one ({SECRET_OPTIONS})"
+SECRET_HINT = f"check that both ends have the same secret ({SECRET_OPTIONS})"
 NO_REPLY = (
     "it closed the connection without a reply, as a proxy does while its server is down; if the "
     "server is running, see its log"
@@ -110,27 +110,27 @@ class Certificates:
         oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
         on_error: Callable[[Exception], object] = lambda _: None,
     ) -> None:
-        self._certificate, self._key = fixed_path(certificate), fixed_path(key)
-        self._authority = None if authority is None else fixed_path(authority)
-        self._oldest = oldest
+        self._certificate, self._key = absolute_path(certificate), absolute_path(key)
+        self._authority = None if authority is None else absolute_path(authority)
+        self._minimum_version = oldest
         self._on_error = on_error
-        self._refused: object = None
+        self._rejected_stats: object = None
         """The state of the files when they last could not be used."""
         self.reload()
 
     def client_context(self) -> ssl.SSLContext:
         """Return the SSL context for outgoing connections."""
-        self._follow_changes()
+        self._reload_if_changed()
         return self._client
 
     def server_context(self) -> ssl.SSLContext:
         """Return the SSL context for incoming connections."""
-        self._follow_changes()
+        self._reload_if_changed()
         return self._server
 
     def reload(self) -> None:
         """Reload the files now. On error, the previous certificates stay in use."""
-        state = self._state()
+        stats = self._file_stats()
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         server.num_tickets = 0  # sessions are not resumed
@@ -139,11 +139,11 @@ class Certificates:
             for file, is_authority in ((self._certificate, False), (self._authority, True))
             if file is not None
         )
-        self._client, self._server, self._used = client, server, state
+        self._client, self._server, self._loaded_stats = client, server, stats
 
     def expiries(self) -> tuple[Expiry, ...]:
         """Return when the current certificate and certificate authority expire."""
-        self._follow_changes()
+        self._reload_if_changed()
         return self._expiries
 
     def inspect_own(self) -> tuple[tuple[str, ...], datetime]:
@@ -163,17 +163,17 @@ class Certificates:
         expires = datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate["notAfter"]), UTC)
         return certificate_names(client), expires
 
-    def _follow_changes(self) -> None:
-        state = self._state()
-        if state in (self._used, self._refused):
+    def _reload_if_changed(self) -> None:
+        stats = self._file_stats()
+        if stats in (self._loaded_stats, self._rejected_stats):
             return
         try:
             self.reload()
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-            self._refused = state
+            self._rejected_stats = stats
             self._on_error(error)
 
-    def _state(self) -> object:
+    def _file_stats(self) -> object:
         """Return a value that changes with the files."""
         files = filter(None, (self._certificate, self._key, self._authority))
         try:
@@ -184,7 +184,7 @@ class Certificates:
 
     def _context(self, side: int) -> ssl.SSLContext:
         context = PrivateContext(side)
-        context.minimum_version = self._oldest
+        context.minimum_version = self._minimum_version
         context.check_hostname = False  # callers check the names, which are not addresses
         # With a password, an encrypted key is an error and not a question on the terminal.
         context.load_cert_chain(self._certificate, self._key, password="")
@@ -213,24 +213,24 @@ class CertificateExpiry:
     def __init__(self, name: str, wall_clock: Callable[[], float] = time.time) -> None:
         self._name = name
         self._wall_clock = wall_clock
-        self._watched: dict[str, Certificates] = {}
+        self._by_protocol: dict[str, Certificates] = {}
 
     def watch(self, protocol: str, certificates: Certificates) -> None:
         """Watch the certificates of a protocol, such as `RPC` or `HTTPS`."""
-        self._watched[protocol] = certificates
+        self._by_protocol[protocol] = certificates
 
     def warnings(self) -> list[CertificateWarning]:
         """Return the current warnings, most urgent first."""
         now, found = self._wall_clock(), []
         for protocol, one in sorted(self._expiries(), key=lambda pair: pair[1].time):
-            left = one.time.timestamp() - now
-            if left < WARNING_SECONDS:
+            seconds_left = one.time.timestamp() - now
+            if seconds_left < WARNING_SECONDS:
                 what = "authority's certificate" if one.is_authority else "certificate"
-                verb = "expires" if left > 0 else "expired"
+                verb = "expires" if seconds_left > 0 else "expired"
                 when = f"{one.time:%Y-%m-%d %H:%M} UTC"
                 text = f"the {what} for {protocol} of {self._name} {verb} at {when}"
                 remedy = f"new connections fail from then on; renew {one.file}"
-                found.append(CertificateWarning(text, remedy, has_expired=left <= 0))
+                found.append(CertificateWarning(text, remedy, has_expired=seconds_left <= 0))
         return found
 
     async def run(self, log: Callable[[int, str], object]) -> None:
@@ -239,22 +239,22 @@ class CertificateExpiry:
         while True:
             now = trio.current_time()
             logged = {one: logged.get(one, -inf) for one in self.warnings()}
-            for one, then in logged.items():
-                if now >= then + DAY_SECONDS:
+            for one, logged_at in logged.items():
+                if now >= logged_at + DAY_SECONDS:
                     level = logging.ERROR if one.has_expired else logging.WARNING
                     log(level, f"{one.text}: {one.remedy}")
                     logged[one] = now
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     def samples(self) -> Iterator[tuple[float, dict[str, str]]]:
         """Yield the value and the labels of `EXPIRY_METRIC` for each certificate."""
         for protocol, one in self._expiries():
             kind = "authority" if one.is_authority else "own"
-            left = one.time.timestamp() - self._wall_clock()
-            yield left, {"protocol": protocol, "certificate": kind}
+            seconds_left = one.time.timestamp() - self._wall_clock()
+            yield seconds_left, {"protocol": protocol, "certificate": kind}
 
     def _expiries(self) -> Iterator[tuple[str, Expiry]]:
-        for protocol, certificates in self._watched.items():
+        for protocol, certificates in self._by_protocol.items():
             for one in certificates.expiries():
                 yield protocol, one
 

@@ -30,19 +30,19 @@ class Awareness:
 
     score_max: int
     score: int = 0
-    silent: dict[Name, int] = field(factory=dict)
+    pending_penalties: dict[Name, int] = field(factory=dict)
     """The living members that owe an answer, each with the points of its failed probes."""
 
-    def note_silence(self, target: Name, helpers: list[Name]) -> None:
+    def record_failed_probe(self, target: Name, helpers: list[Name]) -> None:
         """Note a failed probe and the helpers that did not answer; it does not count yet."""
-        self.silent[target] = self.silent.get(target, 0) + 1 + len(helpers)
+        self.pending_penalties[target] = self.pending_penalties.get(target, 0) + 1 + len(helpers)
         for helper in helpers:
-            self.silent.setdefault(helper, 0)
+            self.pending_penalties.setdefault(helper, 0)
 
-    def note_alive(self, name: Name) -> None:
+    def record_alive(self, name: Name) -> None:
         """Count the failed probes of a member that has proved to be alive."""
-        if name in self.silent:
-            self.worsen(self.silent.pop(name))
+        if name in self.pending_penalties:
+            self.worsen(self.pending_penalties.pop(name))
 
     def worsen(self, points: int = 1) -> None:
         """Raise the score after signs that the fault is our own."""

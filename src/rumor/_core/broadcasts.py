@@ -6,9 +6,10 @@ is dropped after it was sent lambda * log(n) times.
 
 The paper has one kind of update. With many failures, or many user events, important items would
 queue behind unimportant ones, so each item has a :class:`Priority`. Datagrams are filled in
-priority order, but :data:`TURNS` rotates which priority comes first. This prevents starvation: the
-newest item of each priority is in one of the next ``len(TURNS)`` datagrams, and a priority with t
-turns needs at most ``len(TURNS) / t`` times as many datagrams as it would need alone.
+priority order, but :data:`PRIORITY_ROTATION` rotates which priority comes first. This prevents
+starvation: the newest item of each priority is in one of the next ``len(PRIORITY_ROTATION)``
+datagrams, and a priority with t turns needs at most ``len(PRIORITY_ROTATION) / t`` times as many
+datagrams as it would need alone.
 
 The backlog holds only the newest update for each member, keyed by name; the member list decides
 which is newer. User events and queries have keys of their own. Items are encoded once, before they
@@ -46,7 +47,7 @@ class Priority(IntEnum):
     """User events and queries."""
 
 
-TURNS = (
+PRIORITY_ROTATION = (
     Priority.REFUTATION,
     Priority.EVENT,
     Priority.DEATH,
@@ -58,88 +59,90 @@ TURNS = (
 )
 """The priority that comes first in each of these datagrams; the others follow in their order."""
 
-_ORDERS = [(turn, *(each for each in Priority if each is not turn)) for turn in TURNS]
+_ORDERS = [(turn, *(each for each in Priority if each is not turn)) for turn in PRIORITY_ROTATION]
 
 
 @define
 class Backlog(Generic[Key]):
     """Encoded gossip items by key. The least often sent come first, and of these the newest."""
 
-    _places: dict[Key, tuple[Priority, int]] = field(factory=dict)  # with the number of sends
-    _levels: dict[Priority, list[dict[Key, bytes]]] = field(
+    _positions: dict[Key, tuple[Priority, int]] = field(factory=dict)  # with the number of sends
+    _buckets: dict[Priority, list[dict[Key, bytes]]] = field(
         factory=lambda: {priority: [] for priority in Priority}
     )  # _levels[priority][i]: the items that were sent i times
-    _turn: int = 0
-    added: set[Priority] = field(factory=set)
+    _rotation_index: int = 0
+    added_priorities: set[Priority] = field(factory=set)
     """Priorities of the items added since the owner cleared this set; never iterated."""
-    finished: list[Key] = field(factory=list)
+    finished_keys: list[Key] = field(factory=list)
     """Keys of the items that reached the transmit limit since the owner cleared this list."""
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._positions)
 
     def __contains__(self, key: Key) -> bool:
-        return key in self._places
+        return key in self._positions
 
     def count(self, priority: Priority) -> int:
         """Return the number of items with this priority."""
-        return sum(map(len, self._levels[priority]))
+        return sum(map(len, self._buckets[priority]))
 
     def put(self, key: Key, item: bytes, priority: Priority = Priority.EVENT) -> None:
         """Add an item, in place of an older one with the same key."""
         self.remove(key)
-        self._place(key, item, priority, 0)
-        self.added.add(priority)
+        self._enqueue(key, item, priority, 0)
+        self.added_priorities.add(priority)
 
     def remove(self, key: Key) -> None:
         """Remove the item with this key, if there is one."""
-        place = self._places.pop(key, None)
-        if place is not None:
-            priority, sent = place
-            del self._levels[priority][sent][key]
+        position = self._positions.pop(key, None)
+        if position is not None:
+            priority, transmits = position
+            del self._buckets[priority][transmits][key]
 
-    def draw(self, room: int, limit: int) -> tuple[bytes, ...]:
-        """Take items of at most `room` bytes for one datagram; each item is sent `limit` times."""
-        if not self._places:
+    def draw(self, free_bytes: int, limit: int) -> tuple[bytes, ...]:
+        """Take items that fit into `free_bytes` of a datagram; each item is sent `limit` times."""
+        if not self._positions:
             return ()
-        order = _ORDERS[self._turn]
-        self._turn = (self._turn + 1) % len(TURNS)
-        drawn: list[bytes] = []
+        order = _ORDERS[self._rotation_index]
+        self._rotation_index = (self._rotation_index + 1) % len(PRIORITY_ROTATION)
+        taken: list[bytes] = []
         for priority in order:
-            if any(self._levels[priority]):
-                items = self._draw(priority, room, limit)
-                room -= sum(map(len, items))
-                drawn += items
-        return tuple(drawn)
+            if any(self._buckets[priority]):
+                items = self._take_from_priority(priority, free_bytes, limit)
+                free_bytes -= sum(map(len, items))
+                taken += items
+        return tuple(taken)
 
-    def _draw(self, priority: Priority, room: int, limit: int) -> list[bytes]:
-        drawn: list[tuple[Key, bytes, int]] = []
-        levels = self._levels[priority]
+    def _take_from_priority(self, priority: Priority, free_bytes: int, limit: int) -> list[bytes]:
+        taken: list[tuple[Key, bytes, int]] = []
+        buckets = self._buckets[priority]
         skips = 0
-        for sent, level in enumerate(levels):
-            for key in reversed(level):
-                item = level[key]
-                if len(item) <= room:
-                    room -= len(item)
-                    drawn.append((key, item, sent))
+        for transmits, bucket in enumerate(buckets):
+            for key in reversed(bucket):
+                item = bucket[key]
+                if len(item) <= free_bytes:
+                    free_bytes -= len(item)
+                    taken.append((key, item, transmits))
                 else:
                     skips += 1
                     if skips == SKIPS_MAX:
                         break
             if skips == SKIPS_MAX:
                 break
-        for key, item, sent in reversed(drawn):  # so that items with equal counts keep their order
-            del levels[sent][key]
-            if sent + 1 < limit:
-                self._place(key, item, priority, sent + 1)
+        for key, item, transmits in reversed(
+            taken
+        ):  # so that items with equal counts keep their order
+            del buckets[transmits][key]
+            if transmits + 1 < limit:
+                self._enqueue(key, item, priority, transmits + 1)
             else:
-                del self._places[key]
-                self.finished.append(key)
-        return [item for _, item, _ in drawn]
+                del self._positions[key]
+                self.finished_keys.append(key)
+        return [item for _, item, _ in taken]
 
-    def _place(self, key: Key, item: bytes, priority: Priority, sent: int) -> None:
-        levels = self._levels[priority]
-        while len(levels) <= sent:
-            levels.append({})
-        levels[sent][key] = item
-        self._places[key] = priority, sent
+    def _enqueue(self, key: Key, item: bytes, priority: Priority, transmits: int) -> None:
+        buckets = self._buckets[priority]
+        while len(buckets) <= transmits:
+            buckets.append({})
+        buckets[transmits][key] = item
+        self._positions[key] = priority, transmits

@@ -15,26 +15,26 @@ from rumor._core.messages import Alive, Gossip, Health, Name, Peer
 from rumor._core.state import State
 
 
-def on_rival(state: State, held: Peer, rival: Alive) -> None:
-    """Handle an update about the member `held` that has another address."""
-    name = held.name
+def on_name_conflict(state: State, current: Peer, rival: Alive) -> None:
+    """Handle an update about the member `current` that has another address."""
+    name = current.name
     if name != state.me:
-        state.rivals[name] = rival.address
-        if held.health is Health.SUSPECT:
+        state.conflicting_addresses[name] = rival.address
+        if current.health is Health.SUSPECT:
             state.shorten_suspicion(name)
-    if state.now < state.conflicts.get(name, state.now):
+    if state.now < state.next_conflict_report_at.get(name, state.now):
         return
-    state.conflicts[name] = state.now + state.config.tuning.conflict_interval
+    state.next_conflict_report_at[name] = state.now + state.config.tuning.conflict_interval
     if name != state.me:
         state.probe_order.append(name)
-    if rival.incarnation >= held.incarnation:  # else it is an old update about the old address
-        state.effects.append(Conflicted(held, rival.address))
+    if rival.incarnation >= current.incarnation:  # else it is an old update about the old address
+        state.effects.append(Conflicted(current, rival.address))
         if name != state.me:
-            state.send_items(held.address, name, rival)
+            state.send_items(current.address, name, rival)
 
 
 def on_owner_gone(state: State, name: Name) -> None:
     """Tell the other process with this name that the owner is dead or has left."""
-    rival = state.rivals.pop(name, None)
+    rival = state.conflicting_addresses.pop(name, None)
     if rival is not None:
         state.send(rival, Gossip(), recipient=name)

@@ -41,8 +41,8 @@ ADJUSTMENT_SAMPLES = 20
 FILTER_SAMPLES = 3
 ROUND_TRIP_MAX = 10.0
 """A longer round trip is caused by a paused process, and is ignored."""
-TINY = 1e-6
-FARTHEST = 1e6
+ZERO_THRESHOLD = 1e-6
+MAGNITUDE_MAX = 1e6
 """Limit for the sum of the absolute values in a coordinate."""
 
 ORIGIN = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
@@ -60,12 +60,12 @@ def distance(one: Coordinate, two: Coordinate) -> float:
     return adjusted if adjusted > 0 else raw
 
 
-def is_sound(coordinate: Coordinate) -> bool:
+def is_valid_coordinate(coordinate: Coordinate) -> bool:
     """Return true if a coordinate, which may come from the network, is finite and in range."""
     numbers = (*coordinate.vector, coordinate.error, coordinate.adjustment, coordinate.height)
     return (
         len(coordinate.vector) == DIMENSIONS
-        and sum(map(abs, numbers)) <= FARTHEST  # false for NaN, too
+        and sum(map(abs, numbers)) <= MAGNITUDE_MAX  # false for NaN, too
         and 0 <= coordinate.error <= ERROR_MAX
         and coordinate.height >= 0
     )
@@ -78,95 +78,95 @@ class Vivaldi:
     random: Random
     point: Coordinate = ORIGIN
     resets: int = 0
-    _offs: deque[float] = field(factory=lambda: deque(maxlen=ADJUSTMENT_SAMPLES))
-    _recent: dict[Name, tuple[float, ...]] = field(factory=dict)
+    _adjustment_samples: deque[float] = field(factory=lambda: deque(maxlen=ADJUSTMENT_SAMPLES))
+    _rtt_samples: dict[Name, tuple[float, ...]] = field(factory=dict)
 
     def measure(self, name: Name, round_trip: float) -> bool:
         """Record the round trip time to a member; return false if it is out of range."""
         if not 0 <= round_trip <= ROUND_TRIP_MAX:
             return False
-        self._recent[name] = (*self._recent.get(name, ()), round_trip)[-FILTER_SAMPLES:]
+        self._rtt_samples[name] = (*self._rtt_samples.get(name, ()), round_trip)[-FILTER_SAMPLES:]
         return True
 
     def observe(self, name: Name, other: Coordinate, round_trip: float) -> bool:
         """Update the coordinate by a round trip to `other`; return false for invalid input."""
-        if not (is_sound(other) and self.measure(name, round_trip)):
+        if not (is_valid_coordinate(other) and self.measure(name, round_trip)):
             return False
-        usual = max(self.measured(name) or 0.0, TINY)
+        median_rtt = max(self.median_round_trip(name) or 0.0, ZERO_THRESHOLD)
         try:
-            self._move(other, usual)
-            self._adjust(other, usual)
-            self._fall()
+            self._update_vivaldi(other, median_rtt)
+            self._update_adjustment(other, median_rtt)
+            self._update_gravity()
         except OverflowError:
             self._reset()
-        if not is_sound(self.point):
+        if not is_valid_coordinate(self.point):
             self._reset()
         return True
 
-    def measured(self, name: Name) -> float | None:
+    def median_round_trip(self, name: Name) -> float | None:
         """Return the median of the recent round trip times to a member, or ``None``."""
-        recent = self._recent.get(name)
+        recent = self._rtt_samples.get(name)
         return median(recent) if recent else None
 
     def forget(self, name: Name) -> None:
         """Discard the measurements for a member."""
-        self._recent.pop(name, None)
+        self._rtt_samples.pop(name, None)
 
-    def _move(self, other: Coordinate, round_trip: float) -> None:
+    def _update_vivaldi(self, other: Coordinate, round_trip: float) -> None:
         """Do one step of the paper's algorithm (Figure 3)."""
-        mine, apart = self.point, distance(self.point, other)
-        wrong = abs(apart - round_trip) / round_trip
-        weight = mine.error / max(mine.error + other.error, TINY)
+        local, estimated_rtt = self.point, distance(self.point, other)
+        relative_error = abs(estimated_rtt - round_trip) / round_trip
+        weight = local.error / max(local.error + other.error, ZERO_THRESHOLD)
         gain = ERROR_GAIN * weight
-        error = min(wrong * gain + mine.error * (1 - gain), ERROR_MAX)
-        force = FORCE_GAIN * weight * (round_trip - apart)
-        self.point = self._pushed(mine, other, force, error)
+        error = min(relative_error * gain + local.error * (1 - gain), ERROR_MAX)
+        force = FORCE_GAIN * weight * (round_trip - estimated_rtt)
+        self.point = self._apply_force(local, other, force, error)
 
-    def _adjust(self, other: Coordinate, round_trip: float) -> None:
-        self._offs.append(round_trip - raw_distance(self.point, other))
+    def _update_adjustment(self, other: Coordinate, round_trip: float) -> None:
+        self._adjustment_samples.append(round_trip - raw_distance(self.point, other))
         # Half of it: the other member corrects for the other half.
-        adjustment = sum(self._offs) / (2 * ADJUSTMENT_SAMPLES)
-        mine = self.point
-        self.point = Coordinate(mine.vector, mine.error, adjustment, mine.height)
+        adjustment = sum(self._adjustment_samples) / (2 * ADJUSTMENT_SAMPLES)
+        local = self.point
+        self.point = Coordinate(local.vector, local.error, adjustment, local.height)
 
-    def _fall(self) -> None:
+    def _update_gravity(self) -> None:
         """Apply gravity, which grows with the distance from the origin."""
         pull = distance(ORIGIN, self.point) / GRAVITY_RADIUS
-        self.point = self._pushed(self.point, ORIGIN, -pull * pull, self.point.error)
+        self.point = self._apply_force(self.point, ORIGIN, -pull * pull, self.point.error)
 
-    def _pushed(
-        self, mine: Coordinate, other: Coordinate, force: float, error: float
+    def _apply_force(
+        self, local: Coordinate, other: Coordinate, force: float, error: float
     ) -> Coordinate:
         """Move away from `other` by `force`; the height takes its part of it (§5.4)."""
-        away = _minus(mine.vector, other.vector)
-        length = hypot(*away)
-        height = mine.height
-        if length > TINY:
+        offset = _subtract(local.vector, other.vector)
+        length = hypot(*offset)
+        height = local.height
+        if length > ZERO_THRESHOLD:
             height = max((height + other.height) * force / length + height, HEIGHT_MIN)
-            unit = [part / length for part in away]
+            unit = [part / length for part in offset]
         else:
-            unit = _direction(self.random)
-        vector = tuple([at + force * part for at, part in zip(mine.vector, unit, strict=True)])
-        return Coordinate(vector, error, mine.adjustment, height)
+            unit = _random_unit_vector(self.random)
+        vector = tuple([at + force * part for at, part in zip(local.vector, unit, strict=True)])
+        return Coordinate(vector, error, local.adjustment, height)
 
     def _reset(self) -> None:
         self.point = ORIGIN
-        self._offs.clear()
+        self._adjustment_samples.clear()
         self.resets += 1
 
 
-def _direction(random: Random) -> list[float]:
+def _random_unit_vector(random: Random) -> list[float]:
     """Return the direction in which to move away from a member with the same coordinate.
 
     "a unit vector in a randomly chosen direction" (§2.3), another one each time: with a fixed one,
     members with equal distances, as in one rack, converge to wrong coordinates.
     """
     while True:
-        away = [random.random() - 0.5 for _ in range(DIMENSIONS)]
-        length = hypot(*away)
-        if length > TINY:
-            return [part / length for part in away]
+        offset = [random.random() - 0.5 for _ in range(DIMENSIONS)]
+        length = hypot(*offset)
+        if length > ZERO_THRESHOLD:
+            return [part / length for part in offset]
 
 
-def _minus(one: tuple[float, ...], two: tuple[float, ...]) -> list[float]:
+def _subtract(one: tuple[float, ...], two: tuple[float, ...]) -> list[float]:
     return list(map(sub, one, two))

@@ -17,11 +17,11 @@ The ordinary suspicion runs meanwhile, so abandoning a check or a verification o
 A wrong accusation is worse than a slow one, hence these rules:
 
 1. Only the end of an established stream starts a check. Firewalls refuse connections, too.
-2. An ack cancels the check. A monitor that hears nobody accuses nobody, unless the cluster has only
+2. An ack cancels the check. An isolated monitor accuses nobody, unless the cluster has only
    two members.
 3. Every receiver verifies the verdict itself, so it is never withheld.
 4. A refutation ends the check. Otherwise the member would be accused again and again.
-5. A stream is redialled at most once per protocol period, because a proxy may close each one.
+5. A stream is redialed at most once per protocol period, because a proxy may close each one.
 6. The driver sends nothing on the stream, not even TCP keepalives, which a firewall could answer
    with a reset. It closes the stream in forked children, which would keep it open.
 7. Local health stretches the short timeouts, too.
@@ -49,7 +49,7 @@ from rumor._core.messages import (
     StreamPing,
     Suspect,
 )
-from rumor._core.state import Due, State
+from rumor._core.state import State, TimerKind
 from rumor._core.updates import on_update, replace_record
 
 RENEW_PERIODS = 60
@@ -82,21 +82,21 @@ def is_monitorable(peer: Peer) -> bool:
 # --- the monitor ------------------------------------------------------------------------------
 
 
-def follow_successor(state: State) -> None:
+def monitor_successor(state: State) -> None:
     """Move the stream if another process is now the one to monitor."""
     monitor = state.monitor
     if state.holds_streams and monitor.changes != state.members.changes:
         monitor.changes = state.members.changes
-        if _process(_next_to_monitor(state)) != _process(monitor.peer):
-            monitor.check_until = -inf  # rule 4
+        if _process_identity(_next_to_monitor(state)) != _process_identity(monitor.peer):
+            monitor.check_deadline = -inf  # rule 4
             dial(state)
 
 
 def dial(state: State) -> None:
     """Open a stream to the member to monitor, in place of the current one."""
     monitor, peer = state.monitor, _next_to_monitor(state)
-    if _process(peer) != _process(monitor.peer):
-        monitor.redialled_at = -inf
+    if _process_identity(peer) != _process_identity(monitor.peer):
+        monitor.redialed_at = -inf
     monitor.peer, monitor.ticket = peer, None
     if peer is not None:
         monitor.ticket, ping = state.next_sequence(), StreamPing(peer.name)
@@ -105,14 +105,17 @@ def dial(state: State) -> None:
 
 
 def on_stream_ended(state: State, ticket: int) -> None:
-    """Begin a check by dialling again."""
+    """Begin a check by dialing again."""
     monitor = state.monitor
     if ticket != monitor.ticket:
         return
-    if state.now < monitor.redialled_at + state.config.probe_interval:  # rule 5
+    if state.now < monitor.redialed_at + state.config.probe_interval:  # rule 5
         _dial_after(state, RETRY_PERIODS)
         return
-    monitor.redialled_at, monitor.check_until = state.now, state.now + _timeout(state)
+    monitor.redialed_at, monitor.check_deadline = (
+        state.now,
+        state.now + _scaled_probe_timeout(state),
+    )
     dial(state)
 
 
@@ -121,46 +124,50 @@ def on_request_failed(state: State, ticket: int) -> None:
     monitor = state.monitor
     if ticket != monitor.ticket or monitor.peer is None:
         return
-    if state.now >= monitor.check_until:  # rule 1
+    if state.now >= monitor.check_deadline:  # rule 1
         _dial_after(state, RETRY_PERIODS)
         return
-    monitor.refused[monitor.peer.name] = monitor.peer
-    monitor.refused_at, monitor.check_until = state.now, state.now + _timeout(state)
+    monitor.refusing_peers[monitor.peer.name] = monitor.peer
+    monitor.refused_at, monitor.check_deadline = state.now, state.now + _scaled_probe_timeout(state)
     _ping(state, monitor.peer)
-    state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
+    state.schedule.set(
+        (TimerKind.CRASH_CHECK, 0), state.now + ACK_FRACTION * _scaled_probe_timeout(state)
+    )
     dial(state)
 
 
 def conclude_check(state: State) -> None:
     """Accuse the members that refused, once it is clear that this member is not cut off."""
     monitor = state.monitor
-    if state.heard >= monitor.refused_at or state.members.others == 1:  # rule 2
-        for peer in monitor.refused.values():
+    if state.last_peer_contact >= monitor.refused_at or state.members.others == 1:  # rule 2
+        for peer in monitor.refusing_peers.values():
             # If the member has refuted something or restarted since, this incarnation is outdated.
-            accusation = _accusation(peer)
+            accusation = _crash_accusation(peer)
             on_update(state, accusation)
             verify(state, accusation)
-    elif state.now < monitor.check_until:
+    elif state.now < monitor.check_deadline:
         count = state.config.gossip_nodes
-        for peer in state.members.sample(count, state.random, without=monitor.refused):
+        for peer in state.members.sample(count, state.random, without=monitor.refusing_peers):
             _ping(state, peer)
-        state.schedule.set((Due.CRASH_CHECK, 0), state.now + ACK_FRACTION * _timeout(state))
+        state.schedule.set(
+            (TimerKind.CRASH_CHECK, 0), state.now + ACK_FRACTION * _scaled_probe_timeout(state)
+        )
         return
-    monitor.refused.clear()
+    monitor.refusing_peers.clear()
     monitor.changes = None
 
 
 def on_ack(state: State, source: Name) -> None:
     """Cancel the check and the verification of a member that is evidently running (rule 2)."""
-    state.schedule.cancel((Due.CRASH_VERDICT, source))
+    state.schedule.cancel((TimerKind.CRASH_CONFIRMATION, source))
     monitor = state.monitor
-    if source in monitor.refused:
-        monitor.refused.clear()
-        monitor.check_until, monitor.changes = -inf, None
+    if source in monitor.refusing_peers:
+        monitor.refusing_peers.clear()
+        monitor.check_deadline, monitor.changes = -inf, None
 
 
 def _dial_after(state: State, periods: int) -> None:
-    state.schedule.set((Due.MONITOR, 0), state.now + periods * state.config.probe_interval)
+    state.schedule.set((TimerKind.MONITOR, 0), state.now + periods * state.config.probe_interval)
 
 
 def _next_to_monitor(state: State) -> Peer | None:
@@ -177,7 +184,7 @@ def _next_to_monitor(state: State) -> Peer | None:
     return None
 
 
-def _process(peer: Peer | None) -> tuple[Name, Address, RunId] | None:
+def _process_identity(peer: Peer | None) -> tuple[Name, Address, RunId] | None:
     return None if peer is None else (peer.name, peer.address, peer.run_id)
 
 
@@ -194,16 +201,16 @@ def verify(state: State, accusation: Suspect | Dead) -> None:
     if accusation.incarnation != peer.incarnation or not is_monitorable(peer):
         return
     suspicion.is_crash = True
-    _ask_accused(state, peer)
-    state.backlog.put(name, state.encode(_accusation(peer)), Priority.DEATH)
-    state.monitor.has_news = True
+    _ping_suspect(state, peer)
+    state.backlog.put(name, state.encode(_crash_accusation(peer)), Priority.DEATH)
+    state.monitor.has_crash_gossip = True
 
 
 def on_pause(state: State) -> None:
     """Restart all verifications, because their acks may have been lost in this member's pause."""
     for name in state.suspicions:
-        if _seems_crashed(state, name) and (Due.CRASH_VERDICT, name) in state.schedule:
-            _ask_accused(state, state.members.view[name])
+        if _seems_crashed(state, name) and (TimerKind.CRASH_CONFIRMATION, name) in state.schedule:
+            _ping_suspect(state, state.members.view[name])
 
 
 def declare_dead(state: State, name: Name) -> None:
@@ -211,33 +218,35 @@ def declare_dead(state: State, name: Name) -> None:
     suspicion = state.suspicions.get(name)
     if suspicion is not None and suspicion.is_crash:
         replace_record(state, evolve(state.members.view[name], health=Health.DEAD, accuser=CRASHED))
-        state.monitor.has_news = True
+        state.monitor.has_crash_gossip = True
 
 
 def gossip_to_next_survivor(state: State) -> None:
-    """Pass news of crashes along the ring: after a mass crash, random gossip reaches few."""
-    if state.monitor.has_news:
-        state.monitor.has_news = False
+    """Gossip crashes along the ring: after a mass crash, random gossip reaches few."""
+    if state.monitor.has_crash_gossip:
+        state.monitor.has_crash_gossip = False
         survivors = (one for one in state.members.ring() if not _seems_crashed(state, one.name))
         if (peer := next(survivors, None)) is not None:
             state.send(peer.address, Gossip(), recipient=peer.name)
 
 
-def _ask_accused(state: State, peer: Peer) -> None:
-    _ping(state, peer, _accusation(peer))
-    state.schedule.set((Due.CRASH_VERDICT, peer.name), state.now + _timeout(state))
+def _ping_suspect(state: State, peer: Peer) -> None:
+    _ping(state, peer, _crash_accusation(peer))
+    state.schedule.set(
+        (TimerKind.CRASH_CONFIRMATION, peer.name), state.now + _scaled_probe_timeout(state)
+    )
 
 
-def _accusation(peer: Peer) -> Suspect:
+def _crash_accusation(peer: Peer) -> Suspect:
     return Suspect(peer.name, peer.incarnation, CRASHED)
 
 
 def _seems_crashed(state: State, name: Name) -> bool:
     suspicion = state.suspicions.get(name)
-    return name in state.monitor.refused or (suspicion is not None and suspicion.is_crash)
+    return name in state.monitor.refusing_peers or (suspicion is not None and suspicion.is_crash)
 
 
-def _timeout(state: State) -> float:
+def _scaled_probe_timeout(state: State) -> float:
     return state.awareness.scale * state.config.probe_timeout  # rule 7
 
 

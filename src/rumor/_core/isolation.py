@@ -19,8 +19,8 @@ case: a reported death is first treated as a suspicion (:mod:`rumor._core.update
 
 from __future__ import annotations
 
-from rumor._core.probe import ask_helpers
-from rumor._core.state import Due, State
+from rumor._core.probe import send_indirect_probes
+from rumor._core.state import State, TimerKind
 
 SILENCE_MIN = 2
 """Protocol periods without any message that count as isolation; a connected member receives about
@@ -33,14 +33,14 @@ def on_message(state: State) -> None:
 
     Each timeout restarts only once, so crashes are detected even where messages are rare.
     """
-    silence = state.now - state.heard
-    state.heard = state.now
+    silence = state.now - state.last_peer_contact
+    state.last_peer_contact = state.now
     period = state.awareness.scale * state.config.probe_interval
     if state.suspicions and silence > SILENCE_MIN * period:
         for name, suspicion in state.suspicions.items():
             if not suspicion.is_extended:
                 suspicion.is_extended = True
-                _set_start(state, name, state.now)
+                _restart_suspicion_timer(state, name, state.now)
 
 
 def on_late_step(state: State, pause: float) -> None:
@@ -53,18 +53,18 @@ def on_late_step(state: State, pause: float) -> None:
     pauses only postpone a suspicion timeout by their `pause` seconds.
     """
     probe = state.probe
-    if probe is not None and not probe.was_paused and (Due.ACK, 0) not in state.schedule:
+    if probe is not None and not probe.was_paused and (TimerKind.ACK, 0) not in state.schedule:
         probe.was_paused = True
         probe.helpers.clear()
-        ask_helpers(state)
+        send_indirect_probes(state)
     for name, suspicion in state.suspicions.items():
-        postponed = min(suspicion.started + pause, state.now)
-        _set_start(state, name, postponed if suspicion.was_paused else state.now)
+        postponed = min(suspicion.started_at + pause, state.now)
+        _restart_suspicion_timer(state, name, postponed if suspicion.was_paused else state.now)
         suspicion.was_paused = True
 
 
-def _set_start(state: State, name: str, started: float) -> None:
+def _restart_suspicion_timer(state: State, name: str, started: float) -> None:
     """Count the timeout of a suspicion from this time."""
     suspicion = state.suspicions[name]
-    suspicion.started = started
-    state.schedule.set((Due.SUSPICION, name), suspicion.deadline)
+    suspicion.started_at = started
+    state.schedule.set((TimerKind.SUSPICION, name), suspicion.deadline)

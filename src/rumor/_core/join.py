@@ -42,12 +42,12 @@ from rumor._core.anti_entropy import (
 from rumor._core.effects import Completed, ResolveSeeds, SendReply
 from rumor._core.members import LIVE, update_of
 from rumor._core.messages import Compare, Health, Join, Name, Ping, Refusal, Refused, Reply
-from rumor._core.state import Contact, Due, PendingJoin, PendingRequest, PendingSeed, State
+from rumor._core.state import Contact, PendingJoin, PendingRequest, PendingSeed, State, TimerKind
 
-PARALLEL = 8
+PARALLEL_DIALS = 8
 """Addresses of one seed, or failed members, that are tried at the same time."""
 
-PARALLEL_UNKNOWN = 32
+PARALLEL_SEED_DIALS = 32
 """Addresses of all seeds that :func:`reconnect` tries at the same time."""
 
 RESOLVERS = 8
@@ -73,8 +73,10 @@ def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
     if state.has_left:
         state.effects.append(Completed(tag, 0))
         return
-    join = state.pending_joins[tag] = PendingJoin({seed: PendingSeed(PARALLEL) for seed in seeds})
-    state.schedule.set((Due.JOIN, tag), state.now + state.config.probe_timeout)
+    join = state.pending_joins[tag] = PendingJoin(
+        {seed: PendingSeed(PARALLEL_DIALS) for seed in seeds}
+    )
+    state.schedule.set((TimerKind.JOIN, tag), state.now + state.config.probe_timeout)
     _complete_if_done(state, tag, join)
 
 
@@ -89,12 +91,12 @@ def on_seed_resolved(
     others = [contact for contact in dict.fromkeys(contacts) if contact[0] != own]
     state.random.shuffle(others)  # else all members would ask the same one
     if tag is None:
-        _contact_unknown(state, others)
+        _contact_unknown_addresses(state, others)
         return
     join = state.pending_joins.get(tag)
     if join is not None and seed in join.seeds:
-        join.seeds[seed].untried = others
-        _try_more(state, tag, join, seed)
+        join.seeds[seed].untried_contacts = others
+        _dial_more_addresses(state, tag, join, seed)
         _complete_if_done(state, tag, join)
 
 
@@ -102,11 +104,11 @@ def on_join_timer(state: State, tag: int) -> None:
     """Complete a join if a seed has responded; otherwise try more addresses."""
     join = state.pending_joins[tag]
     if any(seed.has_answered for seed in join.seeds.values()):
-        _complete(state, tag, join)
+        _complete_join(state, tag, join)
     for name, seed in join.seeds.items():
-        seed.limit += PARALLEL
-        _try_more(state, tag, join, name)
-    state.schedule.set((Due.JOIN, tag), state.now + state.config.probe_timeout)
+        seed.limit += PARALLEL_DIALS
+        _dial_more_addresses(state, tag, join, name)
+    state.schedule.set((TimerKind.JOIN, tag), state.now + state.config.probe_timeout)
 
 
 def on_reply(state: State, ticket: int, reply: Reply) -> None:
@@ -118,10 +120,14 @@ def on_reply(state: State, ticket: int, reply: Reply) -> None:
         _end_request(state, request, has_answered=False)
     elif not continue_exchange(state, request, reply):
         state.has_joined |= request.recipient is None
-        if request.timer is Due.RECONNECT and state.reconnected is None and not state.has_left:
-            state.reconnected = request.to, request.recipient
+        if (
+            request.timer is TimerKind.RECONNECT
+            and state.follow_up_contact is None
+            and not state.has_left
+        ):
+            state.follow_up_contact = request.to, request.recipient
             pause = FOLLOW_UP_INTERVALS * state.config.gossip_interval
-            state.schedule.set((Due.FOLLOW_UP, 0), state.now + pause)
+            state.schedule.set((TimerKind.FOLLOW_UP, 0), state.now + pause)
         _end_request(state, request, has_answered=True)
 
 
@@ -154,19 +160,19 @@ def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -
     if join is None:
         return
     seed = join.seeds[name]
-    seed.trying -= 1
+    seed.requests_in_flight -= 1
     if has_answered:
         seed.has_answered = True
-        state.compare_next = True  # a member that joined at the same time may not know us yet
+        state.fingerprint_due = True  # a member that joined at the same time may not know us yet
     else:
-        _try_more(state, tag, join, name)
+        _dial_more_addresses(state, tag, join, name)
     _complete_if_done(state, tag, join)
 
 
 def on_join(state: State, call: int, join: Join) -> None:
     """Answer a member that contacts a seed's address, if it belongs to the same cluster."""
-    mine = state.members.myself
-    if (join.source, join.run_id) == (mine.name, mine.run_id):
+    local = state.members.myself
+    if (join.source, join.run_id) == (local.name, local.run_id):
         state.effects.append(SendReply(call, Refused(Refusal.SELF)))
     elif join.seeds is not None and not _may_merge(state, join.source, join.seeds):
         state.counts.refused += 1
@@ -187,54 +193,58 @@ def reconnect(state: State) -> None:
     interval = config.reconnect_interval if others else config.probe_interval
     if others and state.members.died_since(state.now - RECENT_INTERVALS * interval):
         interval /= RECENT_SPEEDUP
-    state.schedule.set((Due.RECONNECT, 0), state.now + min(interval, config.reconnect_interval))
+    state.schedule.set(
+        (TimerKind.RECONNECT, 0), state.now + min(interval, config.reconnect_interval)
+    )
     if state.random.random() * others < RESOLVERS:
         state.effects.append(ResolveSeeds())
     chosen = [n for n in state.members.dead_names() if state.random.random() * others < 1]
     state.random.shuffle(chosen)
-    for name in chosen[: max(0, PARALLEL - _reconnects(state, to_seeds=False))]:
-        _contact(state, (state.members.view[name].address, name))
+    for name in chosen[: max(0, PARALLEL_DIALS - _reconnects_in_flight(state, to_seeds=False))]:
+        _reconnect_to(state, (state.members.view[name].address, name))
 
 
 def follow_up(state: State) -> None:
     """Compare lists once more with the member that an attempt to reconnect has reached."""
-    contact, state.reconnected = state.reconnected, None
+    contact, state.follow_up_contact = state.follow_up_contact, None
     assert contact is not None
     send_request(state, *contact, first_request(state))
 
 
-def _contact_unknown(state: State, contacts: list[Contact]) -> None:
+def _contact_unknown_addresses(state: State, contacts: list[Contact]) -> None:
     """Try addresses of a seed at which no living member is known."""
     if not state.has_joined:
         known = {peer.address for peer in state.members}
         state.has_joined = any(address in known for address, _ in contacts)
-    living = {peer.address for peer in state.members if peer.health in LIVE}
-    unknown = [contact for contact in contacts if contact[0] not in living]
-    for contact in unknown[: max(0, PARALLEL_UNKNOWN - _reconnects(state, to_seeds=True))]:
-        _contact(state, contact)
+    live_addresses = {peer.address for peer in state.members if peer.health in LIVE}
+    unknown = [contact for contact in contacts if contact[0] not in live_addresses]
+    for contact in unknown[
+        : max(0, PARALLEL_SEED_DIALS - _reconnects_in_flight(state, to_seeds=True))
+    ]:
+        _reconnect_to(state, contact)
 
 
-def _reconnects(state: State, *, to_seeds: bool) -> int:
+def _reconnects_in_flight(state: State, *, to_seeds: bool) -> int:
     """Return how many attempts to reconnect are under way, to seeds or to failed members."""
     return sum(
-        request.timer is Due.RECONNECT and (request.recipient is None) is to_seeds
+        request.timer is TimerKind.RECONNECT and (request.recipient is None) is to_seeds
         for request in state.pending_requests.values()
     )
 
 
-def _try_more(state: State, tag: int, join: PendingJoin, name: int) -> None:
+def _dial_more_addresses(state: State, tag: int, join: PendingJoin, name: int) -> None:
     """Try the next addresses of a seed, unless one has answered."""
     seed = join.seeds[name]
-    while seed.untried and seed.trying < seed.limit and not seed.has_answered:
-        to, recipient = seed.untried.pop()
-        seed.trying += 1
+    while seed.untried_contacts and seed.requests_in_flight < seed.limit and not seed.has_answered:
+        to, recipient = seed.untried_contacts.pop()
+        seed.requests_in_flight += 1
         send_request(state, to, recipient, first_request(state), join=(tag, name))
 
 
-def _contact(state: State, contact: Contact) -> None:
+def _reconnect_to(state: State, contact: Contact) -> None:
     """Try to reconnect to a failed member or to a seed, unless such an attempt is under way."""
     if not any((one.to, one.recipient) == contact for one in state.pending_requests.values()):
-        send_request(state, *contact, first_request(state), timer=Due.RECONNECT)
+        send_request(state, *contact, first_request(state), timer=TimerKind.RECONNECT)
 
 
 def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:
@@ -245,12 +255,12 @@ def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:
 
 def _complete_if_done(state: State, tag: int, join: PendingJoin) -> None:
     if all(seed.is_done for seed in join.seeds.values()):
-        _complete(state, tag, join)
+        _complete_join(state, tag, join)
         del state.pending_joins[tag]
-        state.schedule.cancel((Due.JOIN, tag))
+        state.schedule.cancel((TimerKind.JOIN, tag))
 
 
-def _complete(state: State, tag: int, join: PendingJoin) -> None:
+def _complete_join(state: State, tag: int, join: PendingJoin) -> None:
     if not join.is_completed:
         join.is_completed = True
         answered = sum(seed.has_answered for seed in join.seeds.values())

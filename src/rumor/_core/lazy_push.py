@@ -27,7 +27,7 @@ def on_ihaves(state: State, source: Address, message: Message, items: Iterable[G
         item.key
         for item in items
         if isinstance(item, IHave)
-        and state.ledger.is_new(*item.key)
+        and state.event_ledger.is_new(*item.key)
         and state.queries.get(item.key) is None
     ]
     if missed:

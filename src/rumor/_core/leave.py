@@ -16,7 +16,7 @@ from attrs import evolve
 
 from rumor._core.effects import Completed
 from rumor._core.messages import Ack, Health, Leave, Name, Ping
-from rumor._core.state import Due, PendingLeave, State
+from rumor._core.state import PendingLeave, State, TimerKind
 from rumor._core.updates import on_update, replace_record
 
 
@@ -25,7 +25,7 @@ def on_leave_requested(state: State, tag: int) -> None:
     if state.pending_leave is None:
         state.pending_leave = PendingLeave([tag], state.now + state.config.leave_timeout)
         state.probe = None
-        for due in (Due.PROBE, Due.ACK, Due.COMPARE, Due.RECONNECT):
+        for due in (TimerKind.PROBE, TimerKind.ACK, TimerKind.COMPARE, TimerKind.RECONNECT):
             state.schedule.cancel((due, 0))
         replace_record(state, evolve(state.members.myself, health=Health.LEFT))
         continue_leave(state)
@@ -43,12 +43,12 @@ def continue_leave(state: State) -> None:
     if len(leave.acknowledged) >= needed or state.now >= leave.deadline:
         leave.is_completed = True
         leave.pings.clear()
-        state.schedule.cancel((Due.LEAVE, 0))
+        state.schedule.cancel((TimerKind.LEAVE, 0))
         for tag in leave.tags:
             state.effects.append(Completed(tag, len(leave.acknowledged)))
         return
-    again = state.now + state.config.probe_timeout
-    state.schedule.set((Due.LEAVE, 0), min(again, leave.deadline))
+    retry_at = state.now + state.config.probe_timeout
+    state.schedule.set((TimerKind.LEAVE, 0), min(retry_at, leave.deadline))
     without = leave.acknowledged
     for peer in state.members.sample(state.config.tuning.leave_acks, state.random, without=without):
         sequence = state.next_sequence()
@@ -69,8 +69,8 @@ def on_leave_ack(state: State, ack: Ack) -> None:
 
 def on_force_leave(state: State, tag: int, name: Name) -> None:
     """Declare that a dead member has left; a live one would refute it immediately."""
-    held = state.members.get(name)
-    if held is not None and held.health is Health.DEAD and not state.has_left:
-        on_update(state, Leave(name, held.incarnation))
+    current = state.members.get(name)
+    if current is not None and current.health is Health.DEAD and not state.has_left:
+        on_update(state, Leave(name, current.incarnation))
     peer = state.members.get(name)
     state.effects.append(Completed(tag, int(peer is not None and peer.health is Health.LEFT)))

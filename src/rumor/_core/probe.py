@@ -17,7 +17,7 @@ declared dead. A member with poor local health lengthens its probe interval and 
 from __future__ import annotations
 
 from rumor._core import anti_entropy, reachability, self_check
-from rumor._core.coordinates import is_sound
+from rumor._core.coordinates import is_valid_coordinate
 from rumor._core.effects import SendReply, SendRequest
 from rumor._core.messages import (
     Ack,
@@ -31,7 +31,7 @@ from rumor._core.messages import (
     StreamAck,
     StreamPing,
 )
-from rumor._core.state import Due, Fault, Probe, Relay, State, is_live
+from rumor._core.state import Fault, Probe, Relay, State, TimerKind, is_live
 from rumor._core.updates import accuse
 
 NACK_FRACTION = 0.8
@@ -42,43 +42,43 @@ COORDINATE_EVERY = 4
 """One ack in this many carries the network coordinate, which changes slowly and would be most of an
 ack."""
 
-CHORES = ((Due.COMPARE, 0), (Due.RECONNECT, 0))
+DEFERRABLE_TIMERS = ((TimerKind.COMPARE, 0), (TimerKind.RECONNECT, 0))
 """Timers that may be late by a period while all members are alive."""
 
 
 def begin_period(state: State) -> None:
     """End the protocol period, and begin the next one with a ping to the next target."""
     if state.probe is not None:
-        _fail(state, state.probe)
+        _on_probe_failed(state, state.probe)
     if state.has_left:
         return
     scale, config = state.awareness.scale, state.config
-    state.schedule.set((Due.PROBE, 0), state.now + scale * config.probe_interval)
+    state.schedule.set((TimerKind.PROBE, 0), state.now + scale * config.probe_interval)
     target = _next_target(state)
     if target is None:
         state.awareness.improve()  # a member that is alone cannot recover through probes
         return
     if scale == 1 and state.members.size == len(state.members):
-        _postpone_chores(state)
+        _coalesce_timers(state)
     state.counts.probes += 1
     peer = state.members.view[target]
     probe = Probe(state.next_sequence(), target, peer.address, peer.run_id, state.now, scale)
     state.probe = probe
-    state.schedule.set((Due.ACK, 0), state.now + scale * config.probe_timeout)
+    state.schedule.set((TimerKind.ACK, 0), state.now + scale * config.probe_timeout)
     ping = Ping(probe.sequence, state.me, target, anti_entropy.fingerprint_for_ping(state))
     state.send(peer.address, ping, recipient=target)
 
 
-def _postpone_chores(state: State) -> None:
+def _coalesce_timers(state: State) -> None:
     """Let timers that are not urgent share the next period's wake-up, which saves CPU time."""
     end = state.now + state.config.probe_interval
-    for timer in CHORES:
+    for timer in DEFERRABLE_TIMERS:
         if state.now < state.schedule.due(timer) < end:
             state.schedule.set(timer, end)
-            state.schedule.set((Due.PROBE, 0), end)  # so that it fires after them
+            state.schedule.set((TimerKind.PROBE, 0), end)  # so that it fires after them
 
 
-def ask_helpers(state: State) -> None:
+def send_indirect_probes(state: State) -> None:
     """Ask k others to ping the target, because this member's own link may be bad (§3.1)."""
     probe, config = state.probe, state.config
     assert probe is not None
@@ -95,10 +95,10 @@ def ask_helpers(state: State) -> None:
         state.effects.append(SendRequest(probe.ticket, target.address, probe.target, ping))
     # If this process was paused after the ping, extend the period so the helpers can answer.
     end = max(
-        probe.started + probe.scale * config.probe_interval,
+        probe.started_at + probe.scale * config.probe_interval,
         state.now + probe.scale * (config.probe_interval - config.probe_timeout),
     )
-    state.schedule.set((Due.PROBE, 0), end)
+    state.schedule.set((TimerKind.PROBE, 0), end)
 
 
 def _choose_helpers(state: State, target: Name) -> list[Peer]:
@@ -106,10 +106,10 @@ def _choose_helpers(state: State, target: Name) -> list[Peer]:
 
     After a mass failure the survivors thus find each other, and share what they have detected.
     """
-    count, silent = state.config.indirect_probes, state.awareness.silent
+    count, unresponsive = state.config.indirect_probes, state.awareness.pending_penalties
     without = {target, *state.suspicions}
-    helpers = state.members.sample(count, state.random, without={*without, *silent})
-    if silent and len(helpers) < count:
+    helpers = state.members.sample(count, state.random, without={*without, *unresponsive})
+    if unresponsive and len(helpers) < count:
         without.update(helper.name for helper in helpers)
         helpers += state.members.sample(count - len(helpers), state.random, without=without)
     return helpers
@@ -118,8 +118,8 @@ def _choose_helpers(state: State, target: Name) -> list[Peer]:
 def on_ping(state: State, source: Address, ping: Ping) -> None:
     """Answer a ping at the address that it came from."""
     if ping.target == state.me:
-        state.awareness.note_alive(ping.source)
-        self_check.disprove(state, Fault.ADDRESS)
+        state.awareness.record_alive(ping.source)
+        self_check.clear_fault(state, Fault.ADDRESS)
         has_coordinate = ping.sequence % COORDINATE_EVERY == 0
         ack = Ack(ping.sequence, state.me, state.vivaldi.point if has_coordinate else None)
         state.send(source, ack, recipient=ping.source)
@@ -135,38 +135,38 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
     sequence = state.next_sequence()
     state.relays[sequence] = Relay(source, request.source, request.sequence, request.target)
     timeout = state.config.probe_timeout
-    state.schedule.set((Due.NACK, sequence), state.now + NACK_FRACTION * timeout)
-    state.schedule.set((Due.RELAY, sequence), state.now + state.config.probe_interval)
+    state.schedule.set((TimerKind.NACK, sequence), state.now + NACK_FRACTION * timeout)
+    state.schedule.set((TimerKind.RELAY, sequence), state.now + state.config.probe_interval)
     ping = Ping(sequence, state.me, request.target)
     state.send(request.address, ping, recipient=request.target)
 
 
 def on_ack(state: State, ack: Ack) -> None:
     """Complete the probe that an ack belongs to, or relay it."""
-    state.awareness.note_alive(ack.source)
-    self_check.disprove(state, Fault.DATAGRAMS)
+    state.awareness.record_alive(ack.source)
+    self_check.clear_fault(state, Fault.DATAGRAMS)
     probe = state.probe
     if probe is not None and (probe.sequence, probe.target) == (ack.sequence, ack.source):
         state.probe = None
-        state.schedule.cancel((Due.ACK, 0))
+        state.schedule.cancel((TimerKind.ACK, 0))
         state.awareness.improve()
         if ack.relayed:
             reachability.on_indirect_answer(state, ack.source)
         else:
             reachability.on_direct_answer(state, ack.source)
-            _measure(state, ack, state.now - probe.started)
+            _record_round_trip(state, ack, state.now - probe.started_at)
         return
     relay = state.relays.get(ack.sequence)
     if relay is not None and relay.target == ack.source:
         relayed = Ack(relay.sequence, ack.source, relayed=True)
         state.send(relay.address, relayed, recipient=relay.source)
-        state.schedule.cancel((Due.NACK, ack.sequence))
+        state.schedule.cancel((TimerKind.NACK, ack.sequence))
         forget_relay(state, ack.sequence)
 
 
-def _measure(state: State, ack: Ack, round_trip: float) -> None:
+def _record_round_trip(state: State, ack: Ack, round_trip: float) -> None:
     """Update the distance to a member, and this member's network coordinate."""
-    if ack.coordinate is None or not is_sound(ack.coordinate):
+    if ack.coordinate is None or not is_valid_coordinate(ack.coordinate):
         state.vivaldi.measure(ack.source, round_trip)
     else:
         state.coordinates[ack.source] = ack.coordinate
@@ -192,8 +192,8 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
     ):
         state.probe = None
         state.counts.probes_by_stream += 1
-        state.awareness.silent.pop(probe.target, None)
-        self_check.note_sign(state, Fault.DATAGRAMS, probe.target)
+        state.awareness.pending_penalties.pop(probe.target, None)
+        self_check.record_evidence(state, Fault.DATAGRAMS, probe.target)
         reachability.on_indirect_answer(state, probe.target)
         # Pings carry the member list's fingerprint, but they are being lost. Use a stream instead.
         anti_entropy.compare_with(state, probe.target)
@@ -201,8 +201,8 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
 
 def on_nack(state: State, nack: Nack) -> None:
     """Note that a helper received the ping request: this member's own link works."""
-    state.awareness.note_alive(nack.source)
-    self_check.disprove(state, Fault.DATAGRAMS)
+    state.awareness.record_alive(nack.source)
+    self_check.clear_fault(state, Fault.DATAGRAMS)
     probe = state.probe
     if probe is not None and probe.sequence == nack.sequence and nack.source in probe.helpers:
         probe.helpers[nack.source] = True
@@ -217,7 +217,7 @@ def send_nack(state: State, sequence: int) -> None:
 def forget_relay(state: State, sequence: int) -> None:
     """Forget a ping that was sent on behalf of another member."""
     del state.relays[sequence]
-    state.schedule.cancel((Due.RELAY, sequence))
+    state.schedule.cancel((TimerKind.RELAY, sequence))
 
 
 def _next_target(state: State) -> Name | None:
@@ -227,7 +227,7 @@ def _next_target(state: State) -> Name | None:
     does not hold while this member is slow, because the silence is then likely to be its own fault.
     """
     if state.awareness.score == 0:
-        for name in state.awareness.silent:
+        for name in state.awareness.pending_penalties:
             if name not in state.suspicions:
                 return name
     for _ in range(2):
@@ -240,10 +240,10 @@ def _next_target(state: State) -> Name | None:
     return None
 
 
-def _fail(state: State, probe: Probe) -> None:
+def _on_probe_failed(state: State, probe: Probe) -> None:
     """Note the answers that are missing, and suspect the target."""
     state.probe = None
-    state.schedule.cancel((Due.ACK, 0))
+    state.schedule.cancel((TimerKind.ACK, 0))
     target = state.members.get(probe.target)
     if target is None or not is_live(state, probe.target):
         return
@@ -252,9 +252,11 @@ def _fail(state: State, probe: Probe) -> None:
     state.counts.probes_failed += 1
     helpers = [name for name, has_answered in probe.helpers.items() if not has_answered]
     config = state.config
-    if state.now > probe.started + probe.scale * config.probe_interval + config.probe_timeout:
+    if state.now > probe.started_at + probe.scale * config.probe_interval + config.probe_timeout:
         state.awareness.worsen(1 + len(helpers))  # the probe ends late, so this member is slow
     else:
-        state.awareness.note_silence(probe.target, [one for one in helpers if is_live(state, one)])
+        state.awareness.record_failed_probe(
+            probe.target, [one for one in helpers if is_live(state, one)]
+        )
     if not state.has_left:
-        accuse(state, target.name, since=probe.started)
+        accuse(state, target.name, since=probe.started_at)

@@ -25,7 +25,7 @@ from rumor._core.broadcasts import Priority
 from rumor._core.effects import CollectAnswer, Completed, Deliver, Reject
 from rumor._core.events import QueryRequested
 from rumor._core.messages import Query, QueryAck, QueryAnswer, QueryRelay
-from rumor._core.state import Due, OpenQuery, State, is_live
+from rumor._core.state import OpenQuery, State, TimerKind, is_live
 from rumor._core.user_events import advance_clock, is_overloaded
 
 QUERY_INTERVALS = 16
@@ -65,7 +65,7 @@ def send_query(state: State, requested: QueryRequested) -> None:
         requested.tags,
     )
     state.open_queries[sequence] = OpenQuery(requested.tag)
-    state.schedule.set((Due.QUERY, sequence), state.now + seconds)
+    state.schedule.set((TimerKind.QUERY, sequence), state.now + seconds)
     on_query(state, query)
 
 
@@ -74,9 +74,9 @@ def on_query(state: State, query: Query) -> None:
     if not advance_clock(state, query.clock) or not state.queries.is_new(query.key):
         return
     for dropped in state.queries.add(query, state.config.events_max):
-        state.stop_spreading(dropped)
+        state.stop_gossiping(dropped)
     state.backlog.put(query.key, state.encode(query), Priority.EVENT)
-    if query.clock <= state.clock_before or state.has_left or not _matches(state, query):
+    if query.clock <= state.clock_at_restart or state.has_left or not _matches(state, query):
         return
     if query.acks:
         _send_answer(state, query, QueryAck(query.sequence, state.me))
@@ -116,7 +116,7 @@ def on_relay(state: State, relay: QueryRelay) -> None:
 def close(state: State, sequence: int) -> None:
     """Accept no more answers to a query."""
     query = state.open_queries.pop(sequence)
-    state.schedule.cancel((Due.QUERY, sequence))
+    state.schedule.cancel((TimerKind.QUERY, sequence))
     state.effects.append(Completed(query.tag, len(query.answered)))
 
 

@@ -31,7 +31,7 @@ from rumor._core.record_set import (
     RecordSet,
     RecordVersion,
 )
-from rumor._core.state import Due, Missing, State, is_live
+from rumor._core.state import MissingVersion, State, TimerKind, is_live
 
 BATCH_INTERVALS = 0.5
 """Gossip intervals between two batches of changes, and between two requests for deltas."""
@@ -54,21 +54,25 @@ STREAM_SHARE = 4
 
 def publish(state: State, key: str, value: bytes | None) -> None:
     """Change a record of this member; the driver has checked the limits."""
-    mine = _copy(state, state.me, state.members.myself.run_id)
-    if mine is not None and mine.get(key) != value:
-        _add(state, mine, RecordChange(mine.name, mine.run_id, mine.version + 1, key, value))
+    own_records = _record_set_for(state, state.me, state.members.myself.run_id)
+    if own_records is not None and own_records.get(key) != value:
+        _apply_change(
+            state,
+            own_records,
+            RecordChange(own_records.name, own_records.run_id, own_records.version + 1, key, value),
+        )
 
 
 def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, lazy: bool) -> None:
     """Handle a change or a version that `source` has sent, by lazy push or by eager push."""
     copy = state.records.sets.get(item.name)
-    if item.name == state.me or _has(copy, item):
+    if item.name == state.me or _has_version(copy, item):
         return
     if isinstance(item, RecordChange):
-        copy = _copy(state, item.name, item.run_id)
-        if copy is not None and copy.version >= _floor(state, copy):
-            _add(state, copy, item)
-    if not _has(copy, item):
+        copy = _record_set_for(state, item.name, item.run_id)
+        if copy is not None and copy.version >= _version_floor(state, copy):
+            _apply_change(state, copy, item)
+    if not _has_version(copy, item):
         version = RecordVersion(item.name, item.run_id, item.version)
         _note_missing(state, version, source, LAZY_INTERVALS if lazy else 1.0)
 
@@ -76,29 +80,29 @@ def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, l
 def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, spread: bool) -> None:
     """Apply the deltas of an exchange; if `spread`, tell others of the new versions."""
     for delta in deltas:
-        copy = None if delta.name == state.me else _copy(state, delta.name, delta.run_id)
-        if copy is None or delta.version < _floor(state, copy):
+        copy = None if delta.name == state.me else _record_set_for(state, delta.name, delta.run_id)
+        if copy is None or delta.version < _version_floor(state, copy):
             continue
         before = copy.version
-        _report(state, copy, before, copy.merge(delta) + copy.advance())
+        _emit_changes(state, copy, before, copy.merge(delta) + copy.advance())
         if spread and copy.version > before and len(deltas) <= FORWARDED_MAX:
             _forward(state, copy, copy.stamp)
 
 
-def on_member(state: State, held: Peer | None, peer: Peer) -> None:
+def on_member(state: State, current: Peer | None, peer: Peer) -> None:
     """Drop an exited process's records; request the records of a member that returns."""
     records, name = state.records, peer.name
     copy = records.sets.get(name)
     if copy is not None and (peer.health not in LIVE or peer.run_id != copy.run_id):
-        floor = max(copy.version, _floor(state, copy))
-        floors = {**records.floors.get(name, {}), copy.run_id: floor}
-        records.floors[name] = dict(list(floors.items())[-FLOORS_MAX:])
+        floor = max(copy.version, _version_floor(state, copy))
+        floors = {**records.version_floors.get(name, {}), copy.run_id: floor}
+        records.version_floors[name] = dict(list(floors.items())[-FLOORS_MAX:])
         del records.sets[name]
-        records.hash_sum -= _hash(copy, copy.version)
-        records.announced.remove(name)
+        records.hash_sum -= _version_hash(copy, copy.version)
+        records.version_announcements.remove(name)
         state.effects += [RecordChanged(name, key, None) for key in copy.entries]
-    has_returned = held is not None and held.health not in LIVE and peer.health in LIVE
-    if has_returned and (records.sets or records.floors):
+    has_returned = current is not None and current.health not in LIVE and peer.health in LIVE
+    if has_returned and (records.sets or records.version_floors):
         _note_missing(state, RecordVersion(name, peer.run_id, 1), name, BATCH_INTERVALS)
 
 
@@ -120,19 +124,23 @@ def compare(
         known.get((name, copy.run_id)) or RecordVersion(name, copy.run_id, 0)
         for name, copy in sets.items()
     ]
-    wanted = [_held(state, one) for one in known.values() if not _has(sets.get(one.name), one)]
+    wanted = [
+        _local_version(state, one)
+        for one in known.values()
+        if not _has_version(sets.get(one.name), one)
+    ]
     return deltas_after(state, bases), tuple(wanted)
 
 
 def deltas_after(state: State, bases: Iterable[RecordVersion]) -> tuple[RecordDelta, ...]:
     """Return the changes after these versions, as many as fit into a frame."""
     deltas: list[RecordDelta] = []
-    room = state.config.tuning.stream_bytes_max // STREAM_SHARE
+    free_bytes = state.config.tuning.stream_bytes_max // STREAM_SHARE
     for base in bases:
         copy = state.records.sets.get(base.name)
-        if room > 0 and copy and copy.run_id == base.run_id and copy.version > base.version:
+        if free_bytes > 0 and copy and copy.run_id == base.run_id and copy.version > base.version:
             deltas.append(copy.delta(base.version))
-            room -= copy.size
+            free_bytes -= copy.size
     return tuple(deltas)
 
 
@@ -142,22 +150,22 @@ def next_request(state: State) -> tuple[Name, tuple[RecordVersion, ...]] | None:
     Each member that announced a version is asked once; anti-entropy repairs a failed request.
     """
     missing, sets = state.records.missing, state.records.sets
-    overdue: list[Missing] = []
+    overdue: list[MissingVersion] = []
     for name, one in list(missing.items()):
         if one.due > state.now:
             continue
         is_useful = is_live(state, name) and is_live(state, one.source)
-        if is_useful and not _has(sets.get(name), one.version):
+        if is_useful and not _has_version(sets.get(name), one.version):
             overdue.append(one)
             if one.source != overdue[0].source:
                 continue  # its own source is asked later, if the first one lacks it
         del missing[name]
     if missing:
         pause = BATCH_INTERVALS * state.config.gossip_interval
-        state.schedule.set((Due.RECORD_REQUEST, 0), state.now + pause)
+        state.schedule.set((TimerKind.RECORD_REQUEST, 0), state.now + pause)
     if not overdue:
         return None
-    return overdue[0].source, tuple([_held(state, one.version) for one in overdue])
+    return overdue[0].source, tuple([_local_version(state, one.version) for one in overdue])
 
 
 # --- eager push -------------------------------------------------------------------------------
@@ -167,47 +175,47 @@ def send_batch(state: State) -> None:
     """Forward the changes that have arrived since the last batch."""
     records, config = state.records, state.config
     items, records.outbox = records.outbox, {}
-    records.next_batch = state.now + BATCH_INTERVALS * config.gossip_interval
+    records.next_batch_at = state.now + BATCH_INTERVALS * config.gossip_interval
     successor = state.members.successor
     if successor is None:
         return
     others = state.members.sample(config.gossip_nodes, state.random, without=(successor.name,))
     message = RecordGossip(state.me)
     data = state.encode(message)
-    for gossip in _datagrams(state, items.values(), state.datagram_room - len(data)):
+    for gossip in _pack_datagrams(state, items.values(), state.datagram_capacity - len(data)):
         for peer in (successor, *others):
             state.effects.append(Send(peer.address, peer.name, message, data, tuple(gossip)))
 
 
-def _datagrams(
-    state: State, items: Iterable[RecordChange | RecordVersion], space: int
+def _pack_datagrams(
+    state: State, items: Iterable[RecordChange | RecordVersion], capacity: int
 ) -> list[list[bytes]]:
     datagrams: list[list[bytes]] = []
-    room = 0
+    free_bytes = 0
     for item in items:
         data = state.encode(item)
-        if len(data) > space:
+        if len(data) > capacity:
             data = state.encode(RecordVersion(item.name, item.run_id, item.version))
-        if len(data) > room:
+        if len(data) > free_bytes:
             datagrams.append([])
-            room = space
+            free_bytes = capacity
         datagrams[-1].append(data)
-        room -= len(data)
+        free_bytes -= len(data)
     return datagrams[:DATAGRAMS_MAX]
 
 
 def _forward(state: State, copy: RecordSet, item: RecordChange | RecordVersion) -> None:
     records = state.records
     if not records.outbox:
-        state.schedule.set((Due.RECORD_BATCH, 0), max(state.now, records.next_batch))
+        state.schedule.set((TimerKind.RECORD_BATCH, 0), max(state.now, records.next_batch_at))
     records.outbox[item.name, item.version % WINDOW] = item
-    records.announced.put(copy.name, state.encode(copy.stamp))
+    records.version_announcements.put(copy.name, state.encode(copy.stamp))
 
 
 # --- copies -----------------------------------------------------------------------------------
 
 
-def _copy(state: State, name: Name, run_id: RunId) -> RecordSet | None:
+def _record_set_for(state: State, name: Name, run_id: RunId) -> RecordSet | None:
     """Return the copy for a process, or ``None`` if that process is not a living member."""
     peer = state.members.get(name)
     if peer is None or peer.health not in LIVE or peer.run_id != run_id:
@@ -216,15 +224,15 @@ def _copy(state: State, name: Name, run_id: RunId) -> RecordSet | None:
     return sets.get(name) or sets.setdefault(name, RecordSet(name, run_id))
 
 
-def _add(state: State, copy: RecordSet, change: RecordChange) -> None:
+def _apply_change(state: State, copy: RecordSet, change: RecordChange) -> None:
     before = copy.version
     if copy.add(change):
-        _report(state, copy, before, copy.advance())
+        _emit_changes(state, copy, before, copy.advance())
         _forward(state, copy, change)
 
 
-def _report(state: State, copy: RecordSet, before: int, changed: Changed) -> None:
-    state.records.hash_sum += _hash(copy, copy.version) - _hash(copy, before)
+def _emit_changes(state: State, copy: RecordSet, before: int, changed: Changed) -> None:
+    state.records.hash_sum += _version_hash(copy, copy.version) - _version_hash(copy, before)
     state.effects += [RecordChanged(copy.name, key, value) for key, value in changed]
 
 
@@ -232,29 +240,29 @@ def _note_missing(state: State, version: RecordVersion, source: Name, intervals:
     missing, name = state.records.missing, version.name
     due = state.now + intervals * state.config.gossip_interval
     known = missing.get(name)
-    if known and known.due <= due and not _has(state.records.sets.get(name), known.version):
+    if known and known.due <= due and not _has_version(state.records.sets.get(name), known.version):
         return
     if len(missing) < state.config.tuning.members_max:
-        missing[name] = Missing(version, source, due)
-        if due < state.schedule.due((Due.RECORD_REQUEST, 0)):
-            state.schedule.set((Due.RECORD_REQUEST, 0), due)
+        missing[name] = MissingVersion(version, source, due)
+        if due < state.schedule.due((TimerKind.RECORD_REQUEST, 0)):
+            state.schedule.set((TimerKind.RECORD_REQUEST, 0), due)
 
 
-def _has(copy: RecordSet | None, item: RecordChange | RecordVersion) -> bool:
+def _has_version(copy: RecordSet | None, item: RecordChange | RecordVersion) -> bool:
     return copy is not None and copy.run_id == item.run_id and copy.version >= item.version
 
 
-def _held(state: State, other: RecordVersion) -> RecordVersion:
+def _local_version(state: State, other: RecordVersion) -> RecordVersion:
     """Return the version that this member has of the same process."""
     copy = state.records.sets.get(other.name)
     version = copy.version if copy is not None and copy.run_id == other.run_id else 0
     return RecordVersion(other.name, other.run_id, version)
 
 
-def _floor(state: State, copy: RecordSet) -> int:
-    return state.records.floors.get(copy.name, {}).get(copy.run_id, 0)
+def _version_floor(state: State, copy: RecordSet) -> int:
+    return state.records.version_floors.get(copy.name, {}).get(copy.run_id, 0)
 
 
-def _hash(copy: RecordSet, version: int) -> int:
+def _version_hash(copy: RecordSet, version: int) -> int:
     text = f"{copy.name} {copy.run_id} {version}".encode()
     return int.from_bytes(blake2b(text, digest_size=16).digest(), "big") if version else 0

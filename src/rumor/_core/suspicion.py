@@ -22,13 +22,15 @@ def suspicion_time(multiplier: float, members: int, probe_interval: float) -> fl
     return multiplier * floor(scale * 1000) / 1000 * probe_interval
 
 
-def timeout(confirmations: int, expected: int, shortest: float, longest: float) -> float:
+def timeout(
+    confirmations: int, expected_confirmations: int, timeout_min: float, timeout_max: float
+) -> float:
     """Return the duration of a suspicion with that many confirmations, in seconds."""
-    if expected < 1:
-        return shortest
-    fraction = log(confirmations + 1) / log(expected + 1)
-    milliseconds = floor(1000 * (longest - fraction * (longest - shortest)))
-    return max(shortest, milliseconds / 1000)
+    if expected_confirmations < 1:
+        return timeout_min
+    fraction = log(confirmations + 1) / log(expected_confirmations + 1)
+    milliseconds = floor(1000 * (timeout_max - fraction * (timeout_max - timeout_min)))
+    return max(timeout_min, milliseconds / 1000)
 
 
 def transmit_limit(multiplier: float, members: int) -> int:
@@ -46,10 +48,10 @@ class Suspicion:
     """One member's open suspicion, of one incarnation; a newer incarnation opens a new one."""
 
     incarnation: Incarnation
-    started: float
-    shortest: float
-    longest: float
-    expected: int
+    started_at: float
+    timeout_min: float
+    timeout_max: float
+    expected_confirmations: int
     """Confirmations that bring the timeout down to the shortest (Lifeguard's K)."""
     accusers: dict[Name, None] = field(factory=dict)
     """The accusers, in order; the first opened the suspicion and is not a confirmation."""
@@ -62,17 +64,19 @@ class Suspicion:
 
     def confirm(self, accuser: Name) -> bool:
         """Count an accuser; return true if this shortens the timeout."""
-        if accuser in self.accusers or len(self.accusers) > self.expected:
+        if accuser in self.accusers or len(self.accusers) > self.expected_confirmations:
             return False
         self.accusers[accuser] = None
         return True
 
     def shorten(self) -> None:
         """Reduce the suspicion's timeout to the minimum."""
-        self.longest = self.shortest
+        self.timeout_max = self.timeout_min
 
     @property
     def deadline(self) -> float:
         """The time at which the suspect is declared dead."""
         confirmations = max(0, len(self.accusers) - 1)
-        return self.started + timeout(confirmations, self.expected, self.shortest, self.longest)
+        return self.started_at + timeout(
+            confirmations, self.expected_confirmations, self.timeout_min, self.timeout_max
+        )

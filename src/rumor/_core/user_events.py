@@ -1,9 +1,9 @@
 """User events: application broadcasts that are delivered once or reported as lost.
 
 An event is identified by its origin, a series and its number in that series
-(:mod:`rumor._core.ledger`). Events with equal contents thus stay distinct, even across a restart.
-An event also carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events in a
-Distributed System", CACM 1978): "each process increments its clock between any two successive
+(:mod:`rumor._core.event_ledger`). Events with equal contents thus stay distinct, even across a
+restart. An event also carries the origin's Lamport clock ("Time, Clocks, and the Ordering of Events
+in a Distributed System", CACM 1978): "each process increments its clock between any two successive
 events", and a member that receives an event sets its own clock to at least the same value. So an
 effect has a later clock than its cause, and (clock, identity) is an order on which all members
 agree.
@@ -26,9 +26,9 @@ from collections.abc import Iterable
 
 from rumor._core.broadcasts import Priority
 from rumor._core.effects import Completed, Deliver, EventsLost
-from rumor._core.ledger import AHEAD_MAX, SERIES_MAX, Series, SeriesKey
+from rumor._core.event_ledger import OUT_OF_ORDER_MAX, SERIES_MAX, Series, SeriesKey
 from rumor._core.messages import EventCount, UserEvent
-from rumor._core.state import LEAP_MAX, Due, Gap, State
+from rumor._core.state import COUNTER_JUMP_MAX, Gap, State, TimerKind
 
 GAP_PERIODS = 8
 """Protocol periods for which a member tries to get an event that it has missed."""
@@ -39,20 +39,22 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
     if is_overloaded(state):
         state.effects.append(Completed(tag, 0))
         return
-    mine = state.ledger.get((state.me, state.series))
-    if mine is None:  # there was no event yet, or none for so long that the series was dropped
+    own_series = state.event_ledger.get((state.me, state.series))
+    if (
+        own_series is None
+    ):  # there was no event yet, or none for so long that the series was dropped
         state.series += 1
-    number = 1 if mine is None else mine.highest + 1
+    number = 1 if own_series is None else own_series.highest + 1
     on_event(state, UserEvent(state.clock + 1, state.me, state.series, number, name, payload))
     state.effects.append(Completed(tag, 1))
 
 
 def on_event(state: State, event: UserEvent, *, spread: bool = True) -> None:
     """Deliver and remember an event if it is new, and pass it on unless `spread` is false."""
-    if not advance_clock(state, event.clock) or not state.ledger.is_new(*event.key):
+    if not advance_clock(state, event.clock) or not state.event_ledger.is_new(*event.key):
         return
     key = event.origin, event.series
-    series = state.ledger.open(key, event.clock)
+    series = state.event_ledger.open(key, event.clock)
     if series is None:
         return
     series.add(event.sequence)
@@ -63,10 +65,10 @@ def on_event(state: State, event: UserEvent, *, spread: bool = True) -> None:
     if len(state.user_events) > state.config.events_max:
         oldest = next(iter(state.user_events))
         del state.user_events[oldest]
-        state.stop_spreading(oldest)
-    if len(series.ahead) > AHEAD_MAX:
-        _report(state, series.give_up(series.highest))
-    _watch_gap(state, key, series)
+        state.stop_gossiping(oldest)
+    if len(series.out_of_order) > OUT_OF_ORDER_MAX:
+        _report_lost_events(state, series.skip_to(series.highest))
+    _track_gap(state, key, series)
 
 
 def is_overloaded(state: State) -> bool:
@@ -77,7 +79,7 @@ def is_overloaded(state: State) -> bool:
 
 def advance_clock(state: State, clock: int) -> bool:
     """Set the clock to at least this value; return false if the value is refused."""
-    if clock > state.clock + LEAP_MAX:
+    if clock > state.clock + COUNTER_JUMP_MAX:
         state.counts.refused += 1
         return False
     state.clock = max(state.clock, clock)
@@ -103,18 +105,23 @@ def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
     A process that sent events before it knew the cluster's clock gave its series an early one.
     Full ledgers would drop that series immediately, so it gets the current clock.
     """
-    mine = state.me, state.series
-    if len(state.ledger) < SERIES_MAX <= len(counts) and state.ledger.get(mine) is not None:
-        state.ledger.open(mine, state.clock + 1)
+    own_series = state.me, state.series
+    if (
+        len(state.event_ledger) < SERIES_MAX <= len(counts)
+        and state.event_ledger.get(own_series) is not None
+    ):
+        state.event_ledger.open(own_series, state.clock + 1)
     for one in counts:
         if advance_clock(state, one.clock):
-            state.ledger.open((one.name, one.series), one.clock)
+            state.event_ledger.open((one.name, one.series), one.clock)
 
 
 def after_exchange(state: State, counts: Iterable[EventCount]) -> None:
     """Report the events that another member has counted, and no longer remembers."""
-    found = ((state.ledger.open((one.name, one.series)), one.count) for one in counts)
-    _report(state, sum(series.give_up(count) for series, count in found if series is not None))
+    found = ((state.event_ledger.open((one.name, one.series)), one.count) for one in counts)
+    _report_lost_events(
+        state, sum(series.skip_to(count) for series, count in found if series is not None)
+    )
 
 
 # --- gaps -------------------------------------------------------------------------------------
@@ -123,37 +130,39 @@ def after_exchange(state: State, counts: Iterable[EventCount]) -> None:
 def on_count(state: State, count: EventCount) -> None:
     """Note a count that came in a datagram, without the events."""
     key = count.name, count.series
-    series = state.ledger.open(key, count.clock) if advance_clock(state, count.clock) else None
+    series = (
+        state.event_ledger.open(key, count.clock) if advance_clock(state, count.clock) else None
+    )
     if series is not None:
         series.highest = max(series.highest, count.count)
-        _watch_gap(state, key, series)
+        _track_gap(state, key, series)
 
 
-def review_gaps(state: State) -> bool:
+def expire_gaps(state: State) -> bool:
     """Give up the gaps that are too old; return true if a gap has lasted for a whole period."""
     gaps, state.gaps = state.gaps, {}
     lost = 0
     for key, gap in gaps.items():
-        series = state.ledger.open(key)
+        series = state.event_ledger.open(key)
         if series is None:
             continue
         if gap.periods >= GAP_PERIODS:
-            lost += series.give_up(gap.highest)
+            lost += series.skip_to(gap.highest)
         if series.count < gap.highest:
             state.gaps[key] = Gap(gap.highest, gap.periods + 1)
-        _watch_gap(state, key, series)
-    _report(state, lost)
+        _track_gap(state, key, series)
+    _report_lost_events(state, lost)
     return any(gap.periods > 1 for gap in state.gaps.values())
 
 
-def _watch_gap(state: State, key: SeriesKey, series: Series) -> None:
+def _track_gap(state: State, key: SeriesKey, series: Series) -> None:
     """Review a series in each period while events of it are missing."""
     if series.count < series.highest:
         state.gaps.setdefault(key, Gap(series.highest))
-        if (Due.GAPS, 0) not in state.schedule:
-            state.schedule.set((Due.GAPS, 0), state.now + state.config.probe_interval)
+        if (TimerKind.GAPS, 0) not in state.schedule:
+            state.schedule.set((TimerKind.GAPS, 0), state.now + state.config.probe_interval)
 
 
-def _report(state: State, lost: int) -> None:
+def _report_lost_events(state: State, lost: int) -> None:
     if lost:
         state.effects.append(EventsLost(lost))

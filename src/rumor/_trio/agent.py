@@ -100,22 +100,22 @@ class Agent(Driver):
         self._check_open()
         seeds = address_list(seeds)
         checksums = self._seeds.add([check_seed(seed) for seed in seeds])
-        number = next(self._numbers)
-        call = self._begin(JoinRequested(number, checksums), number)
+        call_id = next(self._call_ids)
+        call = self._start_call(JoinRequested(call_id, checksums), call_id)
         for checksum in checksums:
-            self._nursery.start_soon(self._resolve, number, checksum)
-        answered = await self._wait(call, number)
+            self._nursery.start_soon(self._resolve, call_id, checksum)
+        answered = await self._wait_for_call(call, call_id)
         if seeds and answered == 0:
-            self._seeds.explain(self._me, checksums, self._streams)
+            self._seeds.report_failed_join(self._me, checksums, self._streams)
         return answered
 
     async def rejoin(self, members: Mapping[Name, Address]) -> None:
         """Contact members that were known before a restart, until one of them answers."""
-        number = next(self._numbers)
-        call = self._begin(JoinRequested(number, (0,)), number)
+        call_id = next(self._call_ids)
+        call = self._start_call(JoinRequested(call_id, (0,)), call_id)
         contacts = tuple((address, name) for name, address in members.items())
-        self._step(SeedResolved(number, 0, contacts))
-        await self._wait(call, number)
+        self._step(SeedResolved(call_id, 0, contacts))
+        await self._wait_for_call(call, call_id)
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Set the cluster ID, and ignore members with another ID even if their names match.
@@ -140,9 +140,9 @@ class Agent(Driver):
         Other members report this member as left rather than failed. The agent keeps responding
         until its block exits, but no longer takes part in the cluster.
         """
-        self._check_open(left_is_fine=True)
-        number = next(self._numbers)
-        await self._wait(self._begin(LeaveRequested(number), number), number)
+        self._check_open(allow_left=True)
+        call_id = next(self._call_ids)
+        await self._wait_for_call(self._start_call(LeaveRequested(call_id), call_id), call_id)
         if self._snapshot is not None:
             await self._snapshot.write()
 
@@ -159,9 +159,9 @@ class Agent(Driver):
         is listed as live.
         """
         self._check_open()
-        number = next(self._numbers)
-        call = self._begin(ForceLeaveRequested(number, name), number)
-        if await self._wait(call, number) == 0:
+        call_id = next(self._call_ids)
+        call = self._start_call(ForceLeaveRequested(call_id, name), call_id)
+        if await self._wait_for_call(call, call_id) == 0:
             raise NotFailed(f"{self.name} does not know a failed member {name!r}")
 
     async def set_meta(self, meta: Mapping[str, str]) -> None:
@@ -225,12 +225,12 @@ class Agent(Driver):
         and :class:`~rumor.Overloaded` if too many events are queued.
         """
         self._check_open()
-        number = next(self._numbers)
+        call_id = next(self._call_ids)
         try:
-            event = BroadcastRequested(number, check_event_name(name), check_payload(payload))
+            event = BroadcastRequested(call_id, check_event_name(name), check_payload(payload))
         except ProtocolError as error:
             raise EventTooLarge(str(error)) from error
-        if await self._wait(self._begin(event, number), number) == 0:
+        if await self._wait_for_call(self._start_call(event, call_id), call_id) == 0:
             raise Overloaded("too many events wait to be sent: try again")
 
     @asynccontextmanager
@@ -264,7 +264,7 @@ class Agent(Driver):
         if name.startswith(RESERVED):
             raise QueryInvalid(f"names that begin with {RESERVED!r} are reserved")
         event = query_requested(
-            next(self._numbers),
+            next(self._call_ids),
             self._swim.members[self.name],
             name,
             payload,
@@ -274,7 +274,7 @@ class Agent(Driver):
             relays=relays,
             timeout=timeout,
         )
-        async with self._poll(event) as poll:
+        async with self._open_query(event) as poll:
             yield poll
 
     @asynccontextmanager
@@ -289,7 +289,7 @@ class Agent(Driver):
         :class:`~rumor.EventsLost` follows, unless a subscription that is now closed has already
         read about every loss.
         """
-        self._check_open(left_is_fine=True)
+        self._check_open(allow_left=True)
         first: list[AgentEvent] = [
             *(event for peer in self._swim.members.values() for event in initial_events(peer)),
             *self._publisher.conflicts.values(),

@@ -41,8 +41,8 @@ class DatagramTransport:
     wire: Wire
     sealer: Sealer | None
     traffic: Traffic
-    _warned: dict[str, float] = field(factory=dict, init=False)
-    """When each host was reported by `warn_of_key`."""
+    _warned_at: dict[str, float] = field(factory=dict, init=False)
+    """When each host was reported by `warn_key_mismatch`."""
     _send_errors: set[str] = field(factory=set, init=False)
     """The errors that were reported by `_warn_unsent`: at most one for each error number."""
 
@@ -67,7 +67,7 @@ class DatagramTransport:
                 break
             self.traffic.datagrams_received += 1
             try:
-                plain = data if self.sealer is None else self._open(self.sealer, data, source)
+                plain = data if self.sealer is None else self._decrypt(self.sealer, data, source)
                 if plain is not None:
                     received.append(Received(source, *self.wire.unpack(plain)))
                     if not drain and not received[0].items:
@@ -76,9 +76,9 @@ class DatagramTransport:
                 self._drop(source, error)
         return received
 
-    def warn_of_key(self, host: str) -> None:
+    def warn_key_mismatch(self, host: str) -> None:
         """Log that no key decrypts a host's message, unless that was logged recently."""
-        now, warned = trio.current_time(), self._warned
+        now, warned = trio.current_time(), self._warned_at
         for old in [one for one, time in warned.items() if now - time >= MISMATCH_SECONDS]:
             del warned[old]
         if host not in warned and len(warned) < MISMATCHES_MAX:
@@ -86,7 +86,7 @@ class DatagramTransport:
             text = "%(agent)s: cannot decrypt gossip from %(peer)s: its key or cluster name differs"
             log_event(log, logging.WARNING, "key_mismatch", text, agent=self.name, peer=host)
 
-    def _open(self, sealer: Sealer, data: bytes, source: Address) -> bytes | None:
+    def _decrypt(self, sealer: Sealer, data: bytes, source: Address) -> bytes | None:
         opened = sealer.open(data, source)
         if opened.to is not None:
             self.traffic.datagrams_challenged += 1
@@ -126,7 +126,7 @@ class DatagramTransport:
                 self.traffic.datagrams_replayed += 1
             case NotAuthentic():
                 self.traffic.datagrams_unauthentic += 1
-                self.warn_of_key(source[0])
+                self.warn_key_mismatch(source[0])
             case ForeignCluster():
                 self.traffic.datagrams_foreign += 1
             case _:

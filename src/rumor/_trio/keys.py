@@ -49,7 +49,7 @@ ERROR_BYTES_MAX: Final = 200
 LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
 CHECK = b"c"
 """Like `LIST`, but it fails at a member that counts another as failed."""
-_REPEAT = "Repeat the call when all members answer"
+_RETRY_HINT = "Repeat the call when all members answer"
 
 
 @frozen
@@ -103,16 +103,16 @@ class ClusterKeys:
     """Operations on the keyrings of all members; see :attr:`rumor.Agent.keys`."""
 
     _keyring: Keyring
-    _ask: Callable[[bytes, Sequence[Name]], AbstractAsyncContextManager[Poll]]
+    _send_query: Callable[[bytes, Sequence[Name]], AbstractAsyncContextManager[Poll]]
     """Sends an operation to these members, or to all if there are no names."""
-    _living: Callable[[], list[Name]]
-    _failed: Callable[[], list[Name]]
-    _last: EventKey | None = field(default=None, init=False)
+    _live_members: Callable[[], list[Name]]
+    _failed_members: Callable[[], list[Name]]
+    _last_operation: EventKey | None = field(default=None, init=False)
     """The latest operation that was carried out; older ones that arrive late are refused."""
 
     async def list(self) -> KeyReport:
         """Report which keys each member holds."""
-        return await self._order(LIST)
+        return await self._broadcast_operation(LIST)
 
     async def install(self, key: bytes) -> KeyReport:
         """Install a decryption key on every member.
@@ -120,7 +120,11 @@ class ClusterKeys:
         Raises :class:`~rumor.KeysIncomplete` unless every live member installed it. It is safe to
         retry.
         """
-        return _checked("install", await self._order(INSTALL, _sound(key)), "no member uses it yet")
+        return _require_complete(
+            "install",
+            await self._broadcast_operation(INSTALL, _validated_key(key)),
+            "no member uses it yet",
+        )
 
     async def use(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Make this key the primary key on every member.
@@ -129,16 +133,18 @@ class ClusterKeys:
         member, or if any member is marked as failed. Pass `force` to proceed despite failed
         members, which locks them out.
         """
-        wanted = Keyring.fingerprint(_sound(key))
-        held = await self._list_before("use", force=force)
-        lacking = [name for name, each in held.held.items() if wanted not in each.fingerprints]
+        fingerprint = Keyring.fingerprint(_validated_key(key))
+        held = await self._list_keys_before("use", force=force)
+        lacking = [name for name, each in held.held.items() if fingerprint not in each.fingerprints]
         if lacking:
             raise KeysIncomplete(
-                f"use: {', '.join(lacking)} would be cut off, for lack of the key {wanted}; "
+                f"use: {', '.join(lacking)} would be cut off, for lack of the key {fingerprint}; "
                 f"install it first",
                 held,
             )
-        return _checked("use", await self._order(USE, key), "all of them read both keys")
+        return _require_complete(
+            "use", await self._broadcast_operation(USE, key), "all of them read both keys"
+        )
 
     async def remove(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Remove a key from every member.
@@ -147,7 +153,7 @@ class ClusterKeys:
         operation fails on a member, or if any member is marked as failed. Pass `force` to proceed
         despite failed members, which locks them out.
         """
-        return await self._remove(Keyring.fingerprint(_sound(key)), force=force)
+        return await self._remove(Keyring.fingerprint(_validated_key(key)), force=force)
 
     async def rotate(self, key: bytes, *, force: bool = False) -> KeyReport:
         """Install a new key on every member, make it the primary key, and remove all others.
@@ -165,24 +171,24 @@ class ClusterKeys:
         """Carry out the operation in a query, and return the answer."""
         error = ""
         try:
-            self._obey(query)
+            self._apply_operation(query)
         except ConfigError as refused:
             error = str(refused)
         ring = self._keyring
         keys = (ring.primary, *(key for key in ring.keys if key != ring.primary))
-        prints = b"".join(bytes.fromhex(ring.fingerprint(key)) for key in keys)
-        return bytes((len(keys),)) + prints + error.encode()[:ERROR_BYTES_MAX]
+        fingerprints = b"".join(bytes.fromhex(ring.fingerprint(key)) for key in keys)
+        return bytes((len(keys),)) + fingerprints + error.encode()[:ERROR_BYTES_MAX]
 
-    def _obey(self, query: Query) -> None:
-        order, key = query.payload[:1], query.payload[1:]
-        if order == CHECK and (failed := self._failed()):
+    def _apply_operation(self, query: Query) -> None:
+        operation, key = query.payload[:1], query.payload[1:]
+        if operation == CHECK and (failed := self._failed_members()):
             raise ConfigError(f"it counts {', '.join(failed)} as failed")
-        if order in (LIST, CHECK):
+        if operation in (LIST, CHECK):
             return
-        if self._last is not None and query.key < self._last:
+        if self._last_operation is not None and query.key < self._last_operation:
             raise ConfigError("a later order came first")
-        self._last = query.key
-        match order:
+        self._last_operation = query.key
+        match operation:
             case b"i":
                 self._keyring.install(key)
             case b"u":
@@ -192,24 +198,24 @@ class ClusterKeys:
                     if self._keyring.fingerprint(each) == key.hex():
                         self._keyring.remove(each)
             case _:
-                raise ConfigError(f"unknown order {order!r}")
+                raise ConfigError(f"unknown order {operation!r}")
 
-    async def _remove(self, wanted: str, *, force: bool) -> KeyReport:
+    async def _remove(self, key_id: str, *, force: bool) -> KeyReport:
         """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
-        held = await self._list_before("remove", force=force)
-        using = [name for name, each in held.held.items() if each.fingerprints[0] == wanted]
+        held = await self._list_keys_before("remove", force=force)
+        using = [name for name, each in held.held.items() if each.fingerprints[0] == key_id]
         if using:
             raise KeysIncomplete(
-                f"remove: {', '.join(using)} would be cut off, because they use the key {wanted}; "
+                f"remove: {', '.join(using)} would be cut off, because they use the key {key_id}; "
                 f"let them use another one first",
                 held,
             )
-        report = await self._order(REMOVE, bytes.fromhex(wanted))
-        return _checked("remove", report, "no member uses it any more")
+        report = await self._broadcast_operation(REMOVE, bytes.fromhex(key_id))
+        return _require_complete("remove", report, "no member uses it any more")
 
-    async def _list_before(self, step: str, *, force: bool) -> KeyReport:
+    async def _list_keys_before(self, step: str, *, force: bool) -> KeyReport:
         """Return the keys of all members, or refuse the step if those of one are unknown."""
-        report = await self._order(LIST if force else CHECK)
+        report = await self._broadcast_operation(LIST if force else CHECK)
         if report.failed:
             raise KeysIncomplete(
                 f"{step}: {report}. A failed member that still runs would be cut off for good. "
@@ -218,27 +224,27 @@ class ClusterKeys:
                 report,
             )
         if not report.is_complete:
-            raise KeysIncomplete(f"{step}: {report}. {_REPEAT}", report)
+            raise KeysIncomplete(f"{step}: {report}. {_RETRY_HINT}", report)
         return report
 
-    async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
+    async def _broadcast_operation(self, operation: bytes, key: bytes = b"") -> KeyReport:
         """Send an operation to all members, and again to those that do not answer."""
         held: dict[Name, Held] = {}
         for attempt in range(ATTEMPTS):
-            silent = [name for name in self._living() if name not in held]
+            silent = [name for name in self._live_members() if name not in held]
             if not silent:
                 break
-            few = attempt > 0 and sum(map(len, silent)) + 6 * len(silent) <= NAMES_BYTES_MAX
-            async with self._ask(order + key, silent if few else ()) as poll:
+            names_fit = attempt > 0 and sum(map(len, silent)) + 6 * len(silent) <= NAMES_BYTES_MAX
+            async with self._send_query(operation + key, silent if names_fit else ()) as poll:
                 async for response in poll:
-                    held[response.source] = _read(response)
-                    if all(name in held for name in self._living()):
+                    held[response.source] = _parse_response(response)
+                    if all(name in held for name in self._live_members()):
                         break
-        silent = [name for name in self._living() if name not in held]
+        silent = [name for name in self._live_members() if name not in held]
         return KeyReport(MappingProxyType(held), tuple(silent))
 
 
-def _read(response: Response) -> Held:
+def _parse_response(response: Response) -> Held:
     """Read an answer; one that cannot be read is a failure like any other."""
     try:
         return parse_answer(response.payload)
@@ -252,16 +258,18 @@ def parse_answer(payload: bytes) -> Held:
     end = 1 + count * FINGERPRINT_BYTES
     if count == 0 or len(payload) < end:
         raise ProtocolError("expected the fingerprints of one key at least")
-    prints = [payload[at : at + FINGERPRINT_BYTES].hex() for at in range(1, end, FINGERPRINT_BYTES)]
-    return Held(tuple(prints), payload[end:].decode(errors="replace"))
+    fingerprints = [
+        payload[at : at + FINGERPRINT_BYTES].hex() for at in range(1, end, FINGERPRINT_BYTES)
+    ]
+    return Held(tuple(fingerprints), payload[end:].decode(errors="replace"))
 
 
-def _checked(step: str, report: KeyReport, state: str) -> KeyReport:
+def _require_complete(step: str, report: KeyReport, state: str) -> KeyReport:
     if not report.is_complete:
-        raise KeysIncomplete(f"{step}: {report}; {state}. {_REPEAT}", report, has_begun=True)
+        raise KeysIncomplete(f"{step}: {report}; {state}. {_RETRY_HINT}", report, has_begun=True)
     return report
 
 
-def _sound(key: bytes) -> bytes:
+def _validated_key(key: bytes) -> bytes:
     Keyring.check(key)
     return key

@@ -107,9 +107,9 @@ class MemoryListener(trio.abc.Listener[trio.abc.Stream]):
 class Datagrams:
     """The datagrams that have arrived at a port, and the methods of a port that read them."""
 
-    def __init__(self, *, room: int | None = None) -> None:
-        """Keep at most `room` datagrams, or any number; the oldest are dropped."""
-        self._datagrams: deque[tuple[bytes, Address]] = deque(maxlen=room)
+    def __init__(self, *, capacity: int | None = None) -> None:
+        """Keep at most `capacity` datagrams, or any number; the oldest are dropped."""
+        self._datagrams: deque[tuple[bytes, Address]] = deque(maxlen=capacity)
         self._readable = trio.Event()
 
     def deliver(self, data: bytes, source: Address) -> None:
@@ -139,10 +139,12 @@ class MemoryPort(Datagrams):
         address: Address,
         listener: trio.abc.Listener[trio.abc.Stream] | None,
     ) -> None:
-        super().__init__(room=QUEUE_MAX)
+        super().__init__(capacity=QUEUE_MAX)
         self.address = address
-        self._own = MemoryListener(*trio.open_memory_channel[trio.abc.Stream](QUEUE_MAX))
-        self.listener: trio.abc.Listener[trio.abc.Stream] = listener or self._own
+        self._default_listener = MemoryListener(
+            *trio.open_memory_channel[trio.abc.Stream](QUEUE_MAX)
+        )
+        self.listener: trio.abc.Listener[trio.abc.Stream] = listener or self._default_listener
         self._network = network
 
     def send_nowait(self, data: bytes, to: Address) -> bool:
@@ -158,13 +160,13 @@ class MemoryPort(Datagrams):
         port = self._network.find(self.address, to)
         if port is None:
             raise ConnectionRefusedError(f"no port at {to[0]}:{to[1]} can be reached")
-        near, far = trio.testing.memory_stream_pair()
-        port.accept(far)
-        return near
+        client_end, server_end = trio.testing.memory_stream_pair()
+        port.accept(server_end)
+        return client_end
 
     def accept(self, stream: trio.abc.Stream) -> None:
         """Add a stream for the listener, or raise ``OSError``."""
-        self._own.connect(stream)
+        self._default_listener.connect(stream)
 
     def close(self) -> None:
         """Release the address."""

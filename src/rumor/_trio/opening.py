@@ -24,13 +24,13 @@ from rumor._errors import AgentClosed, ConfigError, JoinFailed, ProtocolError
 from rumor._keyring import Keyring
 from rumor._seeds import Seed
 from rumor._snapshot import Snapshot, SnapshotFile
+from rumor._trio.advertised_name import AdvertisedName
 from rumor._trio.agent import Agent
 from rumor._trio.datagrams import DatagramTransport, sealer_of
-from rumor._trio.own_name import OwnName
 from rumor._trio.ports import OpenPort, Port, open_sockets
 from rumor._trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor._trio.statistics import Traffic
-from rumor.wire._codec import MARK_BYTES, Wire, encode, encode_meta, tags_of
+from rumor.wire._codec import CLUSTER_TAG_BYTES, Wire, encode, encode_meta, tags_of
 from rumor.wire._fields import check_address, check_name
 from rumor.wire._sealing import OVERHEAD_BYTES
 
@@ -90,11 +90,11 @@ async def open_agent(
     """
     require_trio("rumor")
     config = Config.lan() if config is None else config
-    chance = random or Random()
-    bind = _address("bind", bind)
-    advertise = None if advertise is None else _address("advertise", advertise)
-    _check(name, bind, advertise, cluster)
-    keyring = _keyring(keyring, secret, secret_file)
+    rng = random or Random()
+    bind = _parse_address_argument("bind", bind)
+    advertise = None if advertise is None else _parse_address_argument("advertise", advertise)
+    _validate_arguments(name, bind, advertise, cluster)
+    keyring = _build_keyring(keyring, secret, secret_file)
     label = cluster or ""
     wire = Wire(label, name)
     encoded = encode_meta(meta)
@@ -102,34 +102,34 @@ async def open_agent(
     file = open_snapshot(snapshot, label, name, rejoin_after_leave=rejoin_after_leave)
     before = Snapshot() if file is None else file.state
     async with closing_port(await open_port(bind, listener=listener)) as port:
-        address, run_id = advertise or port.address, chance.getrandbits(RUN_ID_BITS)
-        own_name = None
+        address, run_id = advertise or port.address, rng.getrandbits(RUN_ID_BITS)
+        advertised_name = None
         if advertise is not None and _is_host_name(advertise[0]):
-            own_name = OwnName(advertise, port.address[0])
-            await own_name.look_up()
-            address = own_name.choose()
+            advertised_name = AdvertisedName(advertise, port.address[0])
+            await advertised_name.look_up()
+            address = advertised_name.choose()
         swim = Swim(
             Peer(name, address, before.incarnation, meta=encoded, run_id=run_id),
             config,
             now=trio.current_time(),
-            random=chance,
+            random=rng,
             encode=encode,
             tags_of=tags_of,
-            overhead=MARK_BYTES + (0 if sealer is None else OVERHEAD_BYTES),
+            overhead=CLUSTER_TAG_BYTES + (0 if sealer is None else OVERHEAD_BYTES),
             clock=before.clock,
             event_counts=before.counts.values(),
             has_cluster_name=cluster is not None and cluster_is_unique,
             holds_streams=True,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
-        async with _running(
-            swim, datagrams, config, keyring=keyring, file=file, own_name=own_name
+        async with _run_agent(
+            swim, datagrams, config, keyring=keyring, file=file, advertised_name=advertised_name
         ) as agent:
             if seeds:
                 await _join(agent, seeds)
             if file is None or not file.existed:
                 # A new member has not missed what was sent before its start.
-                agent._forget_losses()  # noqa: SLF001  # not for users
+                agent._reset_lost_events()  # noqa: SLF001  # not for users
             yield agent
 
 
@@ -144,14 +144,14 @@ async def closing_port(port: Port) -> AsyncIterator[Port]:
 
 
 @asynccontextmanager
-async def _running(
+async def _run_agent(
     swim: Swim,
     datagrams: DatagramTransport,
     config: Config,
     *,
     keyring: Keyring | None,
     file: SnapshotFile | None,
-    own_name: OwnName | None,
+    advertised_name: AdvertisedName | None,
 ) -> AsyncIterator[Agent]:
     """Run an agent, which contacts the members in its snapshot."""
     known = {} if file is None else dict(file.state.members)
@@ -165,7 +165,7 @@ async def _running(
                 nursery,
                 keyring=keyring,
                 snapshot=snapshot,
-                own_name=own_name,
+                advertised_name=advertised_name,
             )
             nursery.start_soon(agent.run)
             if known:
@@ -193,7 +193,7 @@ async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
         await agent.rejoin(known)
 
 
-def _keyring(
+def _build_keyring(
     keyring: Keyring | None, secret: str | None, file: Path | str | None
 ) -> Keyring | None:
     if not isinstance(keyring, Keyring | None):
@@ -210,7 +210,7 @@ def _keyring(
     return Keyring(*derive_keys(text, "gossip"))
 
 
-def _address(argument: str, address: Address | str) -> Address:
+def _parse_address_argument(argument: str, address: Address | str) -> Address:
     if not isinstance(address, str) and not (isinstance(address, Sequence) and len(address) == 2):
         raise ConfigError(f"{argument}: {address!r} is not host:port or a pair of both")
     try:
@@ -224,12 +224,14 @@ def _is_host_name(host: object) -> bool:
     return isinstance(host, str) and bool(host) and not is_ip_address(host)
 
 
-def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | None) -> None:
-    is_named = advertise is not None and _is_host_name(advertise[0])
+def _validate_arguments(
+    name: Name, bind: Address, advertise: Address | None, cluster: str | None
+) -> None:
+    is_host_name = advertise is not None and _is_host_name(advertise[0])
     try:
         check_name(name)
         if advertise is not None:  # of a name, only the port can be checked now
-            check_address(["127.0.0.1", advertise[1]] if is_named else list(advertise))
+            check_address(["127.0.0.1", advertise[1]] if is_host_name else list(advertise))
     except ProtocolError as error:
         raise ConfigError(f"name={name!r}, advertise={advertise}: {error}") from error
     if cluster == "":
@@ -239,7 +241,7 @@ def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | 
             f"the host {host!r} is a wildcard, at which no member can be reached; set `advertise` "
             "to an address of this machine",
         )
-    if advertise is None or is_named:
+    if advertise is None or is_host_name:
         return
     if ":" in advertise[0] and ":" not in bind[0]:
         raise ConfigError(f"bind={bind} is IPv4 and advertise={advertise} is IPv6; bind to '::'")

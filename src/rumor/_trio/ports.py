@@ -83,7 +83,7 @@ class SocketPort:
     def send_nowait(self, data: bytes, to: Address) -> bool:
         """See :meth:`Port.send_nowait`."""
         try:
-            self._udp.sendto(data, self._reachable(to))
+            self._udp.sendto(data, self._mapped_address(to))
         except OSError as error:  # a full buffer, or no route: the datagram is lost
             self.send_error = error.strerror or type(error).__name__
             return False
@@ -110,7 +110,7 @@ class SocketPort:
         """Close the UDP socket."""
         self._udp.close()
 
-    def _reachable(self, to: Address) -> Address:
+    def _mapped_address(self, to: Address) -> Address:
         """Return an IPv4 address as an IPv6 socket needs it (RFC 4291, section 2.5.5.2)."""
         host, port = to
         if ":" in self.address[0] and ":" not in host:

@@ -28,11 +28,11 @@ class SeedList:
     _seeds: dict[int, Seed] = field(factory=dict)
     _addresses: dict[int, list[Address]] = field(factory=dict)
     """The addresses that were found last."""
-    _problems: dict[int, str] = field(factory=dict)
+    _lookup_errors: dict[int, str] = field(factory=dict)
     """The last error of each seed that could not be resolved."""
     _outages: dict[int, Outage] = field(factory=dict)
     _resolving: dict[int, None] = field(factory=dict)
-    _has_logged: bool = False
+    _has_logged_alone: bool = False
 
     def add(self, seeds: Iterable[Seed]) -> tuple[int, ...]:
         """Keep these seeds, all of them until the next call; return their checksums."""
@@ -47,7 +47,7 @@ class SeedList:
             dropped = next(iter(self._seeds))
             del self._seeds[dropped]
             self._addresses.pop(dropped, None)
-            self._problems.pop(dropped, None)
+            self._lookup_errors.pop(dropped, None)
             self._outages.pop(dropped, None)
         return tuple(checksums)
 
@@ -69,9 +69,9 @@ class SeedList:
             found = await resolve(self._seeds[checksum])
         except ResolveError as error:
             found = self._addresses.get(checksum, [])
-            self._problems[checksum] = str(error)
+            self._lookup_errors[checksum] = str(error)
         else:
-            self._problems.pop(checksum, None)
+            self._lookup_errors.pop(checksum, None)
         finally:
             self._resolving.pop(checksum, None)
         self._log_lookup(checksum, is_retry=tag is None)
@@ -83,8 +83,8 @@ class SeedList:
         """Log a seed whose lookups keep failing, and its recovery. A join reports its own error."""
         if checksum not in self._seeds:
             return
-        outage, seed = self._outages.setdefault(checksum, Outage()), self._text(checksum)
-        if (problem := self._problems.get(checksum)) is None:
+        outage, seed = self._outages.setdefault(checksum, Outage()), self._seed_text(checksum)
+        if (problem := self._lookup_errors.get(checksum)) is None:
             if outage.ended():
                 text = "the seed %(seed)s is resolved again"
                 log_event(log, logging.WARNING, "seed_resolved", text, seed=seed)
@@ -92,32 +92,36 @@ class SeedList:
             text = "the seed %(seed)s cannot be resolved: %(error)s"
             log_event(log, logging.WARNING, "seed_not_resolved", text, seed=seed, error=problem)
 
-    def explain(self, me: Peer, checksums: Sequence[int], streams: StreamTransport) -> None:
+    def report_failed_join(
+        self, me: Peer, checksums: Sequence[int], streams: StreamTransport
+    ) -> None:
         """Report a join that no seed answered: log that the agent found only itself, or raise."""
         own = (me.address, *streams.own_addresses)
-        if not self._lead_only_to(own, checksums):
-            failures = self._failures(checksums, streams.failure, own)
+        if not self._resolve_only_to(own, checksums):
+            failures = self._describe_failures(checksums, streams.failure, own)
             raise JoinFailed(
                 f"no seed answered ({failures}). As long as {me.name} runs, it tries them again; "
                 "check the addresses, the cluster's name and the keys",
             )
-        if not self._has_logged:
-            self._has_logged = True
+        if not self._has_logged_alone:
+            self._has_logged_alone = True
             text = (
                 "%(agent)s: the seeds (%(seeds)s) lead only to this agent itself; it is alone "
                 "until others join it, and resolves the seeds again"
             )
-            seeds = ", ".join(map(self._text, checksums))
+            seeds = ", ".join(map(self._seed_text, checksums))
             log_event(log, logging.INFO, "alone", text, agent=me.name, seeds=seeds)
 
-    def _text(self, checksum: int) -> str:
+    def _seed_text(self, checksum: int) -> str:
         return seed_text(self._seeds[checksum]) if checksum in self._seeds else "a seed"
 
-    def _lead_only_to(self, own: Container[Address], checksums: Iterable[int]) -> bool:
+    def _resolve_only_to(self, own: Container[Address], checksums: Iterable[int]) -> bool:
         """Return true if all these seeds were resolved, and to this agent only."""
-        return not any(seed in self._problems or self._others(seed, own) for seed in checksums)
+        return not any(
+            seed in self._lookup_errors or self._peer_addresses(seed, own) for seed in checksums
+        )
 
-    def _others(self, checksum: int, own: Container[Address]) -> list[Address]:
+    def _peer_addresses(self, checksum: int, own: Container[Address]) -> list[Address]:
         """Return the addresses of a seed that do not stand for this agent.
 
         A name such as ``localhost`` lists the agent's machine twice, for IPv4 and for IPv6. So if a
@@ -128,16 +132,16 @@ class SeedList:
             addresses = [address for address in addresses if (":" in address[0]) in is_ipv6]
         return [address for address in addresses if address not in own]
 
-    def _failures(
+    def _describe_failures(
         self, checksums: Iterable[int], reason: Callable[[Address], str], own: Container[Address]
     ) -> str:
         """Say why none of these seeds answered; `reason` knows why each address did not."""
         parts = []
         for checksum in checksums:
-            text = self._text(checksum)
-            if checksum in self._problems:
-                parts.append(f"{text}: {self._problems[checksum]}")
-            for address in self._others(checksum, own):
+            text = self._seed_text(checksum)
+            if checksum in self._lookup_errors:
+                parts.append(f"{text}: {self._lookup_errors[checksum]}")
+            for address in self._peer_addresses(checksum, own):
                 at = format_address(address)
                 parts.append(f"{at if at == text else f'{text} at {at}'}: {reason(address)}")
         return "; ".join(parts)

@@ -32,14 +32,14 @@ class SnapshotWriter:
     def __init__(self, file: SnapshotFile, swim: Swim, tombstone_time: float) -> None:
         self._file = file
         self._swim = swim
-        self._changed: dict[Name, None] = {}
-        self._writing = trio.Lock()
+        self._dirty_members: dict[Name, None] = {}
+        self._write_lock = trio.Lock()
         self._has_failed = False
         self._tombstone_time = tombstone_time
 
-    def note(self, name: Name) -> None:
+    def mark_dirty(self, name: Name) -> None:
         """Include this member in the next write."""
-        self._changed[name] = None
+        self._dirty_members[name] = None
 
     async def run(self) -> None:
         """Write changes until cancelled.
@@ -48,19 +48,19 @@ class SnapshotWriter:
         removed then.
         """
         with trio.move_on_after(self._tombstone_time):
-            await self._run()
-        self._changed.update(dict.fromkeys(self._file.state.members))
-        await self._run()
+            await self._write_periodically()
+        self._dirty_members.update(dict.fromkeys(self._file.state.members))
+        await self._write_periodically()
 
-    async def _run(self) -> None:
+    async def _write_periodically(self) -> None:
         while True:
             await trio.sleep(WRITE_INTERVAL)
             await self.write()
 
     async def write(self) -> None:
         """Write all changes."""
-        async with self._writing:
-            records = self._records()
+        async with self._write_lock:
+            records = self._pending_records()
             if records:
                 await trio.to_thread.run_sync(self._append, records)
 
@@ -69,8 +69,8 @@ class SnapshotWriter:
 
         This looks at all members, because a write that was cancelled has forgotten its changes.
         """
-        self._changed.update(dict.fromkeys(self._swim.members))
-        if records := self._records():
+        self._dirty_members.update(dict.fromkeys(self._swim.members))
+        if records := self._pending_records():
             self._append(records)
 
     def _append(self, records: list[Record]) -> None:
@@ -85,17 +85,17 @@ class SnapshotWriter:
         else:
             self._has_failed = False
 
-    def _records(self) -> list[Record]:
+    def _pending_records(self) -> list[Record]:
         """Return the records of all changes since the last call."""
         swim, state = self._swim, self._file.state
-        changed, self._changed = self._changed, {}
+        changed, self._dirty_members = self._dirty_members, {}
         records = [
             record
             for name in changed
             if name != state.name
             if (record := _record_of(name, swim.members, state.members)) is not None
         ]
-        records += self._count_records()
+        records += self._event_count_records()
         me = swim.members[state.name]
         if me.health is Health.LEFT:
             return records if state.has_left else [*records, (LEFT,)]
@@ -103,12 +103,14 @@ class SnapshotWriter:
             records.append((NUMBERS, me.incarnation, swim.clock))
         return records
 
-    def _count_records(self) -> list[Record]:
+    def _event_count_records(self) -> list[Record]:
         """Return the records of the counts of user events that differ from the file."""
         counts, written = self._swim.event_counts, self._file.state.counts
-        now = {(one.name, one.series): one for one in counts if one.count}
-        changed = [(COUNT, *astuple(one)) for key, one in now.items() if written.get(key) != one]
-        return [*changed, *((COUNT, *key, 0, 0) for key in written if key not in now)]
+        current = {(one.name, one.series): one for one in counts if one.count}
+        changed = [
+            (COUNT, *astuple(one)) for key, one in current.items() if written.get(key) != one
+        ]
+        return [*changed, *((COUNT, *key, 0, 0) for key in written if key not in current)]
 
 
 def _record_of(

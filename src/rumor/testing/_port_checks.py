@@ -21,7 +21,7 @@ from rumor._core.messages import Address
 from rumor._trio.opening import closing_port, open_agent
 from rumor._trio.ports import OpenPort, Port
 
-PATIENCE = 30.0
+TIMEOUT_SECONDS = 30.0
 """Seconds after which an expected event counts as missing."""
 
 RETRY_SECONDS = 0.1
@@ -30,10 +30,10 @@ ANY_ADDRESS: Address = ("127.0.0.1", 0)
 
 @contextmanager
 def _expecting(what: str) -> Iterator[None]:
-    with trio.move_on_after(PATIENCE) as patience:
+    with trio.move_on_after(TIMEOUT_SECONDS) as scope:
         yield
-    if patience.cancelled_caught:
-        raise AssertionError(f"waited {PATIENCE:g} s in vain for {what}")
+    if scope.cancelled_caught:
+        raise AssertionError(f"waited {TIMEOUT_SECONDS:g} s in vain for {what}")
 
 
 @asynccontextmanager
@@ -96,13 +96,13 @@ async def carries_a_cluster(open_port: OpenPort) -> None:
     """A real agent joins another, stops, and returns at the same address with new metadata."""
     async with open_agent("ann", bind=ANY_ADDRESS, open_port=open_port) as ann:
         address = ANY_ADDRESS
-        for life in ("first", "second"):
+        for run in ("first", "second"):
             async with open_agent(
-                "bob", bind=address, meta={"life": life}, seeds=[ann.address], open_port=open_port
+                "bob", bind=address, meta={"run": run}, seeds=[ann.address], open_port=open_port
             ) as bob:
                 address = bob.address
-                with _expecting(f"a member to join for the {life} time"):
-                    while "bob" not in ann.members or ann.members["bob"].meta["life"] != life:  # noqa: ASYNC110 - a test
+                with _expecting(f"a member to join for the {run} time"):
+                    while "bob" not in ann.members or ann.members["bob"].meta["run"] != run:  # noqa: ASYNC110 - a test
                         await trio.sleep(RETRY_SECONDS)
 
 

@@ -15,8 +15,8 @@ from typing import Final, Generic, Protocol, TypeVar
 
 import trio
 
-from quorumkit._simulation.faults import describe_partition, disturb
-from quorumkit._simulation.run import Run, describe, objection
+from quorumkit._simulation.faults import describe_partition, inject_faults
+from quorumkit._simulation.run import Run, describe, run_check
 from quorumkit._simulation.seeds import require_valid, run_seeds
 from quorumkit._tasks.nursery import background_tasks
 from rumor._config import Config
@@ -38,10 +38,10 @@ FAULT_PERIODS: Final = 60
 INTERVAL_PERIODS: Final = 5
 """The usual number of periods between two faults."""
 
-SETTLING: Final = 100.0
+CONVERGENCE_PERIODS: Final = 100.0
 """Applications must converge within this many fault-free periods plus three push-pull intervals."""
 
-REST: Final = 10
+STABLE_PERIODS: Final = 10
 """Consecutive periods for which they must agree."""
 
 
@@ -100,7 +100,7 @@ def simulate(
             for name in cluster.names:
                 await cluster.restart(name)
             interval = INTERVAL_PERIODS * config.probe_interval
-            await disturb(run, cluster, cluster.names, seconds=duration, interval=interval)
+            await inject_faults(run, cluster, cluster.names, seconds=duration, interval=interval)
             await cluster.converge(outcome or (lambda _running: None))
 
     return run_seeds(play, seeds, expected=EXPECTED)
@@ -130,15 +130,17 @@ class _Cluster(Generic[A]):
     async def converge(self, outcome: Callable[[Mapping[Name, A]], object]) -> None:
         """Perhaps stop one member for good; the others must converge and stay converged."""
         run, period = self._run, self._config.probe_interval
-        if len(self.names) > 1 and (away := run.random.choice([None, *self.names])):
-            run.note_fault("crashes", f"{away} crashes, and stays away")
-            await self.crash(away)
-        limit = trio.current_time() + SETTLING * period + 3 * self._config.exchange_interval
-        held, error, earlier = 0, None, run.interruption
-        while held < REST and (held or trio.current_time() < limit):
+        if len(self.names) > 1 and (victim := run.random.choice([None, *self.names])):
+            run.note_fault("crashes", f"{victim} crashes, and stays away")
+            await self.crash(victim)
+        limit = (
+            trio.current_time() + CONVERGENCE_PERIODS * period + 3 * self._config.exchange_interval
+        )
+        stable_periods, error, earlier = 0, None, run.interruption
+        while stable_periods < STABLE_PERIODS and (stable_periods or trio.current_time() < limit):
             await trio.sleep(period)
-            error = await objection(outcome, dict(self._running))
-            held = 0 if error else held + 1
+            error = await run_check(outcome, dict(self._running))
+            stable_periods = 0 if error else stable_periods + 1
         if error is not None:
             text = f"Outcome: {describe(error)}"
             if (ended := run.interruption) is not None and ended is not earlier:
@@ -146,7 +148,7 @@ class _Cluster(Generic[A]):
             run.fail(text, error)
         await run.complete_all()
 
-    async def _live(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_member(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
         """Run one process of a member, from its start to its crash."""
         address, ended = self._addresses[name], trio.Event()
         with trio.CancelScope() as scope:
@@ -160,13 +162,13 @@ class _Cluster(Generic[A]):
             ) as agent:
                 self._processes[name] = agent, scope, ended
                 task_status.started()
-                work = partial(self._work, name, agent)
+                work = partial(self._run_application, name, agent)
                 while await self._run.attempt(work) == "interrupted":  # noqa: ASYNC110 - a pause
                     await trio.sleep(self._config.probe_interval)
                 await trio.sleep_forever()
         ended.set()
 
-    def _work(self, name: Name, agent: Agent) -> Awaitable[object]:
+    def _run_application(self, name: Name, agent: Agent) -> Awaitable[object]:
         application = self._application()
         self._running[name] = application
         return application.run(agent)
@@ -187,7 +189,7 @@ class _Cluster(Generic[A]):
         self._running.pop(name, None)
 
     async def restart(self, name: Name) -> None:
-        await self._nursery.start(self._live, name)
+        await self._nursery.start(self._run_member, name)
 
     def partition(self, names: Sequence[Name]) -> str:
         self._network.cut(self._addresses[name] for name in names)

@@ -105,27 +105,27 @@ def check_name(value: Any) -> Name:
     return value
 
 
-def _accuser(value: Any) -> Name | None:
+def _check_accuser(value: Any) -> Name | None:
     return None if value is None else check_name(value)
 
 
-def _meta(value: Any) -> bytes:
+def _check_meta(value: Any) -> bytes:
     if type(value) is not bytes or len(value) > META_BYTES_MAX:
         raise ProtocolError(f"expected metadata of at most {META_BYTES_MAX} bytes")
     return value
 
 
-def _fingerprint(value: Any) -> bytes:
+def _check_fingerprint(value: Any) -> bytes:
     if type(value) is not bytes or len(value) != 16:
         raise ProtocolError("expected a fingerprint of 16 bytes")
     return value
 
 
-def _comparison(value: Any) -> bytes | None:
-    return None if value is None else _fingerprint(value)
+def _check_optional_fingerprint(value: Any) -> bytes | None:
+    return None if value is None else _check_fingerprint(value)
 
 
-def _coordinate(value: Any) -> Coordinate | None:
+def _decode_coordinate(value: Any) -> Coordinate | None:
     if value is None:
         return None
     if type(value) is not bytes or len(value) != COORDINATE.size:
@@ -136,7 +136,7 @@ def _coordinate(value: Any) -> Coordinate | None:
     return Coordinate(tuple(vector), error, adjustment, height)
 
 
-def _health(value: Any) -> Health:
+def _decode_health(value: Any) -> Health:
     if type(value) is not int or not 0 <= value <= Health.LEFT:
         raise ProtocolError("expected a health, 0 to 3")
     return Health(value)
@@ -155,7 +155,7 @@ def check_address(value: Any) -> Address:
     return host, port
 
 
-def _any_address(value: Any) -> Address | None:
+def _check_optional_address(value: Any) -> Address | None:
     return None if value is None else check_address(value)
 
 
@@ -170,15 +170,17 @@ def each(check: Callable[[Any], T]) -> Callable[[Any], tuple[T, ...]]:
     return check_all
 
 
-def _peer(value: Any) -> Peer:
-    peer: Peer = _make(Peer, _PEER, value)
+def _decode_peer(value: Any) -> Peer:
+    peer: Peer = _construct(Peer, _PEER, value)
     if (peer.accuser is None) is (peer.health in (Health.SUSPECT, Health.DEAD)):
         raise ProtocolError("expected an accuser for suspected and dead members only")
     return peer
 
 
-def _version(value: Any) -> Version:
-    version: Version = _make(Version, (check_name, check_natural, _health, check_natural), value)
+def _decode_version(value: Any) -> Version:
+    version: Version = _construct(
+        Version, (check_name, check_natural, _decode_health, check_natural), value
+    )
     return version
 
 
@@ -213,14 +215,14 @@ def check_payload(value: Any) -> bytes:
     return value
 
 
-def _event_or_query(value: Any) -> UserEvent | Query:
+def _decode_event_or_query(value: Any) -> UserEvent | Query:
     item = gossip_item(value)
     if not isinstance(item, UserEvent | Query):
         raise ProtocolError("expected an event or a query")
     return item
 
 
-def _event_key(value: Any) -> EventKey:
+def _decode_event_key(value: Any) -> EventKey:
     clock, origin, series, sequence = as_list(value, 4)
     return (
         check_natural(clock),
@@ -230,13 +232,13 @@ def _event_key(value: Any) -> EventKey:
     )
 
 
-def _switch(value: Any) -> bool:
+def _check_bool(value: Any) -> bool:
     if type(value) is not bool:
         raise ProtocolError("expected true or false")
     return value
 
 
-def _relays(value: Any) -> int:
+def _check_relay_count(value: Any) -> int:
     if check_natural(value) > RELAYS_MAX:
         raise ProtocolError(f"expected at most {RELAYS_MAX} relays")
     return int(value)
@@ -257,25 +259,25 @@ def check_answer(value: Any) -> bytes:
     return value
 
 
-def _answer(value: Any) -> QueryAck | QueryAnswer:
+def _decode_query_answer(value: Any) -> QueryAck | QueryAnswer:
     answer: QueryAck | QueryAnswer = build(_ANSWERS, value)
     return answer
 
 
-def _wanted(value: Any) -> tuple[Name, ...] | None:
+def _check_wanted_names(value: Any) -> tuple[Name, ...] | None:
     return None if value is None else each(check_name)(value)
 
 
-def _seeds(value: Any) -> tuple[int, ...] | None:
+def _check_seed_checksums(value: Any) -> tuple[int, ...] | None:
     return None if value is None else each(check_natural)(value)
 
 
-def _exchange(value: Any) -> Compare | Push:
+def _decode_push_pull(value: Any) -> Compare | Push:
     request: Compare | Push = build(_EXCHANGES, value)
     return request
 
 
-def _refusal(value: Any) -> Refusal:
+def _decode_refusal(value: Any) -> Refusal:
     if type(value) is not int or not 0 <= value <= max(Refusal):
         raise ProtocolError("expected a reason for a refusal")
     return Refusal(value)
@@ -288,18 +290,18 @@ def check_record_key(value: Any) -> str:
     return value
 
 
-def _record_value(value: Any) -> bytes | None:
+def _check_record_value(value: Any) -> bytes | None:
     if value is not None and (type(value) is not bytes or len(value) > RECORDS_BYTES_CEILING):
         raise ProtocolError(f"expected a value of at most {RECORDS_BYTES_CEILING} bytes")
     return value
 
 
-def _record_entry(value: Any) -> tuple[str, int, bytes | None]:
+def _decode_record_entry(value: Any) -> tuple[str, int, bytes | None]:
     key, version, data = as_list(value, 3)
-    return check_record_key(key), check_natural(version), _record_value(data)
+    return check_record_key(key), check_natural(version), _check_record_value(data)
 
 
-def _compared_counts(value: Any) -> tuple[EventCount, ...] | None:
+def _decode_optional_counts(value: Any) -> tuple[EventCount, ...] | None:
     return None if value is None else _event_counts(value)
 
 
@@ -308,9 +310,11 @@ _EVENT_COUNTS: Final[Table] = {
 }
 _event_counts: Final = each(lambda value: build(_EVENT_COUNTS, value))
 
-_STAMP: Final = (check_name, check_natural, check_natural)
-_RECORD_VERSIONS: Final[Table] = {8: (RecordVersion, _STAMP)}
-_RECORD_DELTAS: Final[Table] = {9: (RecordDelta, (*_STAMP, check_natural, each(_record_entry)))}
+_RECORD_VERSION_FIELDS: Final = (check_name, check_natural, check_natural)
+_RECORD_VERSIONS: Final[Table] = {8: (RecordVersion, _RECORD_VERSION_FIELDS)}
+_RECORD_DELTAS: Final[Table] = {
+    9: (RecordDelta, (*_RECORD_VERSION_FIELDS, check_natural, each(_decode_record_entry)))
+}
 _record_versions: Final = each(lambda value: build(_RECORD_VERSIONS, value))
 _record_deltas: Final = each(lambda value: build(_RECORD_DELTAS, value))
 
@@ -326,28 +330,28 @@ _PEER: Final = (
     check_name,
     check_address,
     check_natural,
-    _health,
-    _meta,
-    _accuser,
+    _decode_health,
+    _check_meta,
+    _check_accuser,
     check_natural,
 )
 _PUSH: Final = (
-    each(_peer),
-    _wanted,
-    each(_event_or_query),
-    each(_event_key),
+    each(_decode_peer),
+    _check_wanted_names,
+    each(_decode_event_or_query),
+    each(_decode_event_key),
     check_natural,
     _record_deltas,
     _record_versions,
-    _compared_counts,
+    _decode_optional_counts,
 )
 
 _QUERY: Final = (
     *_EVENT,
     check_address,
     check_natural,
-    _switch,
-    _relays,
+    _check_bool,
+    _check_relay_count,
     each(check_name),
     each(check_tag),
 )
@@ -357,43 +361,43 @@ _ANSWERS: Final[Table] = {
 }
 
 MESSAGES: Final[Table] = {
-    0: (Ping, (check_natural, check_name, check_name, _comparison)),
+    0: (Ping, (check_natural, check_name, check_name, _check_optional_fingerprint)),
     1: (PingRequest, (check_natural, check_name, check_name, check_address)),
-    2: (Ack, (check_natural, check_name, _coordinate, _switch)),
+    2: (Ack, (check_natural, check_name, _decode_coordinate, _check_bool)),
     3: (Nack, (check_natural, check_name)),
     4: (Gossip, ()),
     **_ANSWERS,
-    7: (QueryRelay, (check_name, _answer)),
+    7: (QueryRelay, (check_name, _decode_query_answer)),
     8: (RecordGossip, (check_name,)),
-    9: (StreamFailed, (check_name, _switch)),
+    9: (StreamFailed, (check_name, _check_bool)),
 }
 GOSSIP_ITEMS: Final[Table] = {
-    0: (Alive, (check_name, check_address, check_natural, _meta, check_natural)),
+    0: (Alive, (check_name, check_address, check_natural, _check_meta, check_natural)),
     1: (Suspect, (check_name, check_natural, check_name)),
     2: (Dead, (check_name, check_natural, check_name)),
-    3: (Leave, (check_name, check_natural, _any_address)),
+    3: (Leave, (check_name, check_natural, _check_optional_address)),
     4: (UserEvent, _EVENT),
     5: (Query, _QUERY),
     6: (IHave, (check_natural, check_name, check_natural, check_natural)),
-    7: (RecordChange, (*_STAMP, check_record_key, _record_value)),
+    7: (RecordChange, (*_RECORD_VERSION_FIELDS, check_record_key, _check_record_value)),
     **_RECORD_VERSIONS,
     **_EVENT_COUNTS,
 }
 _EXCHANGES: Final[Table] = {
-    0: (Compare, (_fingerprint,)),
+    0: (Compare, (_check_fingerprint,)),
     1: (Push, _PUSH),
 }
 REQUESTS: Final[Table] = {
     **_EXCHANGES,
     2: (StreamPing, (check_name,)),
-    3: (Join, (check_name, check_natural, _exchange, _seeds)),
+    3: (Join, (check_name, check_natural, _decode_push_pull, _check_seed_checksums)),
 }
 REPLIES: Final[Table] = {
     0: (Same, ()),
     1: (Push, _PUSH),
-    2: (Digest, (each(_version), _event_counts, check_natural, _record_versions)),
+    2: (Digest, (each(_decode_version), _event_counts, check_natural, _record_versions)),
     3: (StreamAck, (check_name,)),
-    4: (Refused, (_refusal,)),
+    4: (Refused, (_decode_refusal,)),
 }
 KINDS: Final[dict[type[Any], int]] = {
     cls: kind
@@ -409,8 +413,8 @@ def build(table: Table, value: Any) -> Any:
     if value[0] not in table:
         raise ProtocolError(f"unknown kind {value[0]}")
     cls, checks = table[value[0]]
-    return _make(cls, checks, value[1:])
+    return _construct(cls, checks, value[1:])
 
 
-def _make(cls: type[Any], checks: tuple[Check, ...], values: Any) -> Any:
+def _construct(cls: type[Any], checks: tuple[Check, ...], values: Any) -> Any:
     return cls(*map(call, checks, as_list(values, len(checks))))

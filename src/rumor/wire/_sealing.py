@@ -42,7 +42,7 @@ VERSION: Final = 2
 
 RUN_BYTES: Final = 8
 COUNTER_BYTES: Final = 8
-NOBODY: Final = bytes(RUN_BYTES)
+UNKNOWN_RUN_ID: Final = bytes(RUN_BYTES)
 """The proof if the sender does not know its recipient yet."""
 
 DATA: Final = b"\0"
@@ -78,20 +78,20 @@ class Opened:
 class Window:
     """The counters received from one sender: the highest one, and a bit for each one below."""
 
-    top: int = -1
-    seen: int = 0
+    highest: int = -1
+    bitmap: int = 0
 
     def accept(self, counter: int) -> bool:
         """Add a counter; return false if it was received before, or is too old to tell."""
-        if counter > self.top:
-            shift = min(counter - self.top, WINDOW)
-            self.seen = (self.seen << shift | 1) & ((1 << WINDOW) - 1)
-            self.top = counter
+        if counter > self.highest:
+            shift = min(counter - self.highest, WINDOW)
+            self.bitmap = (self.bitmap << shift | 1) & ((1 << WINDOW) - 1)
+            self.highest = counter
             return True
-        behind = self.top - counter
-        if behind >= WINDOW or self.seen >> behind & 1:
+        behind = self.highest - counter
+        if behind >= WINDOW or self.bitmap >> behind & 1:
             return False
-        self.seen |= 1 << behind
+        self.bitmap |= 1 << behind
         return True
 
 
@@ -105,20 +105,20 @@ class Sealer:
         self._keyring = keyring
         self._cluster = cluster.encode()
         self._nonce = nonce
-        self._run = nonce()[:RUN_BYTES]
+        self._run_id = nonce()[:RUN_BYTES]
         self._counter = 0
-        self._runs: dict[Address, bytes] = {}  # the run of the recipient at each address
-        self._windows: dict[bytes, Window] = {}  # by the run that sends
-        self._sent: dict[int, tuple[Address, bytes]] = {}  # by counter, the latest last
+        self._peer_run_ids: dict[Address, bytes] = {}  # the run of the recipient at each address
+        self._replay_windows: dict[bytes, Window] = {}  # by the run that sends
+        self._resend_buffer: dict[int, tuple[Address, bytes]] = {}  # by counter, the latest last
 
     # --- datagrams ---
 
     def seal(self, data: bytes, to: Address) -> bytes:
         """Seal a datagram, and keep it for a while in case of a challenge."""
-        packet = self._pack(self._runs.get(to, NOBODY), DATA, data)
-        self._sent[self._counter] = to, data
-        if len(self._sent) > SENT_MAX:
-            del self._sent[next(iter(self._sent))]
+        packet = self._pack(self._peer_run_ids.get(to, UNKNOWN_RUN_ID), DATA, data)
+        self._resend_buffer[self._counter] = to, data
+        if len(self._resend_buffer) > SENT_MAX:
+            del self._resend_buffer[next(iter(self._resend_buffer))]
         return packet
 
     def open(self, packet: bytes, source: Address) -> Opened:
@@ -130,62 +130,66 @@ class Sealer:
         if not packet or packet[0] != VERSION:
             raise NotAuthentic("not sealed")
         nonce, sealed = packet[1 : 1 + NONCE_BYTES], packet[1 + NONCE_BYTES :]
-        plain = self._keyring.decrypt(nonce, sealed, self._label(b"datagram"))
+        plain = self._keyring.decrypt(nonce, sealed, self._associated_data(b"datagram"))
         if len(plain) < HEAD_BYTES:
             raise NotAuthentic("sealed, but not a datagram")
-        run, proof = plain[:RUN_BYTES], plain[RUN_BYTES : 2 * RUN_BYTES]
+        run_id, recipient_run_id = plain[:RUN_BYTES], plain[RUN_BYTES : 2 * RUN_BYTES]
         counter = plain[2 * RUN_BYTES : HEAD_BYTES - 1]
         kind, body = plain[HEAD_BYTES - 1 : HEAD_BYTES], plain[HEAD_BYTES:]
-        if proof == self._run and run not in self._windows and len(self._windows) >= RUNS_MAX:
-            self._begin_new_run()
-        if proof != self._run:
+        if (
+            recipient_run_id == self._run_id
+            and run_id not in self._replay_windows
+            and len(self._replay_windows) >= RUNS_MAX
+        ):
+            self._rotate_run_id()
+        if recipient_run_id != self._run_id:
             if kind != DATA:
                 raise Replayed("a challenge to another process")
-            return Opened(None, self._pack(run, CHALLENGE, counter), source)
-        self._note(run, int.from_bytes(counter, "big"))
+            return Opened(None, self._pack(run_id, CHALLENGE, counter), source)
+        self._check_replay(run_id, int.from_bytes(counter, "big"))
         if kind == DATA:
-            self._introduce(source, run)
+            self._remember_run_id(source, run_id)
             return Opened(body)
-        return self._answer_challenge(run, body)
+        return self._answer_challenge(run_id, body)
 
-    def _answer_challenge(self, run: bytes, counter: bytes) -> Opened:
+    def _answer_challenge(self, run_id: bytes, counter: bytes) -> Opened:
         """Send the datagram that was challenged again, with the proof."""
-        to, data = self._sent.pop(int.from_bytes(counter, "big"), (None, b""))
+        to, data = self._resend_buffer.pop(int.from_bytes(counter, "big"), (None, b""))
         if to is None:
             return Opened()
-        self._introduce(to, run)
+        self._remember_run_id(to, run_id)
         return Opened(None, self.seal(data, to), to)
 
-    def _introduce(self, address: Address, run: bytes) -> None:
-        if self._runs.get(address) != run:
-            self._runs.pop(address, None)
-            self._runs[address] = run
-            if len(self._runs) > RUNS_MAX:
-                del self._runs[next(iter(self._runs))]
+    def _remember_run_id(self, address: Address, run_id: bytes) -> None:
+        if self._peer_run_ids.get(address) != run_id:
+            self._peer_run_ids.pop(address, None)
+            self._peer_run_ids[address] = run_id
+            if len(self._peer_run_ids) > RUNS_MAX:
+                del self._peer_run_ids[next(iter(self._peer_run_ids))]
 
-    def _begin_new_run(self) -> None:
+    def _rotate_run_id(self) -> None:
         """Forget all senders.
 
         If only one were forgotten, its recorded datagrams would be accepted again. With a new run,
         none of the recorded ones is accepted, and each sender is challenged once.
         """
-        self._windows.clear()
-        self._run = self._nonce()[:RUN_BYTES]
+        self._replay_windows.clear()
+        self._run_id = self._nonce()[:RUN_BYTES]
 
-    def _note(self, run: bytes, counter: int) -> None:
+    def _check_replay(self, run_id: bytes, counter: int) -> None:
         """Accept each counter of a sender once."""
-        window = self._windows.get(run)
+        window = self._replay_windows.get(run_id)
         if window is None:
-            window = self._windows[run] = Window()
+            window = self._replay_windows[run_id] = Window()
         if not window.accept(counter):
             raise Replayed(f"datagram {counter} came before, or {WINDOW} others overtook it")
 
-    def _pack(self, proof: bytes, kind: bytes, body: bytes) -> bytes:
+    def _pack(self, recipient_run_id: bytes, kind: bytes, body: bytes) -> bytes:
         self._counter += 1
         counter = self._counter.to_bytes(COUNTER_BYTES, "big")
-        plain = b"".join((self._run, proof, counter, kind, body))
+        plain = b"".join((self._run_id, recipient_run_id, counter, kind, body))
         nonce = self._nonce()
-        sealed = self._keyring.encrypt(nonce, plain, self._label(b"datagram"))
+        sealed = self._keyring.encrypt(nonce, plain, self._associated_data(b"datagram"))
         return b"".join((bytes((VERSION,)), nonce, sealed))
 
     # --- frames on streams ---
@@ -194,16 +198,16 @@ class Sealer:
         """Return 12 bytes to which the request on a stream must be bound."""
         return self._nonce()
 
-    def seal_frame(self, body: bytes, *, purpose: bytes, bound: bytes) -> bytes:
-        """Seal a frame; `bound` are the bytes of this stream to which it is bound."""
+    def seal_frame(self, body: bytes, *, purpose: bytes, binding: bytes) -> bytes:
+        """Seal a frame; `binding` are the bytes of this stream to which it is bound."""
         nonce = self._nonce()
-        return nonce + self._keyring.encrypt(nonce, body, self._label(purpose, bound))
+        return nonce + self._keyring.encrypt(nonce, body, self._associated_data(purpose, binding))
 
-    def open_frame(self, sealed: bytes, *, purpose: bytes, bound: bytes) -> bytes:
+    def open_frame(self, sealed: bytes, *, purpose: bytes, binding: bytes) -> bytes:
         """Open a frame, or raise :class:`~rumor.NotAuthentic`."""
         nonce, rest = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
-        return self._keyring.decrypt(nonce, rest, self._label(purpose, bound))
+        return self._keyring.decrypt(nonce, rest, self._associated_data(purpose, binding))
 
-    def _label(self, purpose: bytes, bound: bytes = b"") -> bytes:
+    def _associated_data(self, purpose: bytes, binding: bytes = b"") -> bytes:
         """Return the associated data: the purpose and the cluster; no two of them are equal."""
-        return b"\0".join((b"rumor 2", purpose, self._cluster, bound))
+        return b"\0".join((b"rumor 2", purpose, self._cluster, binding))

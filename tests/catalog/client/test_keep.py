@@ -60,7 +60,7 @@ async def listed(cluster):
     return await (await cluster.leader()).read(Gpus.listed)
 
 
-async def test_a_row_lives_as_long_as_its_block_and_its_holder_can_change_it(
+async def test_an_ephemeral_row_exists_inside_keep_and_its_holder_can_update_it(
     autojump_clock, cluster
 ):
     """The row outlasts its TTL many times, and is removed when the block ends."""
@@ -83,7 +83,7 @@ async def test_a_program_without_an_agent_keeps_a_row(autojump_clock, cluster):
     assert await listed(cluster) == ()
 
 
-async def test_the_rules_of_the_feature_apply(autojump_clock, cluster):
+async def test_keep_runs_the_validation_of_the_command(autojump_clock, cluster):
     """The command can refuse both the first row and a change, and must hold the row."""
     node = cluster.nodes["c1"]
     with pytest.raises(Refused, match="toaster"):
@@ -116,7 +116,7 @@ async def test_a_restarted_worker_replaces_the_row_of_its_predecessor(autojump_c
 
 
 async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock, cluster):
-    """Their writes do not extend its life."""
+    """Their writes do not extend its TTL."""
     scheduler = cluster.nodes["s1"]
     await scheduler.do(Gpus.offer, LLAMA, Holder("dead"))
     for _ in range(2 * TTL):
@@ -130,7 +130,7 @@ async def test_others_do_not_keep_the_row_of_a_dead_holder_alive(autojump_clock,
 
 
 @pytest.mark.long
-async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autojump_clock, cluster):
+async def test_keep_rewrites_its_latest_row_after_an_outage(autojump_clock, cluster):
     """Meanwhile it says that the row may be gone."""
     async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA) as kept:
         await kept.put(QWEN)
@@ -143,7 +143,9 @@ async def test_a_block_outlasts_an_outage_and_writes_its_latest_row_again(autoju
         assert (kept.lost, await listed(cluster)) == ("", (QWEN,))
 
 
-async def test_all_blocks_of_a_client_share_their_row_again_after_its_loss(autojump_clock, cluster):
+async def test_all_holders_in_a_client_share_their_row_again_after_it_is_lost(
+    autojump_clock, cluster
+):
     """The row stays when only one of them ends."""
     node = cluster.nodes["c1"]
     async with node.keep(Gpus.offer, LLAMA):
@@ -193,7 +195,7 @@ async def test_workers_share_a_row_until_the_last_one_ends(autojump_clock, clust
 
 @pytest.mark.long
 @pytest.mark.parametrize("exclusive", [False, True])
-async def test_an_exclusive_block_shares_with_nobody(autojump_clock, cluster, exclusive):
+async def test_an_exclusive_row_has_only_one_holder(autojump_clock, cluster, exclusive):
     """The later block waits, whichever of the two is the exclusive one."""
     async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA, exclusive=exclusive):
         with trio.move_on_after(2 * TTL):
@@ -203,7 +205,7 @@ async def test_an_exclusive_block_shares_with_nobody(autojump_clock, cluster, ex
 
 
 @pytest.mark.long
-async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
+async def test_a_partitioned_holder_stops_before_its_successor_starts(
     autojump_clock, cluster, nursery, monkeypatch
 ):
     """A row never has two holders, and the one that waits for it writes nothing meanwhile."""
@@ -235,7 +237,7 @@ async def test_a_holder_that_is_cut_off_ends_before_its_successor_begins(
     nursery.cancel_scope.cancel()
 
 
-async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor(
+async def test_a_holder_whose_row_was_removed_does_not_delete_its_successors_row(
     autojump_clock, cluster
 ):
     """The end of its block does not remove the row that another holder has written."""
@@ -248,9 +250,7 @@ async def test_a_holder_learns_that_its_row_was_removed_and_spares_its_successor
     assert await listed(cluster) == (QWEN,)
 
 
-async def test_the_next_block_does_not_wait_for_a_row_that_an_outage_has_cost(
-    autojump_clock, cluster
-):
+async def test_the_next_holder_does_not_wait_for_a_row_lost_in_an_outage(autojump_clock, cluster):
     """No time passes for the servers meanwhile, so the row of the lost block is still there."""
     node = cluster.nodes["c1"]
     with pytest.raises(RowLost):  # noqa: PT012
@@ -283,7 +283,7 @@ async def test_a_delayed_attempt_does_not_undo_a_later_one(autojump_clock, clust
 
 @pytest.mark.long
 async def test_a_row_outlasts_an_election_and_stays_listed_through_a_long_outage(autojump_clock):
-    """A subscriber never sees the row of a living holder removed."""
+    """A subscriber never sees the row of a live holder removed."""
     async with open_cluster(Gpus) as cluster, trio.open_nursery() as nursery:
         node = cluster.nodes["c1"]
         async with node.keep(Gpus.offer, LLAMA):
@@ -366,7 +366,7 @@ async def test_a_refused_rival_cannot_release_the_hold(autojump_clock, cluster):
         assert await listed(cluster) == (LLAMA,)
 
 
-async def test_only_the_secret_of_a_hold_gets_a_renewal_into_the_log(autojump_clock):
+async def test_a_renewal_is_logged_only_with_the_holders_secret(autojump_clock):
     """A block with few rights still renews its row, and learns when a command has removed it."""
     acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root")
     policy = Policy(str(uuid4()), "gpus", 'feature "gpus" { policy = "write" }')
@@ -398,7 +398,7 @@ async def test_a_lagging_server_does_not_cost_an_exclusive_holder_its_row(
     async def at_once(*_):
         await trio.lowlevel.checkpoint()
 
-    monkeypatch.setattr(catalog.KeptRow, "_wait_for_end_of", at_once)
+    monkeypatch.setattr(catalog.KeptRow, "_wait_for_release", at_once)
     async with cluster.nodes["c1"].keep(Gpus.offer, LLAMA, exclusive=True) as kept:
         await trio.sleep(TTL)
         assert not kept.lost

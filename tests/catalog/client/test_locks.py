@@ -100,7 +100,7 @@ async def test_a_session_lives_as_long_as_its_block(catalog, autojump_clock):
     assert () == catalog.living()
 
 
-async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, autojump_clock):
+async def test_an_invalidated_session_cancels_its_with_block(catalog, autojump_clock):
     """The owner notices at its next renewal at the latest."""
     begun = trio.current_time()
     with pytest.raises(SessionLost, match="has ended at the servers"):
@@ -124,7 +124,7 @@ async def test_without_servers_a_session_is_given_up_after_its_ttl(catalog, auto
     assert 5.9 <= trio.current_time() - begun <= 9.0 + 2.1  # the last renewal was before it
 
 
-async def test_a_session_that_a_pause_has_lost_says_so(catalog, autojump_clock):
+async def test_a_session_lost_to_a_process_pause_reports_the_pause(catalog, autojump_clock):
     """It names the setting that helps."""
     with pytest.raises(SessionLost, match=r"paused or busy.*`ttl=`"):
         async with catalog.session(ttl=9.0):
@@ -133,7 +133,7 @@ async def test_a_session_that_a_pause_has_lost_says_so(catalog, autojump_clock):
             await trio.sleep_forever()
 
 
-async def test_a_short_outage_costs_no_session(catalog, autojump_clock):
+async def test_a_session_survives_a_short_outage(catalog, autojump_clock):
     """Renewals that fail are repeated."""
     async with catalog.session(ttl=9.0) as session:
         catalog.down = True
@@ -182,7 +182,9 @@ async def test_a_session_that_has_ended_gets_no_lock(catalog, autojump_clock):
                 pytest.fail("it stands on nothing")
 
 
-async def test_a_lock_has_one_holder_and_growing_tokens(catalog, nursery, autojump_clock):
+async def test_a_lock_has_one_holder_and_increasing_fencing_tokens(
+    catalog, nursery, autojump_clock
+):
     """A waiter acquires the lock when it is released, without a lock-delay."""
     inside, tokens = 0, []
 
@@ -206,7 +208,7 @@ async def test_a_lock_has_one_holder_and_growing_tokens(catalog, nursery, autoju
     assert "" == catalog.holder("k")
 
 
-async def test_waiting_writes_nothing(catalog, nursery, autojump_clock):
+async def test_waiting_for_a_lock_writes_no_log_entries(catalog, nursery, autojump_clock):
     """A lock that is held for long costs the log no entries."""
     async with catalog.lock("k"):
         writes = catalog.writes
@@ -216,7 +218,7 @@ async def test_waiting_writes_nothing(catalog, nursery, autojump_clock):
         assert catalog.writes - writes <= 3  # its session, and the end of that
 
 
-async def test_a_lock_of_a_lost_session_is_delayed(catalog, autojump_clock):
+async def test_lock_delay_applies_after_a_session_is_lost(catalog, autojump_clock):
     """Its former holder has the lock-delay to notice."""
     with pytest.raises(SessionLost):
         async with catalog.lock("k", lock_delay=20) as held:
@@ -229,7 +231,7 @@ async def test_a_lock_of_a_lost_session_is_delayed(catalog, autojump_clock):
         assert held.token.lock_index > first.lock_index
 
 
-async def test_a_key_that_is_taken_away_cancels_the_block(catalog, autojump_clock):
+async def test_losing_the_key_cancels_the_lock_holder(catalog, autojump_clock):
     """Locks are advisory, so deleting or releasing the key ends the lock."""
     with pytest.raises(SessionLost, match="taken away"):
         async with catalog.lock("k"):
@@ -316,7 +318,7 @@ async def test_an_acquisition_is_retried_after_a_lost_answer(catalog, autojump_c
             assert 1 == held.token.lock_index
 
 
-async def test_a_semaphore_lets_in_as_many_as_it_has_slots(catalog, autojump_clock):
+async def test_a_semaphore_admits_one_holder_per_slot(catalog, autojump_clock):
     """A waiter enters when a holder leaves."""
     inside, most = 0, 0
 
@@ -340,7 +342,7 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_slots(catalog, autojump_clo
             pytest.fail("nobody fits")
 
 
-async def test_a_leader_says_who_it_is(catalog, autojump_clock):
+async def test_an_elected_leader_publishes_its_identity(catalog, autojump_clock):
     """The default value is the agent's name; there is no leader before and after the block."""
     assert await catalog.leader("e") is None
     async with catalog.elected("e"):
@@ -417,7 +419,7 @@ async def test_a_lock_may_depend_on_checks(catalog, autojump_clock):
             await trio.sleep_forever()
 
 
-async def test_a_lock_can_be_tried(catalog, autojump_clock):
+async def test_a_lock_can_be_tried_without_waiting(catalog, autojump_clock):
     """A refused attempt leaves no session behind."""
     async with catalog.lock("k", wait=False) as held:
         for owner in (catalog, held.session):
@@ -427,7 +429,7 @@ async def test_a_lock_can_be_tried(catalog, autojump_clock):
         assert [catalog.holder("k")] == [session.id for session in catalog.living()]
 
 
-async def test_an_attempt_does_not_wait_out_an_outage(catalog, autojump_clock):
+async def test_try_lock_fails_fast_in_an_outage(catalog, autojump_clock):
     """Its session survives, and can try again."""
     async with catalog.session("s") as session:
         catalog.down = True
@@ -439,7 +441,7 @@ async def test_an_attempt_does_not_wait_out_an_outage(catalog, autojump_clock):
             assert session.id == catalog.holder("k")
 
 
-async def test_a_block_learns_at_its_exit_that_its_lock_was_broken(catalog, autojump_clock):
+async def test_a_broken_lock_is_reported_on_exit(catalog, autojump_clock):
     """It exits before its watch can tell it. The lock delay then refuses an attempt."""
     with pytest.raises(SessionLost, match="taken away"):
         async with catalog.lock("k") as held:
@@ -449,7 +451,7 @@ async def test_a_block_learns_at_its_exit_that_its_lock_was_broken(catalog, auto
             pytest.fail("the former holder may still run")
 
 
-async def test_a_repeated_release_is_not_taken_for_a_broken_lock(catalog, autojump_clock):
+async def test_a_retried_release_is_not_mistaken_for_a_broken_lock(catalog, autojump_clock):
     """The first one was applied, but its response was lost."""
     async with catalog.lock("k") as held:
         catalog.lose_answers = 1

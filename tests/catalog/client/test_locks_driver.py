@@ -8,12 +8,12 @@ import trio
 from catalog import NoServers, Refused, Service, SessionLost, connect
 from catalog._registry.keys.part import LOCK_DELAYED
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 
 
 async def leader_of(servers):
     """Return the name of the leader."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         return await next(iter(servers.values())).wait_leader()
 
 
@@ -36,7 +36,7 @@ async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, n
     async def has_ended() -> bool:
         return not await servers["s2"].sessions()
 
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         nursery.start_soon(hold)
         await holds.wait()
         await agents.crash("c1")
@@ -58,7 +58,7 @@ async def test_a_lock_outlives_the_leader(agents, nursery):
     servers = await agents.start_three()
     lost = await leader_of(servers)
     others = [server for name, server in servers.items() if name != lost]
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         async with others[0].lock("job") as held:
             await agents.crash(lost)
             with trio.move_on_after(2):
@@ -96,7 +96,7 @@ async def test_draining_and_maintenance_are_visible_at_other_agents(agents, even
 
 
 @pytest.mark.long
-async def test_a_client_without_servers_answers_from_its_copies(agents, eventually):
+async def test_a_client_without_servers_answers_from_its_cache(agents, eventually):
     """Cached lookups succeed and report their age; other requests fail."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     client = await agents.start("c1", join=[server.address], hold=0.3)
@@ -112,7 +112,7 @@ async def test_a_client_without_servers_answers_from_its_copies(agents, eventual
         await eventually(is_copied)
         await agents.crash("s1")
         await trio.sleep(0.5)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TEST_TIMEOUT):
             found = await user.lookup("web", max_age=0.2)
             assert (True, 1) == (found.cached, len(found.instances))
             assert found.age > 0.4

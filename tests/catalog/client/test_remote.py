@@ -18,7 +18,7 @@ from tests.catalog.jobs import Jobs
 
 
 @pytest.mark.long
-async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock):
+async def test_a_client_survives_the_replacement_of_all_its_initial_servers(autojump_clock):
     """They are replaced one at a time, first the one whose address it was given."""
     async with open_cluster(Jobs, clients=0) as cluster, cluster.connect("s1") as client:
         for old, new in (("s1", "s4"), ("s2", "s5"), ("s3", "s6")):
@@ -69,7 +69,7 @@ async def test_an_idle_client_stays_quiet_after_a_loss(autojump_clock, monkeypat
 
 
 @pytest.mark.long
-async def test_followers_report_an_outage_despite_a_long_hold(autojump_clock):
+async def test_subscribers_report_an_outage_despite_a_long_hold_timeout(autojump_clock):
     """Once its client is closed, the watch raises instead of waiting for ever."""
     async with open_cluster(servers=1, clients=0) as cluster:
         await cluster.nodes["s1"].register(Service("web"))
@@ -122,7 +122,7 @@ async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
 
 
 @pytest.mark.long
-async def test_a_long_hold_does_not_keep_a_service_at_a_dead_server(autojump_clock):
+async def test_a_long_hold_timeout_does_not_pin_a_service_to_a_dead_server(autojump_clock):
     """Programs choose it to outlast an outage of all servers, and here two of them answer."""
     async with (
         open_cluster(clients=0) as cluster,
@@ -141,7 +141,7 @@ async def nodes_of(cluster, service):
 
 
 async def test_a_service_without_an_address_waits_for_its_own_agent(autojump_clock):
-    """The reserve would list it at the address of another machine."""
+    """The fallback agent would list it at the address of another machine."""
     async with (
         open_cluster(servers=1, clients=2) as cluster,
         cluster.connect("c1", "c2") as provider,
@@ -155,7 +155,7 @@ async def test_a_service_without_an_address_waits_for_its_own_agent(autojump_clo
         assert ["c1"] == await nodes_of(cluster, "web")
 
 
-async def test_a_service_without_an_address_does_not_start_at_the_reserve(autojump_clock):
+async def test_a_service_without_an_address_does_not_register_at_a_fallback_agent(autojump_clock):
     """The error says why. Once its agent is back, the client's other services move there too."""
     api = Service("api", address="10.0.0.7", checks=[TtlCheck(ttl=60)])
     async with open_cluster(servers=1, clients=2) as cluster:

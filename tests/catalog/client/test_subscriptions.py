@@ -81,7 +81,9 @@ async def subscribing(script, nursery) -> Subscribing[Subscription]:
     return Subscribing(Subscription("web", script, Random(1)), nursery)
 
 
-async def test_first_comes_the_view_and_then_each_change(script, web, autojump_clock):
+async def test_a_subscription_yields_the_full_view_and_then_each_change(
+    script, web, autojump_clock
+):
     """Each request continues from the index of the previous reply."""
     assert (inf, ()) == (web.age, web.view.instances)
     script.say(view(3, 3))
@@ -105,7 +107,9 @@ async def test_changes_are_applied_in_order(script, web, autojump_clock):
     assert [Change(7, *one) for one in expected] == [await anext(web) for _ in range(3)]
 
 
-async def test_a_reader_without_a_block_sends_its_own_requests(script, subscribing, autojump_clock):
+async def test_a_subscription_without_a_context_manager_fetches_on_demand(
+    script, subscribing, autojump_clock
+):
     """Without a block the reader sends the requests, and survives a lost server."""
     script.say(view(1, 1), NoServers("gone"), view(2, 1, 2))
     web = aiter(subscribing)
@@ -123,7 +127,9 @@ async def test_an_empty_service_is_a_view_too(script, web, autojump_clock):
     assert [None, 1] == script.asked
 
 
-async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojump_clock):
+async def test_a_disconnected_subscription_keeps_its_view_and_its_age_grows(
+    script, web, autojump_clock
+):
     """The subscription resumes at any server."""
     script.say(view(3, 3))
     await anext(web)
@@ -138,7 +144,7 @@ async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojum
     assert {None, 3} == set(script.asked[:-1])
 
 
-async def test_silence_or_a_server_without_a_leader_is_no_contact(script, web, autojump_clock):
+async def test_a_silent_or_leaderless_server_counts_as_disconnected(script, web, autojump_clock):
     """Neither is an error, but changes may be missing."""
     script.say(view(3, 3))
     await trio.sleep(13)
@@ -159,7 +165,7 @@ async def test_an_unknown_data_centre_is_logged_once(script, web, caplog, autoju
     assert 1 == caplog.text.count("waits for its data centre: no server of 'typo' is known")
 
 
-async def test_a_server_that_is_behind_cannot_make_the_copy_look_fresh(script, web, autojump_clock):
+async def test_a_lagging_server_does_not_reset_the_age(script, web, autojump_clock):
     """The age of the answer counts, and the copy never gets older by an answer."""
     script.say(view(3), age=7.0)
     await anext(web)
@@ -170,7 +176,7 @@ async def test_a_server_that_is_behind_cannot_make_the_copy_look_fresh(script, w
     assert 1.0 == web.age
 
 
-async def test_time_does_not_run_backwards(script, web, autojump_clock):
+async def test_a_subscription_never_returns_to_an_older_state(script, web, autojump_clock):
     """The older result of a server that lags is ignored, and the leader is asked."""
     script.say(view(3, 3))
     await anext(web)
@@ -246,7 +252,9 @@ async def test_a_block_may_iterate_over_its_context_manager(script, subscribing,
         assert view(2, 2) == web.view
 
 
-async def test_readers_without_a_block_take_turns(script, subscribing, autojump_clock):
+async def test_concurrent_readers_without_a_context_manager_are_serialized(
+    script, subscribing, autojump_clock
+):
     """Each of them gets one of the items."""
     web = aiter(subscribing)
     with trio.fail_after(20):
@@ -298,7 +306,7 @@ async def test_a_prefix_is_followed_like_a_service(cluster, autojump_clock):
 @pytest.mark.long
 async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatch, autojump_clock):
     """Their agent holds one watch, reads nothing, and each of them knows that it is current."""
-    client, reads, ask = cluster.nodes["c1"], [], Servers._ask
+    client, reads, ask = cluster.nodes["c1"], [], Servers._query_once
 
     def counted(self, options, query, *arguments):
         reads.append(query)
@@ -306,7 +314,7 @@ async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatc
 
     async with client.subscribe("web") as one, client.subscribe("web") as other:
         await trio.sleep(2)
-        monkeypatch.setattr(Servers, "_ask", counted)
+        monkeypatch.setattr(Servers, "_query_once", counted)
         await trio.sleep(16)
 
         assert Services.lookup not in reads
@@ -317,7 +325,7 @@ async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
     monkeypatch, autojump_clock
 ):
     """On a busy agent, the polls would keep the queue from draining. `age` shows the wait."""
-    reads, ask, next_result = [], Servers._ask, Results._next
+    reads, ask, next_result = [], Servers._query_once, Results._next
 
     def counted(self, options, query, *arguments):
         reads.append(query)
@@ -328,7 +336,7 @@ async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
         return await next_result(self, route)
 
     monkeypatch.setattr("catalog._servers.copies.STARTING_MAX", 1)
-    monkeypatch.setattr(Servers, "_ask", counted)
+    monkeypatch.setattr(Servers, "_query_once", counted)
     monkeypatch.setattr(Results, "_next", slow)
     async with open_cluster(servers=1, clients=0) as cluster, AsyncExitStack() as stack:
         client = await stack.enter_async_context(cluster.connect("s1"))
@@ -342,7 +350,7 @@ async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
 
 
 @pytest.mark.long
-async def test_without_a_server_subscriptions_grow_old(cluster, autojump_clock):
+async def test_subscriptions_become_stale_without_a_server(cluster, autojump_clock):
     """Their age counts from the last contact, not from the last change. Later they recover."""
     async with cluster.nodes["c1"].subscribe("web") as web:
         await trio.sleep(16)

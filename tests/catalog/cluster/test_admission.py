@@ -47,7 +47,9 @@ async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
 
 
 @pytest.mark.long
-async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_clock):
+async def test_a_new_server_reports_missing_commands_and_is_admitted_once_it_has_them(
+    autojump_clock,
+):
     """It needs each command of the voters, whether its class is older or another one."""
     async with open_cluster(Films, servers=1, clients=0) as cluster:
         await servers_after_a_while(cluster)
@@ -122,7 +124,9 @@ async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump
 
 
 @pytest.mark.long
-async def test_servers_with_and_without_access_control_found_no_cluster(autojump_clock, caplog):
+async def test_servers_with_and_without_access_control_do_not_bootstrap_together(
+    autojump_clock, caplog
+):
     """The log says which one to change."""
     with pytest.raises(AssertionError, match="the cluster has not formed"):
         async with open_cluster(Books, servers=2, clients=0, configure=protecting("s1")):

@@ -85,7 +85,7 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abcde", "f", {**FIVE, "b": ILL, "c": ILL, "d": ILL, "e": LOST, "f": WELL}, None),
     ],
 )
-def test_one_change_at_a_time_each_of_them_safe(voters, learners, seen, after):
+def test_autopilot_makes_one_safe_membership_change_at_a_time(voters, learners, seen, after):
     """The leader is a."""
     assert after == decided(members(voters, learners), seen)
 
@@ -173,7 +173,7 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
     event(f"{changes} changes")
 
 
-def test_stability_is_counted_from_the_last_break():
+def test_stabilization_time_restarts_after_each_health_failure():
     """One unhealthy measurement restarts it, and unmeasured servers are forgotten."""
     record = HealthTracker()
     record.note({"b": True}, now=1.0)
@@ -187,7 +187,7 @@ def test_stability_is_counted_from_the_last_break():
     assert record.since("b") is None
 
 
-def test_a_server_is_taken_out_of_either_role():
+def test_a_server_can_be_removed_as_voter_or_as_learner():
     """Both voters and learners can be removed."""
     assert members("ac") == without(members("abc"), "b")
     assert members("abc") == without(members("abc", "d"), "d")

@@ -12,7 +12,7 @@ from catalog.operator import Membership, Operator
 from catalog.testing import open_cluster
 from quorum.lowlevel import Members
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3)
 
 
@@ -71,7 +71,7 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
 
 
 @pytest.mark.long
-async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventually):
+async def test_an_admitted_server_restarts_from_its_disk(agents, eventually):
     """Both the server and the others remember its admission."""
     first = await agents.start_server("s1", bootstrap_expect=1, autopilot=RULES)
     settings = {"join": [first.address], "autopilot": RULES}
@@ -83,7 +83,7 @@ async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventuall
     await eventually(votes)
     await agents.crash("s2")
     again = await agents.start_server("s2", **settings)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await again.put("key", b"both are needed")
     assert ["s1", "s2"] == await voters_of(again)
 
@@ -122,7 +122,7 @@ async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually
     servers = await agents.start_three(autopilot=RULES)
     leader = await servers["s1"].wait_leader()
     rest = next(server for name, server in servers.items() if name != leader)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await servers[leader].leave()
     assert sorted(set(servers) - {leader}) == await voters_of(rest)
     await agents.crash(leader)
@@ -163,7 +163,7 @@ async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents
 
 
 @pytest.mark.long
-async def test_a_failed_server_is_made_to_leave(agents, eventually):
+async def test_force_leave_removes_a_failed_server(agents, eventually):
     """Its vote and node are removed although only two remain; live servers are refused."""
     servers = await agents.start_three(autopilot=RULES)
     client = await agents.start("c1", join=[servers["s1"].address])

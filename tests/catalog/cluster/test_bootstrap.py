@@ -62,7 +62,7 @@ def test_a_single_server_bootstraps_at_once():
     assert waits is None
 
 
-def test_a_sole_founder_that_expects_a_call_joins_the_cluster_that_it_finds():
+def test_a_server_in_bootstrap_mode_joins_an_existing_cluster_that_it_finds():
     """Another empty server that appears meanwhile does not keep it from starting."""
     alone, other = fresh("a", "b")
     state, waits = advance(alone, 1, [known(alone, 1)], expects_call=True)
@@ -124,7 +124,7 @@ def test_an_existing_cluster_is_joined():
         assert (True, ()) == (waits.problem, waits.servers)
 
 
-def test_no_set_is_locked_while_another_one_starts_a_cluster():
+def test_no_voter_set_is_locked_while_another_set_is_bootstrapping():
     """That cluster has no ID yet."""
     a, b, c = fresh("a", "b", "c")
     starting = evolve(c, voters=("c", "d", "e"), agreed=True)
@@ -144,7 +144,7 @@ def test_a_server_that_only_joins_is_not_counted():
     assert ("b",) == locked.voters
 
 
-def test_a_lock_is_for_ever():
+def test_a_locked_voter_set_never_changes():
     """Later servers neither change the locked set nor confirm it."""
     a, b, c = proposing("a", "b", "c")
     locked, _ = advance(a, 3, [known(a), known(b), known(c)])
@@ -157,7 +157,7 @@ def test_a_lock_is_for_ever():
     assert "b, c confirm" in waits.text
 
 
-def test_one_witness_is_enough():
+def test_one_server_that_has_agreed_confirms_the_voter_set():
     """A voter that missed the agreement learns of it from any other voter."""
     servers = proposing("a", "b", "c")
     seen = [known(one) for one in servers]
@@ -169,7 +169,7 @@ def test_one_witness_is_enough():
     assert waits is None
 
 
-def test_a_founder_that_returns_empty_confirms_the_same_set():
+def test_a_wiped_initial_voter_confirms_the_same_voter_set():
     """Raft tells its disks apart."""
     servers = proposing("a", "b", "c")
     a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
@@ -201,8 +201,8 @@ def test_a_proposal_that_another_server_has_locked_is_kept():
 
 
 @pytest.mark.parametrize(("failed", "agreed"), [("", False), ("c", True), ("bc", False)])
-def test_only_a_majority_does_without_a_failed_founder(failed, agreed):
-    """A founder that is alive is awaited: it may have locked another set."""
+def test_bootstrap_without_a_failed_initial_voter_needs_a_majority(failed, agreed):
+    """An initial voter that is alive is awaited: it may have locked another set."""
     servers = proposing("a", "b", "c")
     a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
     seen = [

@@ -1,4 +1,4 @@
-"""The servers call a sole founder that might start a second cluster."""
+"""The servers call a server in bootstrap mode that might start a second cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from catalog._cluster.bootstrap import BootstrapState
-from catalog._cluster.bootstrap_task import CALL_SECONDS, call_founders
+from catalog._cluster.bootstrap_task import CALL_SECONDS, contact_bootstrap_servers
 from catalog._cluster.data_directory import DataDirectory
 
 
@@ -23,7 +23,7 @@ from catalog._cluster.data_directory import DataDirectory
     ],
     ids=["failed", "back with an empty disk", "silent", "in the cluster"],
 )
-async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
+async def test_a_server_in_bootstrap_mode_is_contacted_until_it_joins_raft(
     autojump_clock, alive, agreed, silent, is_called
 ):
     """A wiped server refutes its failure when one datagram arrives, which names no other member."""
@@ -33,17 +33,19 @@ async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
         calls.append(members)
 
     metadata = SimpleNamespace(expect=1, agreed=agreed)
-    founder = SimpleNamespace(address=("a", 1), alive=alive, metadata=metadata)
+    initial_voter = SimpleNamespace(address=("a", 1), alive=alive, metadata=metadata)
     gossip: Any = SimpleNamespace(name="b", rejoin=rejoin)
     agents: Any = SimpleNamespace(
-        present={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
+        present={"a": initial_voter}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
     )
     agents.known = agents.present
-    agents.servers = {"a": founder.address} if alive else {}
+    agents.servers = {"a": initial_voter.address} if alive else {}
     server: Any = SimpleNamespace(
         statistics=lambda: SimpleNamespace(silent=silent, searching=False)
     )
     with trio.move_on_after(1.5 * CALL_SECONDS):
-        await call_founders(gossip, agents, DataDirectory(None, BootstrapState("b", "c")), server)
+        await contact_bootstrap_servers(
+            gossip, agents, DataDirectory(None, BootstrapState("b", "c")), server
+        )
 
     assert ([{"a": ("a", 1)}] * 2 if is_called else []) == calls

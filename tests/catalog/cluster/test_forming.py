@@ -44,7 +44,7 @@ async def voters_of(node) -> list[str]:
 
 
 @pytest.mark.long
-async def test_new_servers_found_no_cluster_while_the_old_ones_are_down(autojump_clock):
+async def test_new_servers_do_not_bootstrap_while_the_old_ones_are_down(autojump_clock):
     """They meet only client agents, which tell them of no failed member."""
     seeds: list[str] = []
 
@@ -136,7 +136,7 @@ async def test_partitioned_servers_are_voters_again_without_an_operator(autojump
         await leader.do(Tickets.touch)
 
 
-async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_clock):
+async def test_a_dead_voter_is_removed_after_gossip_has_reaped_it(autojump_clock):
     """All others have restarted since its failure."""
     async with open_cluster(Tickets, clients=0) as cluster:
         await trio.sleep(5)
@@ -154,7 +154,7 @@ async def test_a_dead_voter_is_given_up_after_gossip_has_forgotten_it(autojump_c
 
 @pytest.mark.long
 async def test_a_cluster_that_was_scaled_down_expects_no_more_servers(autojump_clock):
-    """The number of its founders does not matter."""
+    """The number of its initial voters does not matter."""
     async with open_cluster(Tickets, servers=5, clients=0) as cluster:
         for name in ("s4", "s5"):
             await cluster.nodes[name].leave()
@@ -272,7 +272,9 @@ async def test_busy_and_idle_servers_are_healthy(autojump_clock, raft):
 
 
 @pytest.mark.long
-async def test_servers_that_all_differ_take_the_state_that_an_operator_chooses(agents, eventually):
+async def test_servers_that_all_diverge_adopt_the_state_that_an_operator_chooses(
+    agents, eventually
+):
     """No state has a majority. Each server saves its own first."""
     agents.registry_type = Tickets
     servers = await agents.start_three()
@@ -283,7 +285,9 @@ async def test_servers_that_all_differ_take_the_state_that_an_operator_chooses(a
 
     async def are_repaired() -> bool:
         found = [one.server.statistics() for one in servers.values()]
-        repaired = [one.id for one in found if one.last_difference.outvoted and not one.difference]
+        repaired = [
+            one.id for one in found if one.last_divergence.is_decided and not one.divergence
+        ]
         return repaired == ["s1", "s3"] and (await servers["s1"].call(Operator.health)).healthy
 
     await eventually(are_backed_up)

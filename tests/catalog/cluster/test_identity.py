@@ -51,7 +51,7 @@ async def open_connections(name):
         ("1d-5", "1d", "1d-5"),
     ],
 )
-def test_an_identity_moves_on_only_to_a_successor(ours, theirs, then):
+def test_the_cluster_id_changes_only_to_that_of_a_recovered_cluster(ours, theirs, then):
     """Requests go only to agents of the cluster that results."""
     identity = ClusterIdentity(ours)
     assert (theirs == then) == identity.accepts(theirs)
@@ -101,7 +101,7 @@ async def test_an_idle_client_learns_of_the_first_cluster(agents, eventually, mo
         await eventually(has_learned)
 
 
-async def test_a_founder_takes_no_log_of_a_cluster_that_it_has_not_heard_of():
+async def test_a_bootstrapping_server_rejects_the_log_of_an_unknown_cluster():
     """Between the start of Raft and the first election, a leader next door may call it."""
     async with open_network(AgentConfig("s1", bind="127.0.0.1:0", **SOLE), None) as network:
         links = network.open_links()
@@ -112,7 +112,7 @@ async def test_a_founder_takes_no_log_of_a_cluster_that_it_has_not_heard_of():
 
 @pytest.mark.long
 async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypatch):
-    """The greeting without an ID and the one with it arrive together."""
+    """The handshake without an ID and the one with it arrive together."""
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
     hello = Handshake.hello
@@ -157,7 +157,7 @@ async def test_an_agent_that_has_used_a_recovered_cluster_knows_its_id(agents):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["s2", ""])
-async def test_only_an_agent_tells_of_a_recovery_by_its_call(agents, name):
+async def test_a_recovered_cluster_id_is_accepted_only_from_an_agent(agents, name):
     """A client must not be able to redirect an agent. A running server follows neither of them."""
     server = await agents.start("s1", **SOLE)
     await server.put("key", b"value")
@@ -269,19 +269,19 @@ async def test_a_wiped_server_without_seeds_is_found_as_the_seed_of_the_others(a
 
 
 @pytest.mark.long
-async def test_a_founder_ignores_the_cluster_of_its_predecessor(agents):
-    """It has joined, and waits for the other founder. An early client agent learns their ID."""
+async def test_a_bootstrapping_server_ignores_the_cluster_of_its_predecessor(agents):
+    """It waits for the other initial voter. An early client agent learns their ID."""
     other = await agents.start("other", **SOLE)
     await other.put("owner", b"other")
     address = (await agents.start("s1", join=[other.address])).address
     await agents.crash("s1")
-    founder = {"server": True, "bootstrap_expect": 2, "join": [address]}
-    await agents.start("s1", bind=address, **founder)
+    initial_voter = {"server": True, "bootstrap_expect": 2, "join": [address]}
+    await agents.start("s1", bind=address, **initial_voter)
     agent = await agents.start("c", join=[address])
     await trio.sleep(2)  # the other cluster probes its member meanwhile
     assert ["c", "s1"] == [member.name for member in await agent.members()]
 
-    await agents.start("s2", **founder)
+    await agents.start("s2", **initial_voter)
     await agent.put("owner", b"ours")
     assert b"other" == (await other.get("owner")).value
 
@@ -429,7 +429,7 @@ async def test_a_wiped_first_server_rejoins_after_all_others_have_restarted(agen
 
 
 @pytest.mark.long
-async def test_a_founder_without_the_setting_waits_while_all_others_are_down(
+async def test_an_initial_voter_without_bootstrap_expect_waits_while_all_others_are_down(
     agents, eventually, caplog
 ):
     """The log has asked to remove `bootstrap_expect`. Its seed leads only to itself."""
@@ -445,7 +445,7 @@ async def test_a_founder_without_the_setting_waits_while_all_others_are_down(
     await agents.crash("s1")
     shutil.rmtree(agents.directory / "s1")
     first = await agents.start_server("s1", bind=first.address, join=[first.address])
-    await trio.sleep(2)  # a sole founder would have stopped to listen for calls
+    await trio.sleep(2)  # a server in bootstrap mode would have stopped to listen for calls
 
     assert "waits for a cluster to join" in await first.call(AgentStatus.ready)
 

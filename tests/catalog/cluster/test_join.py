@@ -7,7 +7,7 @@ import trio
 
 from catalog import AgentConfig, open_catalog
 from catalog._config.addresses import parse_address
-from tests.catalog.conftest import PATIENCE
+from tests.catalog.conftest import TEST_TIMEOUT
 from tests.rumor.trio.test_seeds import Names
 
 
@@ -25,7 +25,7 @@ async def test_servers_with_one_name_for_all_elect_a_leader(agents, unused_addre
 
     names.names["servers.example"] = ["127.0.0.3", "127.0.0.4", "127.0.0.2"]
     await agents.start("s2", bind=f"127.0.0.3:{port}", join=["gone.example:1", *join], **settings)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         await first.wait_leader()
 
 
@@ -36,7 +36,7 @@ async def test_an_agent_joins_by_srv_records_or_by_a_function(agents, monkeypatc
     async def discover(*_name):
         return [first.address]
 
-    monkeypatch.setattr("rumor._seeds._look_up_service", discover)
+    monkeypatch.setattr("rumor._seeds._look_up_srv", discover)
     await agents.start("b", join=["_gossip._tcp.example.org"])
     async with open_catalog(AgentConfig("c", bind="127.0.0.1:0"), discover=discover) as last:
         assert ["a", "b", "c"] == [member.name for member in await last.members()]

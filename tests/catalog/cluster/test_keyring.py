@@ -24,7 +24,7 @@ def config(tmp_path: Path) -> AgentConfig:
     return AgentConfig("a", server=True, data_dir=tmp_path / "deep" / "data", encrypt=ENCRYPT)
 
 
-def test_without_a_key_gossip_goes_in_clear(tmp_path):
+def test_gossip_is_unencrypted_without_a_key(tmp_path):
     """There is no key in the settings or on disk."""
     assert load_keyring(AgentConfig("a")) is None
     assert load_keyring(AgentConfig("a", server=True, data_dir=tmp_path)) is None

@@ -40,7 +40,7 @@ def test_foreign_metadata_is_refused(meta):
         AgentMetadata.from_meta(meta)
 
 
-def test_one_agent_is_seen_in_two_ways():
+def test_a_known_agent_converts_to_a_member_and_a_node():
     """The metadata yields a member for users, and a node in the catalog."""
     said = AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"})
     known = KnownAgent("a", ("10.0.0.1", 8300), MemberHealth.SUSPECT, said)

@@ -13,7 +13,9 @@ from tests.catalog.test_replicated import free_address
 
 
 @pytest.mark.parametrize(("has_disk", "has_port"), [(False, True), (True, False)])
-async def test_no_call_is_expected_without_a_disk_or_a_fixed_port(tmp_path, has_disk, has_port):
+async def test_no_inbound_join_is_expected_without_a_disk_or_a_fixed_port(
+    tmp_path, has_disk, has_port
+):
     """Such a server starts without any wait."""
     bind, directory = free_address() if has_port else "127.0.0.1:0", tmp_path if has_disk else None
     config = AgentConfig("a", server=True, bootstrap_expect=1, bind=bind, data_dir=directory)
@@ -21,8 +23,8 @@ async def test_no_call_is_expected_without_a_disk_or_a_fixed_port(tmp_path, has_
         assert not network.expects_call
 
 
-async def test_a_raft_connection_is_a_call_also_after_the_first_wait(tmp_path, eventually):
-    """Gossip may need longer to find the caller. A stranger's call delays only for a time."""
+async def test_an_inbound_raft_connection_extends_the_wait_before_bootstrap(tmp_path, eventually):
+    """Gossip may need longer to find the caller. A foreign peer causes only a bounded delay."""
     raft = quorum.Config(election_timeout=0.1, heartbeat=0.02)
     config = AgentConfig(
         "a", server=True, bootstrap_expect=1, bind=free_address(), data_dir=tmp_path, raft=raft

@@ -9,7 +9,7 @@ from catalog import Service, StartError
 
 
 @pytest.mark.long
-async def test_the_second_agent_with_a_name_ends(agents):
+async def test_an_agent_with_a_duplicate_name_stops(agents):
     """Its error names the address of the first one, whose services stay."""
     server = await agents.start_server("s", bootstrap_expect=1)
     first = await agents.start("edge", join=[server.address])

@@ -16,12 +16,12 @@ from catalog._config.autopilot import AutopilotConfig
         {"remove_lost": "yes"},
     ],
 )
-def test_invalid_rules_are_named(nonsense):
+def test_an_invalid_autopilot_setting_is_named(nonsense):
     """The constructor's error names the field."""
     with pytest.raises((TypeError, ValueError), match=next(iter(nonsense))):
         AutopilotConfig(**nonsense)
 
 
-def test_whole_seconds_are_seconds_like_others():
+def test_integer_durations_are_equivalent_to_floats():
     """A replica must decode a value that equals the written one."""
     assert isinstance(AutopilotConfig(stable_seconds=30).stable_seconds, float)

@@ -30,7 +30,7 @@ def test_a_node_without_data_has_a_new_id_each_time():
     assert with_node_id(config).node_id != with_node_id(config).node_id
 
 
-def test_the_setting_has_priority(tmp_path):
+def test_a_configured_node_id_overrides_the_stored_one(tmp_path):
     """Nothing is written then."""
     config = AgentConfig("n1", data_dir=tmp_path, node_id=ID)
 

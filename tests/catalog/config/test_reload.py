@@ -10,11 +10,11 @@ import trio
 import rumor
 from catalog.operator import AgentControl, KeyAction, Membership
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
 
 
-async def test_an_agent_without_a_file_says_so(agents):
+async def test_reload_without_a_config_file_is_an_error(agents):
     """Only an agent that was started with a file can reload it."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     with pytest.raises(ValueError, match="no configuration file"):
@@ -32,7 +32,7 @@ async def test_a_join_request_merges_two_gossip_pools(agents, unused_address):
 
 
 @pytest.mark.long
-async def test_keys_of_gossip_are_changed_everywhere_and_kept(agents, tmp_path):
+async def test_gossip_key_changes_reach_all_agents_and_persist(agents, tmp_path):
     """One request changes them. An agent without keys refuses the request."""
     plain = await agents.start("p1", server=True, bootstrap_expect=1)
     with pytest.raises(ValueError, match="no keyring"):
@@ -40,7 +40,7 @@ async def test_keys_of_gossip_are_changed_everywhere_and_kept(agents, tmp_path):
     first = await agents.start_server("s1", bootstrap_expect=1, encrypt=ENCRYPT)
     second = await agents.start("c1", join=[first.address], encrypt=ENCRYPT)
     new = rumor.Keyring.new_key()
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         report = await second.call(Membership.change_keys, KeyAction.ROTATE, new)
 
     expected = (2, {rumor.Keyring.fingerprint(new): 2}, ())

@@ -57,7 +57,7 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue):
         assert value == (await user.get("large")).value
 
 
-async def test_a_caller_that_gives_up_is_not_said_to_lack_tls(agents, issue, caplog):
+async def test_an_early_disconnect_is_not_reported_as_missing_tls(agents, issue, caplog):
     """It ends after its first four bytes, as one does that has reached another server sooner."""
     caplog.set_level(logging.INFO, logger="catalog")
     server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
@@ -152,7 +152,7 @@ async def test_gossip_needs_the_key(agents):
                 pass
 
 
-async def test_one_host_gets_no_more_than_its_share(agents, caplog):
+async def test_connections_per_host_are_limited(agents, caplog):
     """The next connection is closed, and there is room again when one ends."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, connections_per_host_max=2)
     async with connect(server.address), connect(server.address):
@@ -252,7 +252,9 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
 ):
     """Each of the three hops has TLS of its own, so the user's certificate is only for dc1."""
     # Otherwise the user may skip the client agent, and dial the server that it has learned of.
-    monkeypatch.setattr("catalog._client.remote.RemoteAgent._anyone", lambda it: it._given)
+    monkeypatch.setattr(
+        "catalog._client.remote.RemoteAgent._all_addresses", lambda it: it._configured_addresses
+    )
     alone = {"server": True, "bootstrap_expect": 1, **WAN}
     gateway = await agents.start("s1", **alone, **issue("s1", ROLE))
     far = {"datacenter": "dc2", "retry_join_wan": [gateway.address_wan]}
@@ -324,7 +326,7 @@ async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked)
 
 
 @pytest.mark.long
-async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, issue):
+async def test_a_duplicate_client_agent_stops_and_the_original_keeps_running(agents, issue):
     """Both have the same certificate, which is not a server's."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
     settings = {"join": [server.address], **issue("c1", CLIENT)}

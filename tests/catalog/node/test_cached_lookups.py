@@ -34,25 +34,25 @@ def agent(cluster):
 @pytest.fixture
 def asked(monkeypatch) -> list[str]:
     """The data centre of each lookup that goes to a server."""
-    found, ask = [], Servers._ask
+    found, ask = [], Servers._query_once
 
     def counted(self, options, query, *arguments):
         if query is Services.lookup:
             found.append(self.datacenter)
         return ask(self, options, query, *arguments)
 
-    monkeypatch.setattr(Servers, "_ask", counted)
+    monkeypatch.setattr(Servers, "_query_once", counted)
     return found
 
 
 def followed(agent) -> set[str]:
     """Return the names of the services of which the agent has a copy."""
-    keys = agent.node.servers.copies._copies
+    keys = agent.node.servers.copies._entries
     return {dict(key[4:])["name"] for key in keys if key[2] is Services.lookup}
 
 
-async def test_only_the_first_lookup_asks(agent, asked, autojump_clock):
-    """After it the agent has a copy, and selects by itself."""
+async def test_only_the_first_lookup_queries_the_servers(agent, asked, autojump_clock):
+    """Afterwards the agent filters its cached result."""
     first = await agent.call(Lookups.lookup, "web", CACHED)
     assert (False, 1) == (first.cached, len(first.value.instances))
     for _ in range(3):
@@ -67,15 +67,15 @@ async def test_only_the_first_lookup_asks(agent, asked, autojump_clock):
     assert 1 == len(asked)
 
 
-async def test_the_second_lookup_finds_the_copy_at_once(agent, autojump_clock):
+async def test_the_second_lookup_hits_the_cache(agent, autojump_clock):
     """Consul's clients expect that, even if the watch is answered after the lookup."""
     assert [False, True] == [(await agent.lookup("web", max_age=60.0)).cached for _ in range(2)]
 
 
-async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
+async def test_an_expired_cache_entry_is_not_used_while_servers_answer(
     agent, asked, autojump_clock
 ):
-    """Between two signs of contact the copy may become older than the caller accepts."""
+    """Between two heartbeats the cache entry may become older than the caller accepts."""
     await agent.lookup("web", max_age=0.0)
     await trio.sleep(1.1)
 
@@ -84,10 +84,10 @@ async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
 
 
 @pytest.mark.long
-async def test_without_servers_the_copy_answers_and_says_its_age(
+async def test_without_servers_the_cache_answers_and_reports_its_age(
     cluster, agent, monkeypatch, autojump_clock
 ):
-    """The copy is used at any age. A service that was never looked up has no copy."""
+    """The cache is used at any age. A service that was never looked up is not cached."""
     monkeypatch.setattr(servers_module, "CACHE_SECONDS", 10.0)
     first = await agent.lookup("web", max_age=1.0)
     await cluster.crash("s1")
@@ -122,7 +122,7 @@ async def test_other_lookups_go_to_a_server(agent, asked, autojump_clock):
 
 
 @pytest.mark.long
-async def test_copies_are_bounded(agent, monkeypatch, autojump_clock):
+async def test_the_cache_size_is_bounded(agent, monkeypatch, autojump_clock):
     """Their number and their idle time are limited."""
     monkeypatch.setattr(copies, "UNUSED_MAX", 20)
     monkeypatch.setattr(servers_module, "CACHE_SECONDS", 10.0)

@@ -41,7 +41,7 @@ async def settled(nursery) -> Node:
     return node
 
 
-async def test_the_noise_of_measurements_is_sent_once_an_hour(autojump_clock, settled):
+async def test_coordinate_jitter_is_sent_only_once_an_hour(autojump_clock, settled):
     """It used to be sent every 15 s."""
     await trio.sleep(10 * 3600)
 

@@ -67,7 +67,7 @@ def test_nothing_is_written_when_nothing_changed(settled: Store) -> None:
     assert do(settled, LEADER, MEMBER) == ()
 
 
-def test_a_changed_member_is_described_anew(settled: Store) -> None:
+def test_a_changed_member_is_registered_again(settled: Store) -> None:
     """A member with another address is registered again; its health is not rewritten."""
     moved = MemberView(Node("n1", "10.0.0.9"))
 
@@ -94,7 +94,7 @@ def test_an_unknown_failed_member_is_not_registered(registry: Store) -> None:
     assert do(registry, with_health(MemberHealth.FAILED)) == ()
 
 
-def test_a_member_that_left_goes_with_its_services(settled: Store) -> None:
+def test_a_member_that_left_is_deregistered_with_its_services(settled: Store) -> None:
     """The node is deregistered once, together with its services."""
     left = with_health(MemberHealth.LEFT)
     operations = do(settled, LEADER, left)
@@ -105,12 +105,12 @@ def test_a_member_that_left_goes_with_its_services(settled: Store) -> None:
     assert do(settled, LEADER, left) == ()
 
 
-def test_a_reaped_member_goes(settled: Store) -> None:
+def test_a_reaped_member_is_deregistered(settled: Store) -> None:
     """A node that gossip has reaped is deregistered."""
     assert (REMOVED,) == do(settled, LEADER)
 
 
-def test_a_node_from_outside_is_left_alone(settled: Store) -> None:
+def test_an_external_node_is_left_alone(settled: Store) -> None:
     """Gossip does not manage a node that has no `serfHealth` check."""
     settled.do(Services.register_node, Node("router", "10.0.0.254"))
 
@@ -127,13 +127,13 @@ def test_the_leader_stays_whatever_gossip_says(settled: Store) -> None:
     assert do(settled, MEMBER) == ()
 
 
-def test_a_member_that_describes_itself_badly_is_refused() -> None:
+def test_a_member_with_invalid_metadata_is_refused() -> None:
     """Each member's metadata is validated separately."""
     with pytest.raises(ValueError, match=r"Node\.meta"):
         MemberView(Node("n1", "10.0.0.1", {"k": "x" * 1000}))
 
 
-def test_a_server_is_an_instance_of_the_service_of_servers(registry: Store) -> None:
+def test_a_server_is_registered_in_the_consul_service(registry: Store) -> None:
     """It is written once with the server's port, and again after a move or a removal."""
     server = MemberView(Node("n1", "10.0.0.2", role=Role.SERVER), port=8300)
     there = Services.register_agent, server.node, Service("consul", port=8300)

@@ -90,7 +90,7 @@ async def test_a_part_runs_as_long_as_its_node():
     assert ["started", "cancelled"] == steps
 
 
-async def test_the_leader_does_the_work_of_a_feature():
+async def test_leader_tasks_run_on_the_leader():
     """The work runs without a call, and needs no token."""
     done = trio.Event()
 
@@ -106,7 +106,7 @@ async def test_the_leader_does_the_work_of_a_feature():
             await agent.do(Jobs.add)
 
 
-async def test_a_fault_in_the_work_of_the_leader_is_logged_and_ends_no_server(monkeypatch, caplog):
+async def test_an_error_in_a_leader_task_is_logged_and_stops_no_server(monkeypatch, caplog):
     """The work is repeated; it may return nothing."""
     monkeypatch.setattr("catalog._node.server.FAULT_SECONDS", 0.01)
     faults, done = [KeyError("a mistake")], trio.Event()
@@ -146,10 +146,10 @@ async def test_the_first_call_waits_until_access_control_is_in_force():
         assert 1 == await agent.with_token("root").do(Jobs.add)
     async with open_catalog(server(acl=acl), Jobs()) as agent, connect(agent.address, Jobs) as user:
         with pytest.raises(PermissionDenied, match="lacks"):
-            await user.look(Jobs.count)
+            await user.read_stale(Jobs.count)
 
 
-async def test_a_request_that_never_waits_is_a_checkpoint(autojump_clock):
+async def test_a_request_that_never_waits_is_a_trio_checkpoint(autojump_clock):
     """A loop of such requests does not block the node, whether they succeed or fail."""
     async with open_cluster(Jobs, servers=1) as cluster:
         agent = await cluster.leader()
@@ -159,7 +159,7 @@ async def test_a_request_that_never_waits_is_a_checkpoint(autojump_clock):
         with assert_checkpoints(), pytest.raises(ValueError, match="no configuration file"):
             await agent.call(AgentControl.reload)
         with assert_checkpoints():
-            await agent.look(Jobs.count)
+            await agent.read_stale(Jobs.count)
         with trio.CancelScope() as scope:
             scope.cancel()
             await agent.call(Greeter.greet, "ann")

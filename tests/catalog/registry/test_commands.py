@@ -38,7 +38,7 @@ def test_a_refused_command_stops_no_server(store: Store) -> None:
     assert (UNKNOWN_NODE, [2, 3, 4]) == (refused.value.code, bring_up(store))
 
 
-def test_lookup_leaves_out_what_does_not_pass(store: Store) -> None:
+def test_lookup_omits_unhealthy_instances(store: Store) -> None:
     """A node that has failed makes its instances unhealthy."""
     bring_up(store)
     view = store.read(Services.lookup, "web").value
@@ -76,7 +76,7 @@ def test_a_command_that_changes_nothing_wakes_nobody(store: Store) -> None:
     assert not store.changed
 
 
-def test_a_check_result_concerns_no_list_of_services(store: Store) -> None:
+def test_a_check_result_does_not_change_the_service_list_index(store: Store) -> None:
     """Check results do not end blocking queries for the lists of services and nodes."""
     bring_up(store)
     store.do(Services.set_check, "n1", "c", Status.WARNING)

@@ -25,7 +25,7 @@ def test_distance_includes_heights_and_adjustments() -> None:
     assert A.distance(Coordinate("c", (0.0,))) == inf
 
 
-def test_the_nearest_come_first() -> None:
+def test_results_are_sorted_by_distance() -> None:
     """Nodes without a coordinate come last, and keep their order."""
     store = Store()
     for name in "abxy":

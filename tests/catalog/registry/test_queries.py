@@ -77,7 +77,7 @@ def test_nodes_come_with_their_instances_or_without(full: Store) -> None:
     assert ([0, 0], 3) == ([len(one.instances) for one in reply.value], reply.index)
 
 
-def test_checks_come_with_where_they_belong(full: Store) -> None:
+def test_checks_are_returned_with_their_node_and_service(full: Store) -> None:
     """Each check names its node, and its service if it has one."""
     reply = full.read(Services.checks)
     critical = full.read(Services.checks, near="n1", status=Status.CRITICAL).value

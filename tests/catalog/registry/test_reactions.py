@@ -74,7 +74,7 @@ async def test_a_fault_in_a_command_changes_nothing_and_stops_no_server(agent, a
     assert (["a", "b"], ["a", "b"]) == await agent.read(Staff.names)
 
 
-async def test_triggers_that_never_end_cost_one_command(agent, autojump_clock):
+async def test_infinitely_recursive_triggers_fail_only_their_command(agent, autojump_clock):
     """Otherwise all servers would stop at this entry, also after a restart."""
     with pytest.raises(RuntimeError, match="caused each other"):
         await agent.do(Staff.hire, Worker("endless"))

@@ -13,7 +13,7 @@ from catalog.testing import open_cluster
 from tests.catalog.stores import Store
 
 
-def test_rules_are_changed_by_compare_and_set() -> None:
+def test_the_autopilot_config_is_changed_by_compare_and_set() -> None:
     """A write without `cas` works too, and the create index stays."""
     store = Store()
     one, two, three = (AutopilotConfig(voters_min=number) for number in (1, 2, 3))
@@ -30,7 +30,7 @@ def test_rules_are_changed_by_compare_and_set() -> None:
     assert (three, 1, 3) == (found.config, found.create_index, found.modify_index)
 
 
-def test_rules_are_part_of_the_snapshot() -> None:
+def test_the_autopilot_config_is_part_of_the_snapshot() -> None:
     """The snapshot includes their indexes."""
     store = Store()
     store.do(Settings.set_autopilot, AutopilotConfig(voters_min=5))
@@ -38,7 +38,7 @@ def test_rules_are_part_of_the_snapshot() -> None:
     assert store.read(Settings.autopilot) == store.copy().read(Settings.autopilot)
 
 
-async def test_the_autopilot_uses_the_rules_that_were_set(autojump_clock):
+async def test_the_autopilot_uses_the_stored_config(autojump_clock):
     """Until then it has those of the leader's settings."""
     async with open_cluster(servers=1) as cluster:
         client = cluster.nodes["c1"]
@@ -53,7 +53,7 @@ async def test_a_slow_read_does_not_make_the_leader_use_its_own_settings(
     autojump_clock, monkeypatch
 ):
     """Its autopilot would otherwise remove or promote servers by rules that were replaced."""
-    look, wanted = quorum.Replica.look, AutopilotConfig(voters_min=5)
+    look, wanted = quorum.Replica.read_stale, AutopilotConfig(voters_min=5)
 
     async def slow_look(*args, **kwargs):
         await trio.sleep(1)
@@ -62,5 +62,5 @@ async def test_a_slow_read_does_not_make_the_leader_use_its_own_settings(
     async with open_cluster(servers=1, clients=0) as cluster:
         agent = cluster.nodes["s1"]
         await agent.do(Settings.set_autopilot, wanted)
-        monkeypatch.setattr(quorum.Replica, "look", slow_look)
+        monkeypatch.setattr(quorum.Replica, "read_stale", slow_look)
         assert wanted == (await agent.call(Operator.autopilot_config)).config

@@ -529,7 +529,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
     @invariant()
     def locks_are_fenced(self) -> None:
-        """A held key has a living holder, and a lock index above those of all holders before.
+        """A held key has a live holder, and a lock index above those of all holders before.
 
         The index may skip values, because swept tombstones leave only their highest index.
         """

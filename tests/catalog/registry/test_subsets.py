@@ -50,7 +50,7 @@ async def test_coordinates_need_only_services(autojump_clock):
 
 @pytest.mark.long
 async def test_keys_need_only_sessions(autojump_clock):
-    """Sessions in turn need the nodes."""
+    """Sessions, however, need the nodes."""
     async with open_cluster(WithKeys, servers=1) as cluster:
         await cluster.nodes["c1"].put("key", b"value")
         assert b"value" == (await cluster.nodes["c1"].get("key")).value

@@ -47,7 +47,7 @@ def test_a_row_expires_after_its_ttl():
     assert store.state.rows.next_expiry() is None
 
 
-def test_a_renewal_begins_a_period():
+def test_a_renewal_restarts_the_ttl():
     """From the renewal on, the row has its whole time again."""
     run_until(store := started(), 15.0)
     store.do(Rows.renew, "s")
@@ -56,7 +56,7 @@ def test_a_renewal_begins_a_period():
     assert run_until(store, 35.0) == set()
 
 
-def test_half_a_period_is_left_after_a_pause_of_the_leader():
+def test_half_the_ttl_remains_after_a_leader_pause():
     """Nobody could renew the row meanwhile."""
     (store := started()).pass_time(100)
 
@@ -71,7 +71,7 @@ def test_rows_without_a_ttl_never_expire():
 
 @settings(deadline=None, max_examples=30)
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(1, 5), st.integers(0, 4))))
-def test_none_expires_early_or_late(renewals: list[tuple[str, int, int]]):
+def test_no_timer_expires_early_or_late(renewals: list[tuple[str, int, int]]):
     """A row expires exactly its TTL after its last renewal."""
     store, due = Store(Rows()), {}
     for name, ttl, pause in renewals:

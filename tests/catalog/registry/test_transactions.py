@@ -111,7 +111,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Store) -> None:
     assert before == full.state
 
 
-def test_a_lock_passes_on_within_a_transaction(full: Store) -> None:
+def test_a_lock_can_change_holders_within_a_transaction(full: Store) -> None:
     """One transaction can end a session without a delay and acquire its lock."""
     write(full, CreateSession(SessionRecord("t", "n1", lock_delay=0)), Acquire("k", b"", "t"))
     answer = transact(full, [DestroySession("t"), DeleteKey("k"), Acquire("k", b"", "s")])
@@ -120,7 +120,7 @@ def test_a_lock_passes_on_within_a_transaction(full: Store) -> None:
     assert full.read(Keys.get, "k").value.lock_index == 2
 
 
-def test_the_delay_holds_within_a_transaction(full: Store) -> None:
+def test_lock_delay_applies_within_a_transaction(full: Store) -> None:
     """The session's lock-delay is active from the step that ends it."""
     write(full, CreateSession(SessionRecord("t", "n1")))
     answer = transact(full, [DestroySession("s"), Acquire("lock", b"", "t")])
@@ -155,7 +155,7 @@ def test_reads_fail_once_the_result_is_too_large(full: Store) -> None:
     assert [part.code for part in answer.parts] == [""] * 8 + [Refusal.TOO_LARGE, ""]
 
 
-def test_without_values_only_a_failure_has_parts(store):
+def test_without_values_only_a_failure_returns_step_outcomes(store):
     """A success needs no outcome for each step."""
     done = store.do(Transactions.apply, (PutKey("k", b"v"),), values=False)
     assert (done.ok, done.parts) == (True, ())

@@ -49,7 +49,7 @@ def test_an_empty_prefix_means_all_keys(store) -> None:
     assert () == store.read(Keys.names).value
 
 
-def test_output_of_a_check_is_cut(store) -> None:
+def test_check_output_is_truncated(store) -> None:
     """A check may say as much as it likes; the registry keeps 4096 characters of it."""
     store.do(Services.register_node, Node("n1", "10.0.0.1"))
     store.do(Services.register_service, "n1", Service("web", checks=[TtlCheck(5, id="c")]))

@@ -59,7 +59,7 @@ def test_invalid_frames_are_refused(data, reason):
         decode(data)
 
 
-async def test_a_frame_above_the_limit_is_refused_before_it_comes():
+async def test_an_oversized_frame_is_refused_before_its_body_arrives():
     """Its length is enough."""
     near, far = trio.testing.memory_stream_pair()
     await near.send_all((11).to_bytes(4))

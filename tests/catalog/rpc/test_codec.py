@@ -46,7 +46,7 @@ async def test_every_offered_method_has_types_that_can_be_sent(offers, autojump_
         assert {*offer.signature.parameters, "return"} == codec._forms(offer.method).keys()
 
 
-async def test_few_requests_may_not_be_repeated(offers, autojump_clock):
+async def test_only_the_listed_requests_are_not_idempotent(offers, autojump_clock):
     """Registrations are compared with the catalog first, and reads change nothing."""
     assert {
         "AccessServer.bootstrap",
@@ -89,7 +89,7 @@ def test_random_bytes_raise_only_protocol_error(data):
         codec.decode_result(CALL.offer, data)
 
 
-def test_too_big_to_send_is_refused(monkeypatch):
+def test_an_oversized_message_is_refused(monkeypatch):
     """The caller gets an error instead of a broken connection."""
     monkeypatch.setattr(codec, "RESULT_BYTES_MAX", 10)
     with pytest.raises(ProtocolError, match="the limit is 10"):
@@ -101,7 +101,7 @@ def test_secrets_are_not_shown_in_logs():
     assert "the secret" not in repr(CALL)
 
 
-async def test_few_requests_about_one_agent_can_be_forwarded(offers, autojump_clock):
+async def test_only_the_listed_agent_requests_can_be_forwarded(offers, autojump_clock):
     """A new method stays in its data centre unless its declaration says otherwise."""
     assert {
         "AgentStatus.info",
@@ -125,7 +125,7 @@ def test_equal_values_have_equal_bytes():
 
 
 @given(st.data())
-def test_damage_gives_the_one_error_or_another_command(data):
+def test_a_corrupted_message_decodes_or_raises_protocol_error(data):
     """A flipped byte is either noticed or makes some other valid call."""
     body = bytearray(codec.encode_call(CALL))
     body[data.draw(st.integers(0, len(body) - 1))] ^= data.draw(st.integers(1, 255))

@@ -39,7 +39,7 @@ def get(number: int, key: str) -> bytes:
 
 
 @pytest.fixture
-async def stranger(address):
+async def raw_peer(address):
     """A connection of which the test sends every byte."""
     async with await trio.open_tcp_stream(*address) as stream:
         yield FrameStream(stream, 1 << 20)
@@ -57,7 +57,7 @@ async def read_all(channel):
     return frames
 
 
-async def greet(channel):
+async def send_hello(channel):
     """Say hello, and read the answer."""
     await channel.stream.send_all(MAGIC + HELLO)
     assert Hello("c", "a") == Hello.from_frame(await channel.receive())
@@ -76,7 +76,7 @@ async def test_many_calls_share_a_connection(connections, address):
 
     assert {key: found(key) for key in answers} == answers
     assert 51 == len(answers)
-    assert 1 == len(connections._open)
+    assert 1 == len(connections._open_connections)
 
 
 async def test_errors_keep_their_class_and_text(connections, address, caplog):
@@ -96,7 +96,7 @@ async def test_errors_keep_their_class_and_text(connections, address, caplog):
     assert "a fault of ours" in caplog.text
 
 
-async def test_a_caller_who_gives_up_stops_the_work(connections, desk, address, monkeypatch):
+async def test_cancelling_a_call_cancels_its_handler(connections, desk, address, monkeypatch):
     """The other end receives a cancellation, and the connection stays open."""
     monkeypatch.setattr("catalog._rpc.connections.LATE_SECONDS", 1000.0)
     async with trio.open_nursery() as nursery:
@@ -105,32 +105,32 @@ async def test_a_caller_who_gives_up_stops_the_work(connections, desk, address, 
         nursery.cancel_scope.cancel()
     with trio.fail_after(10):
         await desk.cancelled.wait()
-    before = dict(connections._open)
+    before = dict(connections._open_connections)
     await connections.call(address, Desk.get, "k")
 
-    assert before == connections._open
+    assert before == connections._open_connections
 
 
-async def test_a_caller_that_is_gone_stops_the_work(desk, stranger):
+async def test_a_disconnect_cancels_the_handler(desk, raw_peer):
     """Its connection ends without a cancellation."""
-    await greet(stranger)
-    await stranger.stream.send_all(get(1, "held"))
+    await send_hello(raw_peer)
+    await raw_peer.stream.send_all(get(1, "held"))
     await desk.entered.wait()
-    await stranger.stream.aclose()
+    await raw_peer.stream.aclose()
     with trio.fail_after(10):
         await desk.cancelled.wait()
 
 
-async def test_an_agent_that_does_not_answer_is_given_up(connections, address, monkeypatch):
+async def test_a_call_to_an_unresponsive_agent_times_out(connections, address, monkeypatch):
     """After its caller's timeout, the next call tries a new connection."""
     monkeypatch.setattr("catalog._rpc.connections.LATE_SECONDS", 0.0)
     await connections.reach([address])
     with trio.move_on_after(0.05):
         await connections.call(address, Desk.get, "held")
-    before = dict(connections._open)
+    before = dict(connections._open_connections)
     await connections.call(address, Desk.get, "k")
 
-    assert before != connections._open
+    assert before != connections._open_connections
 
 
 async def test_a_broken_connection_fails_all_pending_calls(connections, nursery):
@@ -165,16 +165,16 @@ async def test_an_old_connection_is_replaced(connections, address, monkeypatch):
     assert found("k") == await connections.call(address, Desk.get, "k")
 
 
-async def test_clusters_do_not_mix(address, nursery):
+async def test_a_connection_to_another_cluster_is_refused(address, nursery):
     """Both ends learn that the other belongs to another cluster."""
     with pytest.raises(NoServers, match="belongs to cluster 'c'"):
         await Connections(nursery, Handshake("other", "b")).reach([address])
 
 
-async def test_an_agent_or_a_client_of_release_0_5_learns_why_it_is_refused(stranger):
+async def test_an_agent_or_a_client_of_release_0_5_learns_why_it_is_refused(raw_peer):
     """It can read the frame."""
-    await stranger.stream.send_all(MAGIC + OF_0_5)
-    (refusal,) = await read_all(stranger)
+    await raw_peer.stream.send_all(MAGIC + OF_0_5)
+    (refusal,) = await read_all(raw_peer)
 
     assert (FAILURE, "bad-request") == (refusal.kind, refusal.label)
     assert b"upgrade agent 'old'" in refusal.body
@@ -202,15 +202,15 @@ async def test_a_request_that_is_too_big_is_not_sent(connections, desk, address)
         MAGIC + Hello("", "", purpose="unknown").to_frame().to_bytes(),
     ],
 )
-async def test_hostile_greetings_end_their_own_connection_only(
-    connections, address, stranger, caplog, sent
+async def test_malicious_handshakes_close_only_their_own_connection(
+    connections, address, raw_peer, caplog, sent
 ):
     """It is closed, with one line in the log; others are served as before."""
     caplog.set_level(logging.INFO, logger="catalog")
-    await stranger.stream.send_all(sent)
+    await raw_peer.stream.send_all(sent)
     with suppress(trio.BrokenResourceError):  # it may be closed already
-        await stranger.stream.send_eof()
-    frames = await read_all(stranger)
+        await raw_peer.stream.send_eof()
+    frames = await read_all(raw_peer)
 
     assert found("k") == await connections.call(address, Desk.get, "k")
     assert [] == [frame for frame in frames if frame.kind != FAILURE]
@@ -221,57 +221,57 @@ async def test_hostile_greetings_end_their_own_connection_only(
     "sent",
     [b"\x7f\xff\xff\xff", Frame(RESULT, 1).to_bytes(), HELLO, 2 * get(1, "held"), get(1, "k")[:-1]],
 )
-async def test_hostile_calls_end_their_own_connection_only(
-    connections, address, stranger, caplog, sent
+async def test_malicious_calls_close_only_their_own_connection(
+    connections, address, raw_peer, caplog, sent
 ):
     """A caller can still send invalid data after its handshake."""
-    await greet(stranger)
-    await stranger.stream.send_all(sent)
-    await stranger.stream.send_eof()
-    await read_all(stranger)
+    await send_hello(raw_peer)
+    await raw_peer.stream.send_all(sent)
+    await raw_peer.stream.send_eof()
+    await read_all(raw_peer)
 
     assert found("k") == await connections.call(address, Desk.get, "k")
     assert 1 == len([one for one in caplog.records if "was closed" in one.message])
 
 
-async def test_bad_requests_are_answered_as_such(stranger):
+async def test_invalid_requests_get_an_error_response(raw_peer):
     """An invalid call fails alone, and the connection continues."""
-    await greet(stranger)
+    await send_hello(raw_peer)
     bad = Frame(CALL, 1, "Desk.get", b"\xff"), Frame(CALL, 2, "nonsense"), Frame(CANCEL, 77)
-    await stranger.stream.send_all(b"".join(one.to_bytes() for one in bad) + get(3, "k"))
-    answers = {one.number: one for one in [await stranger.receive() for _ in range(3)]}
+    await raw_peer.stream.send_all(b"".join(one.to_bytes() for one in bad) + get(3, "k"))
+    answers = {one.number: one for one in [await raw_peer.receive() for _ in range(3)]}
 
     assert ("bad-request", "bad-request") == (answers[1].label, answers[2].label)
     assert found("k") == decode_result(call_of(Desk.get, ("k",), {}).offer, answers[3].body)
 
 
-async def test_calls_and_connections_are_bounded(nursery, desk, address, stranger, monkeypatch):
+async def test_calls_and_connections_are_bounded(nursery, desk, address, raw_peer, monkeypatch):
     """One too many is refused, with an error that says so, and the others go on."""
     monkeypatch.setattr(serving, "CALLS_MAX", 2)
     monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
-    await greet(stranger)
-    await stranger.stream.send_all(b"".join(get(number, "held") for number in range(3)))
-    busy = await stranger.receive()
+    await send_hello(raw_peer)
+    await raw_peer.stream.send_all(b"".join(get(number, "held") for number in range(3)))
+    busy = await raw_peer.receive()
     with pytest.raises(Unreachable, match="1 connections already"):
         await Connections(nursery, Handshake("", "")).reach([address])
     desk.released.set()
 
     assert (FAILURE, 2, "busy") == busy[:3]
-    assert {0, 1} == {(await stranger.receive()).number for _ in range(2)}
+    assert {0, 1} == {(await raw_peer.receive()).number for _ in range(2)}
 
 
 async def test_waiting_requests_are_bounded_over_all_connections(
-    connections, desk, address, stranger, monkeypatch
+    connections, desk, address, raw_peer, monkeypatch
 ):
     """Otherwise many connections could fill the memory."""
     monkeypatch.setattr(serving, "MEMORY_BYTES_MAX", serving.CALL_BYTES)
-    await greet(stranger)
-    await stranger.stream.send_all(get(1, "held"))
+    await send_hello(raw_peer)
+    await raw_peer.stream.send_all(get(1, "held"))
     await desk.entered.wait()
     with pytest.raises(Overloaded, match="at this agent"):
         await connections.call(address, Desk.get, "k")
     desk.released.set()
-    await stranger.receive()
+    await raw_peer.receive()
 
     assert found("k") == await connections.call(address, Desk.get, "k")
 

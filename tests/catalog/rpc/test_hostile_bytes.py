@@ -17,16 +17,16 @@ CLOSED_SECONDS = 20.0
 
 
 def attack(random: Random) -> bytes:
-    """Draw bytes: a protocol's first ones or none, a greeting or none, and nonsense."""
+    """Draw bytes: a protocol's first ones or none, a handshake or none, and nonsense."""
     start = random.choice((MAGIC, QUORUM_MAGIC, RUMOR_MAGIC, b"", b"GET ", b"\x16\x03\x01\x00"))
     cluster, purpose = random.choice(("default", "", "x" * 200)), random.choice(("", "registry"))
-    greeting = Hello(cluster, "mallory", purpose=purpose).to_frame().to_bytes()
+    hello = Hello(cluster, "mallory", purpose=purpose).to_frame().to_bytes()
     if random.random() < 0.4:
-        start += greeting
+        start += hello
     if random.random() < 0.3:
         start += random.choice((b"\xff\xff\xff\xff", b"\x00\x00\x00\x00", b"\x7f\xff\xff\xff"))
     if random.random() < 0.3:
-        broken = bytearray(greeting)
+        broken = bytearray(hello)
         broken[random.randrange(len(broken))] ^= 1 << random.randrange(8)
         start += broken
     return start + random.randbytes(random.choice((0, 1, 7, 300, 70_000)))

@@ -13,7 +13,7 @@ OFFER = Lookups.lookup.__dict__["offer"]
 
 @pytest.fixture(autouse=True)
 def nothing_kept():
-    instances._last.clear()
+    instances._cache.clear()
 
 
 def instance(name, index=1):
@@ -25,7 +25,7 @@ def test_only_the_instances_that_have_changed_are_decoded_again():
     same = instance("a")
     replies = [Reply(View(n, "web", (same, instance("b", n))), n, age=0.5) for n in (1, 2)]
     bodies = [encode_result(OFFER, reply) for reply in replies]
-    instances._last.clear()  # as in another process
+    instances._cache.clear()  # as in another process
     first, second = (decode_result(OFFER, body) for body in bodies)
     assert [first, second] == replies
     assert first.value.instances[0] is second.value.instances[0] is not same
@@ -40,9 +40,9 @@ def test_only_the_instances_that_have_changed_are_encoded_again():
 
 
 @pytest.mark.parametrize("limit", ["SERVICES_MAX", "BYTES_MAX"])
-def test_what_is_kept_is_limited(monkeypatch, limit):
+def test_the_encoding_cache_is_bounded(monkeypatch, limit):
     """The limits count services and bytes."""
     monkeypatch.setattr(instances, limit, 2)
     for name in "abcde":
         instances.encode_instances(name, (instance("a"),))
-        assert len(instances._last) <= 2
+        assert len(instances._cache) <= 2

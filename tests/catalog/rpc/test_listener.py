@@ -11,7 +11,7 @@ from catalog._rpc.listener import open_listener
 MAGICS = (b"AAA1", b"BBB1")
 
 
-async def test_connections_are_sorted_by_their_first_bytes(nursery):
+async def test_connections_are_dispatched_by_their_first_bytes(nursery):
     """Each protocol gets its own, unread, also when the bytes come one by one."""
     async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
         nursery.start_soon(shared_listener.run)
@@ -38,15 +38,15 @@ async def test_unknown_protocols_are_closed(nursery, monkeypatch, sent):
     monkeypatch.setattr(listener_module, "PEEK_SECONDS_MAX", 0.05)
     async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
         nursery.start_soon(shared_listener.run)
-        stranger = await trio.open_tcp_stream(*shared_listener.address)
-        await stranger.send_all(sent)
+        raw_peer = await trio.open_tcp_stream(*shared_listener.address)
+        await raw_peer.send_all(sent)
         with trio.fail_after(10):
-            assert await is_closed(stranger)
+            assert await is_closed(raw_peer)
             friend = await trio.open_tcp_stream(*shared_listener.address)
             await friend.send_all(b"AAA1")
             await (await shared_listener.protocol(b"AAA1").accept()).aclose()
         await friend.aclose()
-        await stranger.aclose()
+        await raw_peer.aclose()
         nursery.cancel_scope.cancel()
 
 
@@ -56,7 +56,7 @@ async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
         nursery.start_soon(shared_listener.run)
         stream = await trio.open_tcp_stream(*shared_listener.address)
         await stream.send_all(b"BBB1")
-        assert not await is_closed(stream, patience=0.1)
+        assert not await is_closed(stream, timeout=0.1)
         shared_listener.protocol(b"BBB1").ready.set()
         with trio.fail_after(10):
             accepted = await shared_listener.protocol(b"BBB1").accept()
@@ -78,7 +78,7 @@ async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch
             await stream.send_all(b"AAA1")
         with trio.fail_after(10):
             assert await is_closed(refused)
-            closed = [await is_closed(stream, patience=0.5) for stream in streams]
+            closed = [await is_closed(stream, timeout=0.5) for stream in streams]
 
         assert 1 == sum(closed)
         for stream in (refused, *streams):
@@ -97,9 +97,9 @@ async def test_closing_the_listener_closes_its_protocol_listeners():
         assert address == shared_listener.address
 
 
-async def is_closed(stream, *, patience=10.0):
+async def is_closed(stream, *, timeout=10.0):
     """Return whether the other end closes the stream."""
-    with trio.move_on_after(patience):
+    with trio.move_on_after(timeout):
         try:
             return await stream.receive_some(1) == b""
         except trio.BrokenResourceError:

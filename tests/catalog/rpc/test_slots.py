@@ -35,7 +35,7 @@ async def follow(watch):
 
 @pytest.mark.usefixtures("small_servers")
 @pytest.mark.parametrize("path", ["direct", "relayed"])
-async def test_an_agent_registers_while_programs_fill_the_server(autojump_clock, path):
+async def test_an_agent_registers_while_clients_use_all_connection_slots(autojump_clock, path):
     """The programs keep watching, and those that were refused keep trying."""
     async with open_cluster(servers=1) as cluster, AsyncExitStack() as stack:
         if path == "relayed":
@@ -55,7 +55,7 @@ async def test_an_agent_registers_while_programs_fill_the_server(autojump_clock,
 
 
 @pytest.mark.usefixtures("small_servers")
-async def test_idle_programs_give_their_connections_back(autojump_clock):
+async def test_idle_clients_release_their_connections(autojump_clock):
     """So a server serves more programs than it accepts connections."""
     async with open_cluster(servers=1) as cluster, AsyncExitStack() as stack:
         programs = [await stack.enter_async_context(cluster.connect("c1")) for _ in range(LIMIT)]

@@ -28,7 +28,7 @@ async def pair(nursery):
     return connection, theirs
 
 
-async def test_callers_end_in_time_if_nothing_is_read(pair, autojump_clock):
+async def test_calls_time_out_if_the_peer_reads_nothing(pair, autojump_clock):
     """This includes callers whose request no longer fits into the connection's buffer."""
     connection, _ = pair
     errors = []
@@ -77,9 +77,7 @@ async def test_a_pause_of_this_process_does_not_end_a_connection(pair, nursery, 
     await connection.call("Desk.get", b"")
 
 
-async def test_another_agent_is_dialled_while_the_first_one_hangs(
-    connections, address, monkeypatch
-):
+async def test_another_agent_is_dialed_while_the_first_one_hangs(connections, address, monkeypatch):
     """The request does not wait until the attempt at the hanging one has failed."""
     monkeypatch.setattr("catalog._rpc.connections.DIAL_SECONDS_MAX", 1000.0)
     (hanging,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

@@ -19,7 +19,7 @@ def one_server(clients=0):
     return open_cluster(Jobs, servers=1, clients=clients)
 
 
-async def test_readers_share_a_read_and_take_turns(autojump_clock):
+async def test_readers_share_one_watch_and_wake_in_batches(autojump_clock):
     """The work between two rounds of the loop stays small."""
     replies = []
 
@@ -46,7 +46,7 @@ async def test_readers_share_a_read_and_take_turns(autojump_clock):
     assert max(pauses) <= 256
 
 
-async def test_a_burst_of_distinct_readers_waits_in_line(autojump_clock, monkeypatch, caplog):
+async def test_a_burst_of_distinct_readers_is_queued(autojump_clock, monkeypatch, caplog):
     """Their first reads take longer than a timeout together. None fails, and the server is well."""
     replies = []
 
@@ -68,7 +68,7 @@ async def test_a_burst_of_distinct_readers_waits_in_line(autojump_clock, monkeyp
     assert "may miss changes" not in caplog.text
 
 
-async def test_a_pause_of_its_process_does_not_make_a_server_behind(autojump_clock, caplog):
+async def test_a_process_pause_does_not_mark_a_server_as_lagging(autojump_clock, caplog):
     """It confirms within a second that it is current, so its readers need not move."""
     async with one_server():
         for _ in range(5):
@@ -79,7 +79,7 @@ async def test_a_pause_of_its_process_does_not_make_a_server_behind(autojump_clo
 
 
 @pytest.mark.long
-async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_clock):
+async def test_a_reader_confirms_the_leader_before_it_shares_a_watch(autojump_clock):
     """A server that is cut off refuses it, although equal queries are waiting there."""
 
     async def refused():
@@ -98,7 +98,7 @@ async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_cloc
 
 
 async def test_each_reader_has_its_own_timeout(autojump_clock):
-    """The shared copy ends some time after its last reader."""
+    """The shared cache entry expires some time after its last reader."""
     ended = []
 
     async def wait(seconds):
@@ -113,12 +113,12 @@ async def test_each_reader_has_its_own_timeout(autojump_clock):
             for seconds in (9, 3, 6):
                 waits.start_soon(wait, seconds)
         await trio.sleep(REPEAT_SECONDS + 1)
-        assert not node.node.servers.copies._copies
+        assert not node.node.servers.copies._entries
 
     assert [3, 6, 9] == ended
 
 
-async def test_unused_copies_are_limited(autojump_clock, monkeypatch):
+async def test_unused_cache_entries_are_limited(autojump_clock, monkeypatch):
     """The one that was used least recently ends."""
     monkeypatch.setattr(copies, "UNUSED_MAX", 2)
     cached = ReadOptions(max_age=60)
@@ -129,7 +129,7 @@ async def test_unused_copies_are_limited(autojump_clock, monkeypatch):
     assert [False, False, True, False, True, False] == [reply.cached for reply in replies]
 
 
-async def test_a_long_line_of_readers_is_not_reported_as_an_outage(autojump_clock):
+async def test_a_long_queue_of_readers_is_not_reported_as_an_outage(autojump_clock):
     """Readers for which the leader is confirmed get their result, however late their turn is."""
     replies = []
 

@@ -22,7 +22,7 @@ async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clo
     """A query may have its own `datacenter`, `after` and `options`."""
     node = cluster.nodes["c1"]
     assert await node.read(Jobs.page, datacenter="us:", options=1) == ["us:a"]
-    assert await node.look(Jobs.page, after="a") == ["b"]
+    assert await node.read_stale(Jobs.page, after="a") == ["b"]
     with pytest.raises(NoPath):
         await node.at("us").read(Jobs.page)
 

@@ -46,7 +46,7 @@ async def test_a_server_uses_its_replica(autojump_clock):
 
 
 @pytest.mark.long
-async def test_a_server_without_data_asks_one_that_has_some(autojump_clock):
+async def test_a_server_without_data_forwards_to_one_with_data(autojump_clock):
     """Raft's messages do not reach the new server, so its replica stays empty."""
     async with open_cluster(Jobs, clients=0) as cluster:
         await cluster.nodes["s1"].do(Jobs.add)
@@ -91,7 +91,7 @@ async def test_a_client_that_reaches_only_its_agent_is_served_through_it(autojum
             assert 1 == await anext(client.watch(Jobs.count))
 
 
-async def test_a_server_that_hangs_is_not_waited_for_for_ever(autojump_clock):
+async def test_a_call_to_a_hanging_server_times_out(autojump_clock):
     """The agent's own hold time counts."""
 
     def configure(config):

@@ -76,7 +76,7 @@ async def test_cached_reads_do_not_share_a_mutable_value(autojump_clock, cluster
 
 
 @pytest.mark.long
-async def test_an_edited_result_does_not_confuse_a_watch_that_moves(autojump_clock):
+async def test_mutating_a_result_does_not_affect_a_watch_that_fails_over(autojump_clock):
     """The watch leaves its own replica for another server, whose first result is a real change."""
     async with open_cluster(Work, clients=0) as cluster:
         await cluster.nodes["s1"].do(Work.note, "a", "new")

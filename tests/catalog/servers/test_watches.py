@@ -51,7 +51,7 @@ async def test_a_watch_outlasts_an_outage(autojump_clock, cluster, node):
 
 
 @pytest.mark.long
-async def test_a_watch_raises_an_error_that_waiting_does_not_cure(autojump_clock, node):
+async def test_a_watch_raises_a_permanent_error(autojump_clock, node):
     """The query refuses."""
     with pytest.raises(Refused, match="not today"):
         await anext(node.watch(Jobs.unwilling))
@@ -84,7 +84,7 @@ async def test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_u
     await server.hand_over()
     watch = server.watch(Jobs.count)
     with monkeypatch.context() as elsewhere:
-        elsewhere.setattr(server.node._home, "_is_behind", lambda: True)
+        elsewhere.setattr(server.node._local_route, "_is_behind", lambda: True)
         raft.isolate("s1")
         await cluster.nodes["s2"].do(Jobs.add)
         assert 1 == await anext(watch)
@@ -98,7 +98,7 @@ async def test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_u
 
 
 @pytest.mark.long
-async def test_a_cancelled_step_misses_nothing(autojump_clock, node):
+async def test_a_cancelled_anext_misses_no_result(autojump_clock, node):
     """The iterator can be used again after a timeout."""
     watch = node.watch(Jobs.count)
     assert 0 == await anext(watch)

@@ -118,4 +118,4 @@ async def test_a_test_can_choose_the_faults(autojump_clock):
         await cluster.settle()
 
         assert node.raft.statistics().snapshot_index > 40
-        assert await node.look(Counter.total) == 100
+        assert await node.read_stale(Counter.total) == 100

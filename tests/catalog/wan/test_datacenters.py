@@ -220,7 +220,7 @@ async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair)
 
 
 @pytest.mark.long
-async def test_a_subscription_goes_on_after_the_other_data_centre_was_down(agents, pair, crash):
+async def test_a_subscription_resumes_after_the_other_data_centre_was_down(agents, pair, crash):
     """It answers meanwhile, says how old that is, and misses nothing."""
     one, two = pair
     await two.register(Service("web", "web-1"))
@@ -240,8 +240,8 @@ async def test_a_subscription_goes_on_after_the_other_data_centre_was_down(agent
 
 
 @pytest.mark.long
-async def test_a_failed_server_is_dismissed_by_name(pair, until, crash):
-    """Then it counts as one that has left; a living one does not."""
+async def test_force_leave_removes_a_failed_wan_server(pair, until, crash):
+    """Then it counts as one that has left; a live one does not."""
     one, _ = pair
     with pytest.raises(ValueError, match=r"failed member 's2\.b'"):
         await one.call(Wan.force_leave, "s2.b")
@@ -355,7 +355,7 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
 
 
 @pytest.mark.long
-async def test_each_data_centre_has_its_own_copies(agents, until):
+async def test_each_data_centre_has_its_own_cache_entries(agents, until):
     """A service of the same name elsewhere is another one."""
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
     other = await agents.start_server("t1", bootstrap_expect=1, **settings("b", one))

@@ -11,7 +11,7 @@ from catalog.errors import ProtocolError
 
 
 @given(st.text(min_size=1), st.from_regex(r"[A-Za-z0-9_-]{1,63}", fullmatch=True))
-def test_a_name_says_which_server_of_which_data_centre(server, datacenter):
+def test_a_wan_name_contains_the_server_and_the_data_centre(server, datacenter):
     """Dots in a server's name do no harm: there are none in a data centre's."""
     assert (server, datacenter) == split(wan_name(server, datacenter))
 

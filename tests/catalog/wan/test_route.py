@@ -112,7 +112,7 @@ async def test_a_data_centre_whose_servers_failed_is_tried_once(autojump_clock):
     assert trio.current_time() - begun < 1
 
 
-async def test_a_link_that_is_cut_is_tried_for_a_while(autojump_clock):
+async def test_a_partitioned_link_is_retried_for_a_while(autojump_clock):
     """The retries continue while gossip lists the remote servers as alive."""
     script = Script(answers=dict.fromkeys(["near.b", "far.b"], Unreachable("no answer")))
     begun = trio.current_time()
@@ -272,7 +272,7 @@ async def test_tunnels_are_limited_and_end_with_their_clients(autojump_clock, nu
     await tunnel()
 
 
-async def test_an_agent_takes_over_the_tunnel_of_a_program(autojump_clock, nursery, monkeypatch):
+async def test_an_agent_evicts_the_tunnel_of_a_client(autojump_clock, nursery, monkeypatch):
     """Only if all tunnels are in use. An agent's own tunnel is never taken."""
     monkeypatch.setattr("catalog._wan.route.TUNNELS_MAX", 1)
     script = Script({"near.b": ALIVE})

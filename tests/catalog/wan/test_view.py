@@ -35,7 +35,7 @@ def test_healthy_and_near_servers_are_asked_first():
     assert ["near.b", "far.b", "new.b", "doubtful.b"] == names(view.servers("b"))
 
 
-def test_of_a_data_centre_that_failed_one_server_is_asked():
+def test_only_one_server_of_a_failed_data_centre_is_tried():
     """It may be back, but trying all would take long. Servers that left are never asked."""
     view = WanView(
         "a", [seen("x.b", FAILED, 0.2), seen("y.b", FAILED, 0.1), seen("z.c", LEFT, 0.1)]

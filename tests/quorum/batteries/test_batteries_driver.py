@@ -46,7 +46,7 @@ async def apps(nursery, network) -> list[Replica[App]]:
 
 
 @pytest.mark.long
-async def test_a_lock_lets_one_in_at_a_time(apps: list[Replica[App]], network, autojump_clock):
+async def test_a_lock_provides_mutual_exclusion(apps: list[Replica[App]], network, autojump_clock):
     """Under repeated partitions, fencing tokens increase and lost leases are reported in time."""
     inside: list[str] = []
     tokens: list[int] = []
@@ -79,7 +79,7 @@ async def test_a_lock_lets_one_in_at_a_time(apps: list[Replica[App]], network, a
     assert lost
 
 
-async def test_a_holder_that_dies_keeps_the_lock_for_its_lease(
+async def test_a_dead_holder_keeps_the_lock_until_its_lease_expires(
     apps: list[Replica[App]], network, autojump_clock
 ):
     """A waiter acquires the lock when the lease expires, with a higher token."""
@@ -107,7 +107,7 @@ async def test_named_locks_are_independent(apps: list[Replica[App]], autojump_cl
     assert {} == await ann.read(lambda locks: locks.held)
 
 
-async def test_an_error_in_the_block_gives_the_lock_back(apps: list[Replica[App]], autojump_clock):
+async def test_an_error_in_the_block_releases_the_lock(apps: list[Replica[App]], autojump_clock):
     """The lock is released, and the error propagates unchanged."""
     lock = apps[0].part(lambda app: app.lock)
     with pytest.raises(KeyError):
@@ -117,7 +117,9 @@ async def test_an_error_in_the_block_gives_the_lock_back(apps: list[Replica[App]
 
 
 @pytest.mark.long
-async def test_one_leads_and_another_takes_over(apps: list[Replica[App]], network, autojump_clock):
+async def test_another_candidate_takes_over_when_the_leader_loses_its_lease(
+    apps: list[Replica[App]], network, autojump_clock
+):
     """Work is cancelled where the lease is lost, and begins where it is won."""
     began: list[str] = []
     working: list[str] = []
@@ -179,4 +181,4 @@ async def test_a_setting_is_watched(apps: list[Replica[App]], autojump_clock):
     assert await anext(news) is None
     await here.do(Value.put, 5)
     assert 5 == await anext(news)
-    assert (1, 5) == await there.look(Value.versioned)
+    assert (1, 5) == await there.read_stale(Value.versioned)

@@ -57,7 +57,9 @@ def test_lead_logs_and_raises_the_error_of_its_job(run, loop, open_replica, capl
 
 
 @in_both_loops
-def test_leading_restarts_a_failed_job_and_ends_it(run, loop, open_replica, caplog, short_pause):
+def test_leading_restarts_a_failed_job_and_stops_it_on_exit(
+    run, loop, open_replica, caplog, short_pause
+):
     """The second run has a higher token, and has ended when the block has."""
     tokens = []
 
@@ -100,14 +102,14 @@ async def test_a_job_that_returns_runs_once_for_each_holder(autojump_clock):
     ):
         await trio.sleep(40)
         assert 1 == len(tokens)
-        cluster.network.isolate(await cluster.replicas["n3"].look(lambda lock: lock.holder))
+        cluster.network.isolate(await cluster.replicas["n3"].read_stale(lambda lock: lock.holder))
         await trio.sleep(40)
         assert 2 == len(tokens)
         cluster.network.heal()
 
 
 @pytest.mark.parametrize("instead", [None, KeyError])
-def test_an_asyncio_job_that_swallows_its_cancellation_does_not_prevent_the_end(instead):
+def test_an_asyncio_job_that_swallows_its_cancellation_does_not_block_exit(instead):
     """It returns, or raises another error."""
 
     async def main():
@@ -186,8 +188,8 @@ def test_a_block_that_has_handled_a_failed_task_group_ends_normally():
     asyncio.run(main())
 
 
-def test_the_end_of_leading_waits_for_the_job_although_it_is_cancelled():
-    """A timeout may end just then, and anyio cancels again and again."""
+def test_exiting_leading_waits_for_the_job_even_when_cancelled():
+    """A timeout may end just then, and anyio cancels repeatedly."""
 
     async def main():
         is_running, block = asyncio.Event(), asyncio.current_task()
@@ -213,7 +215,7 @@ def test_the_end_of_leading_waits_for_the_job_although_it_is_cancelled():
     ("error", "logged"),
     [(KeyError, KeyError), (SystemExit, RuntimeError), (asyncio.CancelledError, RuntimeError)],
 )
-def test_a_thread_leads_until_its_token_has_ended(error, logged, caplog, short_pause):
+def test_a_thread_leads_until_its_token_is_invalidated(error, logged, caplog, short_pause):
     """A failed job is restarted. The end of the block waits for the thread, and is no failure."""
     events, tokens = queue.Queue(), []
 
@@ -302,7 +304,7 @@ def test_asyncio_leads_from_open_to_close():
 
 @pytest.mark.parametrize("is_direct", [True, False])
 def test_an_asyncio_job_may_close_its_own_election(is_direct):
-    """The job is cancelled in that call, also if another task makes it on the job's behalf."""
+    """The job is cancelled in that call, even if another task makes it on the job's behalf."""
 
     async def main():
         has_ended = asyncio.Event()
@@ -322,8 +324,8 @@ def test_an_asyncio_job_may_close_its_own_election(is_direct):
     asyncio.run(main())
 
 
-def test_a_thread_may_not_close_what_waits_for_it():
-    """That is its election and its server. Both stay open, and another thread can close them."""
+def test_a_job_thread_may_not_close_its_own_election_or_server():
+    """Both wait for that thread. They stay open, and another thread can close them."""
     errors = queue.Queue()
 
     def job(_token):
@@ -396,8 +398,8 @@ def test_a_thread_refuses_an_async_job():
         lead(lock, asyncio.sleep)
 
 
-def test_asyncio_refuses_a_second_block_of_one_hold():
-    """It may be mistaken for an `asyncio.Lock`. The first block and the server go on."""
+def test_asyncio_refuses_entering_one_lock_context_twice():
+    """It may be mistaken for an `asyncio.Lock`. The first block and the server continue."""
 
     async def main():
         async with aio.open_replica("ann", Lock(), **alone()) as lock:

@@ -20,8 +20,8 @@ def alone():
     return {"storage": storage, "links": MemoryNetwork().link("ann")}
 
 
-async def test_copies_that_work_in_a_loop_take_turns(autojump_clock):
-    """The copy at Raft's leader could release and acquire before the others hear of it."""
+async def test_contenders_that_lock_in_a_loop_take_turns(autojump_clock):
+    """The contender at Raft's leader could release and acquire before the others hear of it."""
     turns = []
 
     async def work(lock):
@@ -82,7 +82,7 @@ async def test_waiters_that_die_delay_the_others_for_one_lease(autojump_clock):
                 assert {} == await lock.read(lambda it: it.waiters)
 
 
-def test_a_caller_without_a_ticket_does_not_pass_the_queue():
+def test_a_caller_without_a_ticket_does_not_jump_the_queue():
     """The lock does not look free to it, so it does not spin."""
     lock = Lock()
     token, _ = lock.acquire("ann", 10.0, Moment(1, 0.0))

@@ -28,7 +28,7 @@ async def history(leases):
     return [f"{change.kind} {change.value}" for change in changes]
 
 
-async def test_a_key_lives_until_its_block_has_exited(autojump_clock):
+async def test_a_keep_alive_key_exists_until_its_block_exits(autojump_clock):
     """That includes the cleanup of a cancelled block."""
     async with open_replica("ann", Leases[str](), **alone()) as leases:
         with trio.move_on_after(10):
@@ -38,7 +38,7 @@ async def test_a_key_lives_until_its_block_has_exited(autojump_clock):
         assert ["put a", "deleted a"] == await history(leases)
 
 
-async def test_a_block_outlasts_outages_at_its_start_and_later(autojump_clock, caplog):
+async def test_keep_alive_survives_outages_at_its_start_and_later(autojump_clock, caplog):
     """Both are longer than the timeout of a call. The expired key is written again."""
     async with open_cluster(Leases[str]) as cluster, trio.open_nursery() as nursery:
         await cluster.leader()
@@ -53,7 +53,7 @@ async def test_a_block_outlasts_outages_at_its_start_and_later(autojump_clock, c
         nursery.cancel_scope.cancel()
 
 
-async def test_a_block_leaves_the_key_of_its_successor_alone(autojump_clock):
+async def test_keep_alive_leaves_the_key_of_its_successor_alone(autojump_clock):
     """In a rolling restart, the old process exits after the new one has started."""
     async with (
         open_replica("ann", Leases[str](), **alone()) as leases,
@@ -93,7 +93,7 @@ class Worker:
 
 
 @pytest.mark.long
-def test_keys_are_kept_from_threads_and_asyncio_on_replicas_and_clients(tmp_path):
+def test_keys_are_kept_alive_from_threads_and_asyncio_on_replicas_and_clients(tmp_path):
     """Each block replaces a key that a former process has left."""
 
     async def from_asyncio():

@@ -43,7 +43,7 @@ def test_an_invalid_ttl_changes_nothing(ttl):
     assert leases == Leases()
 
 
-def test_prefixes_and_snapshots():
+def test_leased_keys_support_prefix_queries_and_snapshots():
     """A snapshot keeps typed values, deadlines and the history."""
     leases = Leases[Owner]()
     for key in ("a/2", "b", "a/1"):

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 import quorum
 from quorum import command
-from quorum._machine.running import Running, context_of
+from quorum._machine.running import RunningCommand, context_of
 from quorum._machine.session_requests import command_request, open_request
 from quorum._objects import listeners
 from quorum._objects.as_json import select
@@ -147,7 +147,7 @@ CHANGES = st.lists(st.tuples(st.integers(0, 4), st.none() | ORDERS), max_size=4)
 
 @given(st.lists(st.tuples(CHANGES, st.booleans()), max_size=8))
 def test_a_table_agrees_with_a_dict_and_reports_each_change(commands):
-    """Indexes that were kept current agree with new ones, also after commands that have raised."""
+    """Indexes that were kept current agree with new ones, even after commands that have raised."""
     machine, rows = Replicated(Shop()), dict[int, Order]()
     listener, table = Listener((), Shop.of, machine.state), machine.state.orders
     machine.listeners.add(listener)
@@ -172,7 +172,7 @@ def test_a_prefix_finds_its_keys_and_depends_on_no_others(keys, prefix, written)
     table, changed = Table(dict.fromkeys(keys, 1)), set()
     with noting_reads() as read:
         found = table.starting_with(prefix)
-    context_of(Running(quorum.NOW, changed=changed)).run(table.put, written, 2)
+    context_of(RunningCommand(quorum.NOW, changed=changed)).run(table.put, written, 2)
 
     assert list(found) == sorted(key for key in keys if key.startswith(prefix))
     assert bool(read & changed) == written.startswith(prefix)
@@ -184,20 +184,20 @@ def test_long_prefixes_do_not_make_writes_slower():
     for length in range(len(key)):
         with noting_reads() as read:
             table.starting_with(key[:length])
-    context_of(Running(quorum.NOW, changed=changed)).run(table.put, key, 1)
+    context_of(RunningCommand(quorum.NOW, changed=changed)).run(table.put, key, 1)
 
     assert read & changed
     assert len(changed) < 200
 
 
-def test_a_limit_leaves_the_first_rows_with_a_value():
+def test_a_limit_returns_the_first_matching_rows():
     """So a command can ask whether there is any, however many there are."""
     table = Table(dict.fromkeys("cab", 1))
 
     assert {"a": 1, "b": 1} == table.where("real", 1, limit=2)
 
 
-def test_an_inner_command_is_undone_alone_also_without_a_server():
+def test_a_nested_command_is_rolled_back_alone_even_without_a_server():
     """So a unit test sees what a cluster does."""
     shop = Shop()
     shop.try_both()
@@ -226,7 +226,7 @@ def test_no_write_depends_on_the_indexes_that_its_server_has(has_index):
 
 
 def test_a_write_waits_for_a_thread_that_builds_an_index():
-    """Otherwise that index would lack the write for ever."""
+    """Otherwise that index would lack the write forever."""
     building, written = Event(), Event()
 
     class Slow(str):
@@ -287,7 +287,7 @@ def open_shop(request):
     return opened
 
 
-async def test_a_watch_runs_only_for_what_it_has_read(open_shop, runs):  # noqa: F811
+async def test_a_watch_reruns_only_when_rows_it_has_read_change(open_shop, runs):  # noqa: F811
     """That holds for a method of the application, and for one of the table."""
     async with open_shop() as (shop, watchers):
         orders = shop.part(lambda it: it.orders)
@@ -312,7 +312,7 @@ async def test_a_watch_runs_only_for_what_it_has_read(open_shop, runs):  # noqa:
     ],
     ids=["a field", "another table", "a table in the result", "a list"],
 )
-async def test_a_watch_misses_no_change_beside_its_topics(open_shop, kind, query, change):
+async def test_a_watch_misses_no_change_outside_its_tracked_tables(open_shop, kind, query, change):
     """The query has read a table, but its result depends on more."""
     async with open_shop(kind) as (shop, watchers):
         seen = watchers.follow(shop.watch(*query))
@@ -321,7 +321,7 @@ async def test_a_watch_misses_no_change_beside_its_topics(open_shop, kind, query
         await until(lambda: len(seen) == 2)
 
 
-async def test_a_watch_misses_nothing_among_too_many_topics(open_shop, monkeypatch):
+async def test_a_watch_misses_nothing_when_change_tracking_overflows(open_shop, monkeypatch):
     """The listener then forgets them."""
     monkeypatch.setattr(listeners, "TOPICS_MAX", 1)
     async with open_shop() as (shop, watchers):
@@ -331,7 +331,7 @@ async def test_a_watch_misses_nothing_among_too_many_topics(open_shop, monkeypat
         await until(lambda: seen == [[1], []])
 
 
-async def test_a_watch_goes_on_after_a_snapshot_of_the_leader(autojump_clock):
+async def test_a_watch_continues_after_a_snapshot_of_the_leader(autojump_clock):
     """That replaces the table without a command. Unused watches leave no listener behind."""
     async with open_cluster(Table[int, Order], config=quorum.Config(tail_entries=0)) as cluster:
         leader = await cluster.leader()
@@ -357,7 +357,9 @@ def large_shop():
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["snapshot", "digest_with_trial"])
-async def test_writes_go_on_while_a_server_that_cannot_fork_reads_its_tables(monkeypatch, method):
+async def test_writes_continue_while_a_server_that_cannot_fork_reads_its_tables(
+    monkeypatch, method
+):
     """The thread waits for a write here, and still does not see it."""
     began, written, sizes, read = Event(), Event(), [], getattr(Replicated, method)
 
@@ -383,7 +385,7 @@ async def test_writes_go_on_while_a_server_that_cannot_fork_reads_its_tables(mon
     assert sizes[0] == INLINE_VALUES_MAX
 
 
-def test_a_copy_has_no_later_command_and_no_later_session():
+def test_a_state_copy_excludes_later_commands_and_sessions():
     """If it had the result of a command, a replay would skip that. A large list is not copied."""
     machine = with_sessions(Bazaar())
     machine.apply(log(open_request(7)))
@@ -455,7 +457,7 @@ async def test_tables_gain_a_field_and_an_index_in_a_rollout_under_writes(autoju
         await desk.server.take_snapshot()
         if release is NewDesk:
             assert before <= set(await desk.read(NewDesk.with_priority, 0))
-        assert not any(it.server.statistics().last_difference for it in cluster.replicas.values())
+        assert not any(it.server.statistics().last_divergence for it in cluster.replicas.values())
         return desk
 
     async with trio.open_nursery() as nursery:
@@ -475,7 +477,7 @@ async def test_tables_gain_a_field_and_an_index_in_a_rollout_under_writes(autoju
         await until(lambda: urgent == [[], [0]])
         index, servers = ann.server.applied_index, [it.server for it in cluster.replicas.values()]
         await until(lambda: all(server.statistics().compared >= index for server in servers))
-        assert not any(server.statistics().last_difference for server in servers)
+        assert not any(server.statistics().last_divergence for server in servers)
         nursery.cancel_scope.cancel()
 
 

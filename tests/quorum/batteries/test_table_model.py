@@ -222,7 +222,7 @@ class BesideSqlite(RuleBasedStateMachine):
 
     def run(self, read):
         with noting_reads() as topics:
-            return read, self.machine.look(lambda desk: read.ask(desk.tickets)), topics
+            return read, self.machine.read_stale(lambda desk: read.ask(desk.tickets)), topics
 
     def check_watches(self):
         changed = self.listener.changed

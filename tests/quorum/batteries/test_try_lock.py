@@ -16,7 +16,7 @@ async def attempt(lock, name=None):
 
 
 @both_kinds
-async def test_a_refused_attempt_leaves_no_waiter(autojump_clock, kind, name):
+async def test_a_refused_try_lock_leaves_no_waiter(autojump_clock, kind, name):
     """A successful one is renewed like any other lock."""
     async with open_replica("ann", kind(), **alone()) as lock:
         async with hold(lock, name=name, lease=3, wait=False) as token:
@@ -27,7 +27,7 @@ async def test_a_refused_attempt_leaves_no_waiter(autojump_clock, kind, name):
         assert token < await attempt(lock, name)
 
 
-async def test_an_attempt_in_an_outage_times_out_and_takes_nothing(autojump_clock):
+async def test_try_lock_in_an_outage_times_out_without_acquiring(autojump_clock):
     """An outage is not reported as another holder."""
     async with open_cluster(Lock) as cluster:
         lock = cluster.replicas[(await cluster.leader()).id]
@@ -40,7 +40,7 @@ async def test_an_attempt_in_an_outage_times_out_and_takes_nothing(autojump_cloc
         assert await lock.read(Lock.is_free)
 
 
-async def test_an_attempt_respects_holders_that_a_recovery_has_forgotten(autojump_clock):
+async def test_try_lock_respects_holders_lost_in_a_recovery(autojump_clock):
     """The lock looks free, but such a holder may still run."""
     async with open_replica("ann", Lock(recovered_at=0.0), **alone()) as lock:
         with pytest.raises(LockHeld, match="recovery"):

@@ -68,7 +68,7 @@ async def test_a_wait_for_a_lock_can_be_cancelled_at_any_moment(autojump_clock):
             assert await lock.read(Lock.is_free)
 
 
-async def test_a_release_outlasts_an_outage(autojump_clock):
+async def test_a_lock_release_is_retried_through_an_outage(autojump_clock):
     """The others need not wait for the end of a long lease."""
     async with open_cluster(Lock) as cluster:
         leader = await cluster.leader()
@@ -82,7 +82,7 @@ async def test_a_release_outlasts_an_outage(autojump_clock):
         assert await lock.read(Lock.is_free)
 
 
-async def test_a_waiter_does_not_sleep_through_a_lease_that_is_gone(autojump_clock):
+async def test_a_waiter_wakes_when_a_shorter_lease_replaces_a_long_one(autojump_clock):
     """The lock never looks free, but its long lease has given way to one that soon ends."""
 
     async def shorten():
@@ -98,7 +98,7 @@ async def test_a_waiter_does_not_sleep_through_a_lease_that_is_gone(autojump_clo
 
 
 @pytest.mark.long
-async def test_an_item_returns_after_an_outage(autojump_clock):
+async def test_an_item_taken_by_a_timed_out_call_is_requeued_after_an_outage(autojump_clock):
     """The call has timed out long before its command is applied."""
     async with open_cluster(Queue[int]) as cluster:
         leader = await cluster.leader()
@@ -150,7 +150,7 @@ def test_a_wait_for_an_item_in_asyncio_loses_nothing():
     assert sorted(asyncio.run(main())) == list(range(40))
 
 
-async def test_a_token_is_an_integer(autojump_clock):
+async def test_a_fencing_token_is_an_integer(autojump_clock):
     """It can be copied and passed to a command, and is invalid after its block."""
     async with (
         open_replica("ann", Lock(), **alone()) as lock,
@@ -166,7 +166,7 @@ async def test_a_token_is_an_integer(autojump_clock):
 
 @pytest.mark.parametrize(("lease", "error"), [(0, ValueError), (0.0005, LeaseLost)])
 async def test_a_lease_that_is_too_short_is_an_error(autojump_clock, lease, error):
-    """The block does not run, and the caller does not wait for ever."""
+    """The block does not run, and the caller does not wait forever."""
     async with open_replica("ann", Lock(), **alone()) as lock:
         with pytest.raises(error):
             async with hold(lock, lease=lease):
@@ -203,7 +203,7 @@ def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
                 has_begun = asyncio.Event()
                 tasks.append(asyncio.create_task(work(locks[name], has_begun)))
                 await has_begun.wait()
-                await locks[name].server.look(partial(network.isolate, name))
+                await locks[name].server.read_stale(partial(network.isolate, name))
             await asyncio.wait(tasks)
 
     asyncio.run(main())
@@ -219,7 +219,7 @@ def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
         async with aio.open_replica("ann", Lock(), **alone()) as lock:
             with pytest.raises(LeaseLost):  # noqa: PT012 - the block is what raises
                 async with hold(lock, lease=0.2):
-                    busy = asyncio.create_task(lock.server.look(lambda: has_ended.wait(30)))
+                    busy = asyncio.create_task(lock.server.read_stale(lambda: has_ended.wait(30)))
                     try:
                         await asyncio.Event().wait()
                     finally:
@@ -230,7 +230,7 @@ def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
 
 
 @pytest.mark.long
-def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
+def test_a_thread_notices_a_lost_lock_while_the_trio_thread_is_busy():
     """`check` looks at the clock itself."""
 
     def wait_for_loss(token):
@@ -243,7 +243,7 @@ def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
         pytest.raises(LeaseLost),
         hold(lock, lease=1.0) as token,
     ):
-        lock.server.look(lambda: wait_for_loss(token))
+        lock.server.read_stale(lambda: wait_for_loss(token))
 
 
 @pytest.mark.long

@@ -143,7 +143,7 @@ both = pytest.mark.parametrize("kind", ["replica", "client"])
 
 
 @both
-async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
+async def test_batched_calls_share_a_log_entry_but_have_separate_outcomes(kind):
     """One fails, one is invalid, and two set a context variable."""
     async with opened(kind) as (notes, server):
         before = server.applied_index
@@ -158,7 +158,7 @@ async def test_calls_share_an_entry_and_keep_their_outcomes(kind):
 
 
 @both
-async def test_an_exception_that_cannot_be_made_again_fails_no_other_call(kind):
+async def test_an_exception_that_cannot_be_reconstructed_fails_no_other_call(kind):
     """They were applied, and a ValueError would deny that. Its caller gets the base class."""
     async with opened(kind) as (notes, _):
         calls = (notes.do, Notes.add, 1), (notes.do, Notes.refuse), (notes.do, Notes.add, 2)
@@ -180,7 +180,7 @@ def test_a_simulation_counts_no_batch_of_failures_as_a_success():
 
 
 @both
-async def test_each_moment_is_unique(kind):
+async def test_each_batched_command_gets_a_unique_moment(kind):
     """Its index serves as a fencing token."""
     async with opened(kind) as (notes, _):
         assert len(set(await together(*[(notes.do, Notes.token)] * 5))) == 5
@@ -193,7 +193,7 @@ async def test_a_moment_is_unique_if_the_client_does_not_know_of_it():
 
 
 async def test_a_call_that_the_server_refuses_fails_alone():
-    """The client repeats it alone, and so gets its error."""
+    """The client retries it alone, and so gets its error."""
     async with opened("client") as (notes, _):
         good, bad = await together((notes.do, Notes.add, 1), (notes.do, Other.add, "one"))
         assert (good, type(bad)) == (1, TypeError)
@@ -233,8 +233,8 @@ def apply(machine, first, *payloads):
     return machine.apply(Entries(first, (1,) * count, stamps, bytes(count), payloads))
 
 
-def test_a_repeated_batch_gets_the_kept_results_also_after_a_snapshot(monkeypatch):
-    """The repetition lacks a cancelled call. Only a result that had no room is lost."""
+def test_a_retried_batch_gets_the_cached_results_even_after_a_snapshot(monkeypatch):
+    """The retry omits a cancelled call. Only a result too large for the cache is lost."""
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 5000)
     machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
     calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
@@ -286,7 +286,7 @@ async def test_a_call_that_is_cancelled_while_the_outbox_is_full_is_not_sent():
         assert await notes.read(Notes.all) == [1]
 
 
-async def test_a_cancelled_call_is_not_repeated_with_its_batch(autojump_clock):
+async def test_a_cancelled_call_is_not_retried_with_its_batch(autojump_clock):
     """The first attempts find no leader."""
 
     async def impatient(notes):
@@ -318,7 +318,7 @@ async def test_each_call_of_a_batch_gets_its_own_error_at_the_timeout(autojump_c
 
 
 async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
-    """The repetition gets the results that the session has kept."""
+    """The retry gets the results that the session has kept."""
     write, lost = service.Service._write, []
 
     async def lossy(self, header, calls, answers):
@@ -334,7 +334,7 @@ async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
         assert sorted(await notes.read(Notes.all)) == [0, 1, 2]
 
 
-async def test_a_read_does_not_join_a_barrier_that_is_under_way(autojump_clock, monkeypatch):
+async def test_a_read_does_not_join_a_barrier_that_is_in_progress(autojump_clock, monkeypatch):
     """That barrier may be older than a write that ended before the read began."""
     async with open_cluster(Notes) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.leader()
@@ -388,7 +388,7 @@ async def test_an_answer_does_not_wait_for_a_later_query_of_its_batch(tmp_path, 
     assert sorted(outcomes) == [False, True]
 
 
-async def test_a_batch_whose_replies_pile_up_is_repeated(tmp_path, monkeypatch, caplog):
+async def test_a_batch_whose_replies_pile_up_is_retried(tmp_path, monkeypatch, caplog):
     """The server closes the connection, and the callers get their results, not its error."""
     flush, errors = Answers.flush, [quorum.errors.ProtocolError("too many replies")]
 
@@ -413,7 +413,7 @@ async def keep_trio_busy(notes):
         began.set()
         return go_on.wait(30)
 
-    busy = asyncio.create_task(notes.server.look(block))
+    busy = asyncio.create_task(notes.server.read_stale(block))
     await asyncio.sleep(0)
     return busy, began, go_on
 
@@ -467,7 +467,7 @@ def test_a_thread_that_gives_up_before_its_call_is_sent_changes_nothing():
             assert notes.read(Notes.all) == [2]
 
 
-@pytest.mark.parametrize("method", ["read", "look", "watch"])
+@pytest.mark.parametrize("method", ["read", "read_stale", "watch"])
 @pytest.mark.parametrize("kind", [Notes, NotesInThread])
 def test_a_query_that_exits_reaches_only_its_own_thread(kind, method):
     """It runs in the trio thread, which all replicas of the process share."""

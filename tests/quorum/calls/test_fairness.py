@@ -17,8 +17,10 @@ ROUNDS = 4
 @pytest.mark.parametrize(
     ("tasks", "window"), [pytest.param(1000, 1024, marks=pytest.mark.long), (200, 16)]
 )
-async def test_first_callers_take_turns(autojump_clock, monkeypatch, tasks, window):
-    """All have written before one has done so four times, also if the window is too small."""
+async def test_concurrent_first_callers_are_served_fairly(
+    autojump_clock, monkeypatch, tasks, window
+):
+    """All have written before one has done so four times, even if the window is too small."""
     monkeypatch.setattr(replica_module, "WINDOW_MAX", window)
     done = [0] * tasks
 

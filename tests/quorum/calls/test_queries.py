@@ -119,7 +119,7 @@ async def test_no_command_changes_a_result_while_a_thread_copies_it(monkeypatch)
 
 
 def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
-    """`read`, `look` and `watch` take different ways to the trio thread."""
+    """`read`, `read_stale` and `watch` take different ways to the trio thread."""
     in_loop = []
 
     def note_copy(order, _memo):
@@ -129,14 +129,14 @@ def test_the_facades_copy_large_results_outside_the_loop(monkeypatch):
     async def use_asyncio():
         async with aio.open_replica("a", Shop(), **parts()[1]) as shop:
             await shop.do(Shop.add, 50)
-            assert await shop.read(Shop.listing) == await shop.look(Shop.listing) == ORDERS
+            assert await shop.read(Shop.listing) == await shop.read_stale(Shop.listing) == ORDERS
             assert await anext(shop.watch(Shop.listing)) == ORDERS
 
     monkeypatch.setattr(Order, "__deepcopy__", note_copy, raising=False)
     asyncio.run(use_asyncio())
     with blocking.open_replica("a", Shop(), **parts()[1]) as shop:
         shop.do(Shop.add, 50)
-        assert shop.read(Shop.listing) == shop.look(Shop.listing) == ORDERS
+        assert shop.read(Shop.listing) == shop.read_stale(Shop.listing) == ORDERS
         assert next(shop.watch(Shop.listing)) == ORDERS
     assert set(in_loop) == {False}
 
@@ -262,7 +262,7 @@ def test_a_slow_query_of_a_client_never_runs_in_the_loop(monkeypatch):
 
 
 def test_an_exception_reaches_the_caller_with_its_traceback():
-    """The bug is two calls deep, in a command or in a query."""
+    """The bug is two calls deep, in a command or a query."""
 
     async def add_in_asyncio():
         async with aio.connect(address) as shop:

@@ -204,7 +204,7 @@ async def test_a_server_that_has_applied_nothing_waits_for_the_active_schema(
         await ann.do(New.add, NewJob("a", priority=5))
 
 
-async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, autojump_clock):
+async def test_a_server_can_roll_back_after_a_snapshot_of_the_new_release(cluster, autojump_clock):
     """An old server that was away restores that snapshot, too."""
     ann = await cluster.start(New, "ann")
     await ann.do(New.add, NewJob("second"))
@@ -219,7 +219,7 @@ async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, a
     assert ["first", "second", "third"] == await cluster.names()
 
 
-async def test_a_server_goes_back_until_the_data_needs_the_new_release(autojump_clock):
+async def test_a_server_can_roll_back_until_the_data_needs_the_new_release(autojump_clock):
     """The new release is active here, but at first nobody has used its fields."""
 
     async def go_back(job: NewJob) -> list[str]:
@@ -237,7 +237,9 @@ async def test_a_server_goes_back_until_the_data_needs_the_new_release(autojump_
 @pytest.mark.long
 @pytest.mark.parametrize("new", [Wider, New])
 @pytest.mark.parametrize("older", [*NAMES, "ann bob", "ann cem", "bob cem"])
-async def test_mixed_founders_begin_with_the_oldest_release(nursery, autojump_clock, new, older):
+async def test_a_cluster_bootstrapped_from_mixed_releases_starts_with_the_oldest(
+    nursery, autojump_clock, new, older
+):
     """Whoever is elected, and although the first command comes from the new release."""
     cluster = Cluster(nursery)
     await cluster.start(Old, *older.split())
@@ -384,7 +386,7 @@ async def test_a_failed_migration_changes_nothing_and_stops_no_server(
 
 
 async def test_an_upgrade_succeeds_among_writes_that_could_make_it_fail(nursery, autojump_clock):
-    """The migration meets the state of its rehearsal, and the writers only wait."""
+    """The migration sees the same state as its dry run, and the writers only wait."""
     cluster = Cluster(nursery)
     ann = await cluster.start(Strict, *NAMES)
     await ann.do(Old.add, Job("first"))
@@ -537,7 +539,7 @@ async def test_an_old_client_works_after_the_upgrade(nursery):
     "refusal",
     [TypeError("a wrong type"), ChangeRefused("a conflict"), NotLeader(None)],
 )
-async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refusal):
+async def test_no_error_claims_failure_while_an_attempt_is_indeterminate(autojump_clock, refusal):
     """Later attempts are refused for good, or until the timeout."""
     errors = [Indeterminate("no answer")]
 
@@ -559,7 +561,7 @@ async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
         await ann.do(New.add, NewJob("first", priority=1))
 
 
-async def test_the_version_rises_with_the_last_server(cluster, autojump_clock):
+async def test_the_version_rises_when_the_last_server_is_upgraded(cluster, autojump_clock):
     """Nobody calls `upgrade`."""
     ann = await cluster.start(New, "ann", "bob")
     await trio.sleep(10)
@@ -583,12 +585,12 @@ async def test_the_only_server_migrates_before_its_block_begins(autojump_clock, 
         for _ in range(2):
             await ann.do(Old.add, Job("a"))
     async with serve(release()) as ann:
-        assert names == await ann.look(lambda it: [job.name for job in it.jobs])
+        assert names == await ann.read_stale(lambda it: [job.name for job in it.jobs])
 
 
 @pytest.mark.long
 async def test_a_failed_migration_is_logged_and_not_repeated(cluster, autojump_clock, caplog):
-    """Each rehearsal pauses the writes."""
+    """Each dry run pauses the writes."""
     await cluster.replicas["ann"].do(Old.add, Job("first"))
     await cluster.start(Strict, *NAMES)
     await trio.sleep(60)
@@ -622,7 +624,7 @@ async def test_a_new_cluster_begins_at_the_newest_version(nursery, autojump_cloc
     assert [0, 0] == await ann.read(lambda it: it.migrated)
 
 
-async def test_the_value_in_a_battery_can_gain_a_field(nursery, autojump_clock):
+async def test_the_value_in_a_built_in_type_can_gain_a_field(nursery, autojump_clock):
     """Nobody could mark `Value.put`, which is a method of the library."""
 
     def release(kind):

@@ -26,7 +26,7 @@ def attempts(*outcomes):
     return attempt
 
 
-async def test_attempts_are_repeated_until_one_succeeds(autojump_clock):
+async def test_attempts_are_retried_until_one_succeeds(autojump_clock):
     """Every retryable error leads to another attempt."""
     errors = (
         NotLeader("bob"),
@@ -46,7 +46,7 @@ async def test_other_errors_end_the_attempts(autojump_clock):
 
 
 @pytest.mark.parametrize("in_doubt", [False, True])
-async def test_a_final_error_tells_whether_an_attempt_is_in_doubt(autojump_clock, in_doubt):
+async def test_a_final_error_tells_whether_an_attempt_is_indeterminate(autojump_clock, in_doubt):
     """The attempt itself does not know the earlier ones."""
     final = FinalError(lambda in_doubt: SessionExpired("over", never_happened=not in_doubt))
     first = Indeterminate("unknown") if in_doubt else NotLeader(None)
@@ -63,7 +63,7 @@ async def test_a_final_error_tells_whether_an_attempt_is_in_doubt(autojump_clock
         (Indeterminate("unknown"), False, True, "Nothing was written"),
     ],
 )
-async def test_there_is_an_end_to_retries(autojump_clock, error, writes, never_happened, text):
+async def test_retries_are_bounded(autojump_clock, error, writes, never_happened, text):
     """The error says what became of the request, and contains the last error."""
     began = trio.current_time()
     with pytest.raises(Unavailable if never_happened else Indeterminate, match=text) as caught:

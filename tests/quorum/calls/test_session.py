@@ -269,7 +269,7 @@ async def test_a_command_is_applied_once_over_a_change_of_leaders_and_a_snapshot
 
 
 async def test_a_command_is_applied_once_over_a_restart_of_all(autojump_clock, cluster):
-    """Sessions and results are on the disks, as everything else; the same session goes on."""
+    """Sessions and results are on the disks, as everything else; the same session continues."""
     cluster.config = tuned(cluster.config, snapshot_entries=5, tail_entries=2)
     await cluster.start()
     async with open_at(cluster) as session:
@@ -309,8 +309,8 @@ async def test_commands_of_many_tasks_are_applied_once_each_whatever_gets_lost(
     assert {f"{number}": 1 for number in range(100)} == await cluster.counts()
 
 
-async def test_no_more_numbers_are_under_way_than_the_window_holds(autojump_clock, cluster):
-    """Further callers wait for room, and get it; a slow first command holds them up."""
+async def test_commands_in_flight_are_limited_by_the_session_window(autojump_clock, cluster):
+    """Further callers wait for a slot; a slow first command holds them up."""
     await cluster.start()
     async with open_at(cluster) as session:
         leader = await cluster.leader()
@@ -373,7 +373,7 @@ async def test_a_hanging_keepalive_does_not_end_an_idle_session(autojump_clock, 
         assert ("a", 1) == await session.propose(b"a")
 
 
-async def test_a_session_survives_a_time_without_servers(autojump_clock, cluster):
+async def test_a_session_survives_a_full_outage(autojump_clock, cluster):
     """Cluster time pauses while there is no leader."""
     await cluster.start()
     async with open_at(cluster, ttl=3.0) as session:
@@ -392,7 +392,7 @@ async def expire(cluster, session):
     cluster.out_of_reach = False
 
 
-async def test_a_command_tried_after_the_end_of_the_session_never_happened(autojump_clock, cluster):
+async def test_a_command_after_session_expiry_is_reported_as_not_applied(autojump_clock, cluster):
     """This error and all later ones have `never_happened` set."""
     await cluster.start()
     async with open_at(cluster, ttl=2.0) as session:
@@ -409,7 +409,7 @@ async def test_a_command_tried_after_the_end_of_the_session_never_happened(autoj
     assert {"time goes on": 1} == await cluster.counts()
 
 
-async def test_a_command_in_doubt_when_the_session_ends_may_have_happened(autojump_clock, cluster):
+async def test_a_command_in_flight_at_session_expiry_is_indeterminate(autojump_clock, cluster):
     """The command was applied here, and the error reports an unknown outcome."""
     await cluster.start()
     async with open_at(cluster, ttl=2.0) as session:
@@ -431,7 +431,7 @@ async def test_a_command_in_doubt_when_the_session_ends_may_have_happened(autoju
     assert {"a": 1, "time goes on": 1} == await cluster.counts()
 
 
-async def test_sessions_of_too_many_clients_end_the_one_silent_for_longest(autojump_clock, cluster):
+async def test_the_least_recently_active_session_is_evicted_at_the_limit(autojump_clock, cluster):
     """The evicted client gets an error for its next command."""
     cluster.limits["sessions_max"] = 2
     await cluster.start()
@@ -467,7 +467,7 @@ async def test_a_cancelled_block_closes_its_session(autojump_clock, cluster):
     assert 0 == len(cluster.machines["ann"])
 
 
-async def test_leaving_takes_a_second_at_most_without_servers(autojump_clock, cluster):
+async def test_closing_a_session_takes_a_second_at_most_without_servers(autojump_clock, cluster):
     """The session will expire; a cancelled block ends as quickly."""
     await cluster.start()
     for patience in (60.0, 0.1):
@@ -483,7 +483,7 @@ async def test_leaving_takes_a_second_at_most_without_servers(autojump_clock, cl
         cluster.network.heal()
 
 
-async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
+async def test_a_machine_without_sessions_is_detected(autojump_clock, cluster):
     """It would apply commands with their envelopes on."""
     answers = [7, ("x", 1, 1), (1, 2)]
 
@@ -518,7 +518,7 @@ async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
 
 
 @pytest.mark.parametrize("ttl", [0.0, -1.0, float("nan"), float("inf")])
-async def test_an_invalid_time_to_live_is_refused(autojump_clock, cluster, ttl):
+async def test_an_invalid_ttl_is_refused(autojump_clock, cluster, ttl):
     """The error comes before any request is sent."""
     with pytest.raises(ConfigError, match="ttl is"):
         async with open_at(cluster, ttl=ttl):
@@ -556,7 +556,7 @@ async def test_the_timeout_covers_the_replacement_of_an_expired_session(autojump
         await LazySession(propose, Random(0), timeout=10).propose(b"command")
 
 
-def test_nobody_guesses_a_session():
-    """Its ID would let a stranger end it, or get the results that it keeps."""
+def test_session_ids_are_unguessable():
+    """The ID would let an attacker close the session, or read its cached results."""
     ids = sorted(new_session_id() for _ in range(3))
     assert min(ids[1] - ids[0], ids[2] - ids[1]) > 1 << 24

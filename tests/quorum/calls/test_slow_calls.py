@@ -92,7 +92,10 @@ async def sales(directory, seconds=60):
 
 
 async def test_slow_calls_outlast_the_inner_timeouts_and_each_other(tmp_path, nursery):
-    """The command outlasts the server's timeout, and is sent again. The read beside it goes on."""
+    """The command outlasts the server's timeout, and is sent again.
+
+    The read beside it continues.
+    """
 
     async def read():
         assert await client.read(Sales.report) == 7
@@ -112,7 +115,7 @@ async def test_slow_calls_outlast_the_inner_timeouts_and_each_other(tmp_path, nu
 
 
 @pytest.mark.usefixtures("one_old_server")
-async def test_a_slow_migration_is_not_rehearsed_again_and_again(tmp_path):
+async def test_the_dry_run_of_a_slow_migration_is_not_retried(tmp_path):
     """Each attempt would pause the writes. A write that waits meanwhile does not interrupt it."""
 
     class NextSales(Sales):
@@ -144,7 +147,9 @@ async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):
             await replica.read(Sales.report)
 
 
-async def test_the_reply_to_a_cancellation_is_not_taken_for_the_members(tmp_path, monkeypatch):
+async def test_the_reply_to_a_cancellation_is_not_mistaken_for_the_member_list(
+    tmp_path, monkeypatch
+):
     """Both requests had the number 0, so the client dropped its connection."""
     perform, connections = service.Service._perform, set()
 
@@ -199,7 +204,7 @@ class Blocker:
 
 
 async def test_a_query_that_blocks_its_server_runs_once(monkeypatch):
-    """The client takes the server for dead, and its repetition gets the first run's answer."""
+    """The client takes the server for dead, and its retry gets the first run's answer."""
     monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(service, "SLOW_SECONDS", 0.1)
     address, options = parts()

@@ -96,7 +96,7 @@ class Watchers:
         return sum(len(each.callers) - len(each.new_callers) for each in shared) == self._count
 
 
-async def test_equal_watches_share_one_run(open_shop, runs):
+async def test_equal_watches_share_one_query_evaluation(open_shop, runs):
     """Each watcher still gets an object of its own."""
     async with open_shop() as (shop, watchers):
         seen = [watchers.follow(shop.watch(Shop.all_flags)) for _ in range(12)]
@@ -121,7 +121,7 @@ async def test_equal_watches_share_one_run(open_shop, runs):
     ],
 )
 async def test_a_watch_of_a_key_wakes_only_for_it(open_shop, runs, name, query, write, rest):
-    """Neither another key nor another battery concerns it."""
+    """Neither another key nor another built-in type concerns it."""
     async with open_shop() as (shop, watchers):
         part = shop.part(lambda it: getattr(it, name))
         await part.do(write, "a", *rest)
@@ -136,7 +136,7 @@ async def test_a_watch_of_a_key_wakes_only_for_it(open_shop, runs, name, query, 
 
 
 async def test_a_watch_of_a_key_sees_a_change_in_place(open_shop, runs):
-    """The application's command bypasses the battery, whose own commands cost the watch nothing."""
+    """The application's command bypasses the built-in type and its change tracking."""
     async with open_shop() as (shop, watchers):
         flags = shop.part(lambda it: it.flags)
         beta, other = (watchers.follow(flags.watch(Dict.get, key)) for key in ("beta", "other"))
@@ -149,7 +149,7 @@ async def test_a_watch_of_a_key_sees_a_change_in_place(open_shop, runs):
         await until(lambda: beta == [["eva"], ["eva", "bo"]])
 
 
-async def test_a_watch_goes_on_after_an_error_of_its_query(open_shop):
+async def test_a_watch_continues_after_an_error_of_its_query(open_shop):
     """The shared run fails, and the watcher gets that exception."""
     async with open_shop() as (shop, _):
         watch = shop.watch(Shop.share)
@@ -210,7 +210,7 @@ async def test_a_costly_watch_delays_only_itself(autojump_clock):
             with trio.fail_after(0.5):
                 assert await anext(cheap) == orders
             await trio.sleep(0.2)
-        await trio.sleep(watches.REST_SECONDS_MAX + 2)
+        await trio.sleep(watches.THROTTLE_SECONDS_MAX + 2)
         assert {each[-1] for each in costly} == {9}
         nursery.cancel_scope.cancel()
 
@@ -231,7 +231,7 @@ async def test_a_new_watch_never_gets_an_older_watchs_result(open_shop):
 
 
 async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
-    """The client does not ask again and again, and still learns that its server is cut off."""
+    """The client does not ask repeatedly, and still learns that its server is cut off."""
     monkeypatch.setattr("quorum._remote.protocol.POLL_SECONDS", 0.01)
     monkeypatch.setattr("quorum._remote.service.BEHIND_CHECK_SECONDS", 0.01)
     address, options = parts()
@@ -262,6 +262,8 @@ async def test_a_large_result_is_not_repeated_after_a_change_that_its_caller_has
     caller = watches._Caller("old", index_min=1, run_min=2)
     watch.callers[caller] = watch.new_callers[caller] = None
     for result in ("missed", "old", "new"):
-        watch.runs += 1
-        watch.publish(await watch.compare_in_thread(watches.Update(watch.runs, result, result)))
+        watch.run_count += 1
+        watch.publish(
+            await watch.compare_in_thread(watches.Update(watch.run_count, result, result))
+        )
         assert (result == "new") == caller.woken.is_set()

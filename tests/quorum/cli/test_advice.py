@@ -10,7 +10,7 @@ import subprocess
 
 from quorumkit import free_ports
 from tests.quorum import test_program
-from tests.quorum.test_program import PATIENCE, SERVE, SHOP, client, result
+from tests.quorum.test_program import SERVE, SHOP, TEST_TIMEOUT, client, result
 
 pytestmark, start = test_program.pytestmark, test_program.start
 
@@ -21,7 +21,7 @@ ADD_AND_CRASH = client("from web import *; print(shop.do(Shop.add)); os.killpg(0
 def advice(start, line, command):
     """Start a server that refuses, and return the command that its error recommends."""
     refused = start(line, stderr=subprocess.PIPE)
-    error = refused.communicate(timeout=PATIENCE)[1]
+    error = refused.communicate(timeout=TEST_TIMEOUT)[1]
     assert refused.returncode == 1
     return re.findall(rf"`({command}[^`]*)`", error)[-1]
 
@@ -30,7 +30,7 @@ def run(start, command):
     assert result(start(f"sh -c {shlex.quote(command)}"))[1] == 0
 
 
-def test_secret_and_init_let_a_first_server_start(start):
+def test_the_suggested_secret_and_init_commands_let_a_first_server_start(start):
     """It listens outside loopback."""
     line = f"{SERVE} --listen 0.0.0.0:{free_ports(1)[0]}"
     run(start, advice(start, line, "quorum secret"))
@@ -39,7 +39,7 @@ def test_secret_and_init_let_a_first_server_start(start):
     assert result(start(f"{line} {ADD}")) == ("1\n", 0)
 
 
-def test_accept_lets_edited_code_replay_the_log(start, tmp_path):
+def test_the_accept_command_lets_edited_code_replay_the_log(start, tmp_path):
     """The old code was killed."""
     assert result(start(f"{SERVE} {ADD_AND_CRASH}")) == ("1\n", -signal.SIGKILL)
     (tmp_path / "shop.py").write_text(SHOP.replace("+= 1", "+= 10"))
@@ -47,7 +47,7 @@ def test_accept_lets_edited_code_replay_the_log(start, tmp_path):
     assert result(start(f"{SERVE} {ADD}")) == ("20\n", 0)
 
 
-def test_recover_rescues_a_copy_whose_journal_is_cut(start, tmp_path):
+def test_recover_rescues_a_copy_whose_journal_is_truncated(start, tmp_path):
     """The file grew after tar had noted its size."""
     assert result(start(f"{SERVE} {ADD_AND_CRASH}")) == ("1\n", -signal.SIGKILL)
     (journal,) = tmp_path.glob("data/journal-*")

@@ -64,7 +64,7 @@ async def restored(path):
 
 
 @pytest.mark.long
-async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
+async def test_clients_and_watchers_notice_a_restore_and_continue(tmp_path):
     """A client is told once, and a watch yields the restored value. The old cluster is refused."""
     (port,), file, old = free_ports(1), tmp_path / "backup", MemoryStorage(members=ALONE)
     async with quorum.connect([f"127.0.0.1:{port}"], timeout=3) as client:
@@ -91,7 +91,7 @@ async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
                 await value.read(Value.get)
 
 
-async def test_two_restores_of_one_backup_use_no_number_twice(tmp_path):
+async def test_two_restores_of_one_backup_reuse_no_index_or_revision(tmp_path):
     """Indexes, revisions and versions exceed those of the original, and of the first restore."""
     file, storage, numbers, ids = tmp_path / "backup", MemoryStorage(members=ALONE), [], []
     for _ in range(3):
@@ -123,7 +123,7 @@ async def test_a_backup_does_not_replace_a_pipe(tmp_path):
 
 
 async def test_a_backup_replaces_only_those_of_its_cluster_and_of_its_predecessors(tmp_path):
-    """Neither a cluster that was founded by accident nor the servers from before a restore may."""
+    """A cluster bootstrapped by accident may not, nor may the servers from before a restore."""
     file, original = tmp_path / "backup", MemoryStorage(members=ALONE)
     file.touch()
 
@@ -167,7 +167,7 @@ async def test_a_restored_generic_object_knows_its_types(tmp_path):
         assert "saved" == await client.read(Dict.get, (1, 2))
 
 
-def test_versions_leap_wherever_their_objects_are_stored():
+def test_a_restore_bumps_versions_in_nested_objects():
     """A `Value` in a dict is no part, but its versions must not be used twice either."""
 
     @define
@@ -179,7 +179,7 @@ def test_versions_leap_wherever_their_objects_are_stored():
     assert 100 == machine.state.values["a"].version == machine.state.value.version
 
 
-def test_a_recovery_hides_the_context_of_decimal():
+def test_a_recovery_is_isolated_from_the_decimal_context():
     """So it does the same as a command would."""
 
     @define
@@ -217,7 +217,7 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", [None, "pump"])
-async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins(
+async def test_a_lock_holder_lost_in_a_restore_stops_before_the_next_starts(
     tmp_path, monkeypatch, name
 ):
     """It misses the new cluster, and has the longer lease. The next token is higher."""
@@ -285,7 +285,7 @@ async def test_the_release_of_a_lock_does_not_hide_a_restore_from_its_client(tmp
                 await trio.sleep(0.01)
 
 
-async def test_a_kept_key_returns_after_a_restore_and_does_not_hide_it(tmp_path):
+async def test_a_keep_alive_key_is_rewritten_after_a_restore_without_masking_it(tmp_path):
     """Its renewal is the first call that reaches the new cluster."""
     (port,), file = free_ports(1), tmp_path / "backup"
 
@@ -307,7 +307,7 @@ async def test_a_kept_key_returns_after_a_restore_and_does_not_hide_it(tmp_path)
             nursery.cancel_scope.cancel()
 
 
-async def test_a_call_made_together_with_those_of_kept_keys_learns_of_a_restore(tmp_path):
+async def test_a_call_concurrent_with_key_renewals_learns_of_a_restore(tmp_path):
     """If they shared a request, its first call would decide for all of them."""
     (port,), file = free_ports(1), tmp_path / "backup"
 
@@ -329,7 +329,7 @@ async def test_a_call_made_together_with_those_of_kept_keys_learns_of_a_restore(
 
 
 async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_path):
-    """It goes on in the background, and is the first to reach the new cluster."""
+    """It continues in the background, and is the first to reach the new cluster."""
     (port,), file = free_ports(1), tmp_path / "backup"
 
     async def put(value, _result=None):
@@ -341,7 +341,7 @@ async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_pat
         with trio.move_on_after(0.01):
             await client.do_or_undo(put, put)
         async with serve(await restored(file), port, Value):
-            while client._shared.claims._running:  # noqa: ASYNC110
+            while client._shared.undoable_calls._task_count:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             with pytest.raises(quorum.ClusterRecovered):
                 await client.read(Value.get)

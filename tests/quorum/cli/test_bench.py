@@ -15,7 +15,7 @@ import trio
 
 from quorum import command
 from quorum._bench import cluster, show
-from quorum._bench.calls import CallTemplate, made_up_calls
+from quorum._bench.calls import CallTemplate, sample_calls
 from quorum._cli.app import main
 from quorum.batteries import Value
 
@@ -61,9 +61,9 @@ def rows_of(table: str) -> list[list[str]]:
     return [[cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines()[2:]]
 
 
-def test_calls_are_made_up_from_the_annotations():
+def test_benchmark_calls_are_generated_from_the_annotations():
     """Commands come first, so that queries find something."""
-    assert list(made_up_calls(Shop())) == [
+    assert list(sample_calls(Shop())) == [
         ("restock", "restock(f'key-{n % 1000}', count=1)"),
         ("close", "close()"),
         ("order", None),
@@ -133,7 +133,7 @@ async def test_a_program_that_never_gets_ready_is_told_which_line_it_lacks(monke
             await trio.lowlevel.checkpoint()
 
 
-async def test_a_server_that_has_ended_is_named():
+async def test_a_server_that_has_exited_is_named():
     """The others would still give a figure."""
     argv = [sys.executable, "-c", "raise SystemExit(3)"]
     process = await trio.lowlevel.open_process(argv)
@@ -144,7 +144,7 @@ async def test_a_server_that_has_ended_is_named():
 
 
 @pytest.mark.long
-def test_without_calls_it_measures_what_it_can_and_names_the_rest(tmp_path):
+def test_without_explicit_calls_bench_measures_what_it_can_and_names_the_rest(tmp_path):
     """It also draws the plot, and removes its data."""
     plot = tmp_path / "shop.svg"
     with start(tmp_path, "--callers=1,1000", "--seconds=0.05", f"--plot={plot}") as process:
@@ -188,7 +188,7 @@ def test_a_named_call_that_raises_ends_the_run_before_any_measurement(tmp_path):
 @pytest.mark.skipif(sys.platform == "win32", reason="it sends signals")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_leaves_no_process_and_no_directory(tmp_path, number):
-    """The head of the table arrives while the run goes on."""
+    """The head of the table arrives while the run continues."""
     with start(tmp_path, "order(Order('tea'))", "--seconds=600", "--at=client") as process:
         assert "per second" in process.stdout.readline()
         children = psutil.Process(process.pid).children(recursive=True)

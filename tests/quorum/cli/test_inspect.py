@@ -15,7 +15,7 @@ from quorum._core.messages import Members, SnapshotMark
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import JournalFiles, Layout
 from quorum.storage._record_format import read_record
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorum.testing._storages import entries, write
 
 MARK = SnapshotMark(2, 1, 10, Members(("n1", "n2")))
@@ -25,7 +25,7 @@ MARK = SnapshotMark(2, 1, 10, Members(("n1", "n2")))
 def directory(tmp_path: Path) -> Path:
     """A data directory with a trimmed journal and a snapshot."""
     boot = SnapshotMark(members=MARK.members)
-    files = JournalFiles(Layout(tmp_path, "n1", "blue"), Outline(mark=boot), RealDisk())
+    files = JournalFiles(Layout(tmp_path, "n1", "blue"), LogMetadata(mark=boot), RealDisk())
     files.load()
     files.persist([write(entries(1, 1, 1, 1, 2), term=2, vote="n2")])
     files.save_snapshot(MARK, (b"state",))
@@ -38,7 +38,7 @@ def content(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_a_sound_directory_is_described(
+def test_an_intact_directory_is_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Segments, snapshots, hard state and the log are printed, and nothing is changed."""
@@ -77,7 +77,9 @@ def test_an_empty_directory_is_not_called_damaged(
     assert capsys.readouterr().out.startswith(f"refused: {tmp_path} has no journal")
 
 
-def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_torn_write_is_not_corruption(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The torn write is reported, and a server can start."""
     path = directory / "journal-0000000001"
     data = bytearray(path.read_bytes())
@@ -89,7 +91,7 @@ def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixtur
     assert "a torn write of 10 bytes at the end" in capsys.readouterr().out
 
 
-def test_damaged_openings_and_snapshots_are_described(
+def test_damaged_segment_headers_and_snapshots_are_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The output names whichever file is damaged."""
@@ -124,7 +126,7 @@ def test_a_missing_snapshot_is_described(
     assert "which is active, is missing" in capsys.readouterr().out
 
 
-def test_a_server_that_tidies_up_meanwhile_is_no_damage(
+def test_concurrent_compaction_is_not_reported_as_corruption(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A running server replaces a snapshot while the directory is inspected."""
@@ -136,7 +138,7 @@ def test_a_server_that_tidies_up_meanwhile_is_no_damage(
             Busy.reads += 1
             if Busy.reads == 1:
                 newer = SnapshotMark(3, 1, 20, MARK.members)
-                files = JournalFiles(Layout(directory, "n1", "blue"), Outline(), RealDisk())
+                files = JournalFiles(Layout(directory, "n1", "blue"), LogMetadata(), RealDisk())
                 files.load()
                 files.save_snapshot(newer, (b"state",))
                 files.trim(Trim(newer, 4, 1))
@@ -169,7 +171,7 @@ def test_a_reader_that_has_exited_causes_no_traceback(directory: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_command_helps() -> None:
+def test_inspect_has_help_text() -> None:
     """`--help` says what it is for."""
     command = [sys.executable, "-m", "quorum", "inspect", "--help"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

@@ -11,13 +11,13 @@ import pytest
 from quorum._cli.app import main
 from quorum._core.effects import Trim
 from quorum._core.messages import Entries, Kind, Members, SnapshotMark
-from quorum._trio.recovery import TERM_LEAP
+from quorum._trio.recovery import TERM_INCREMENT
 from quorum.errors import CorruptJournal
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import JournalFiles, Layout
 from quorum.storage._record_format import ChainEnd
 from quorum.storage._recovery import chained_records
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorum.storage._snapshot_file import snapshot_name
 from quorum.testing._storages import entries, write
 
@@ -26,7 +26,7 @@ OLD = Members(("n1", "n2", "n3"), addresses=(("n1", "h1:1"), ("n2", "h2:2")))
 
 def open_files(directory: Path) -> JournalFiles:
     return JournalFiles(
-        Layout(directory, "n1", "blue"), Outline(mark=SnapshotMark(members=OLD)), RealDisk()
+        Layout(directory, "n1", "blue"), LogMetadata(mark=SnapshotMark(members=OLD)), RealDisk()
     )
 
 
@@ -55,7 +55,7 @@ def test_nothing_is_changed_without_yes(
     printed = capsys.readouterr().out
     assert "server 'n1' of cluster 'blue': term 3, last entry 4 of term 2" in printed
     assert "active configuration, of entry 0: voters n1 at h1:1, n2 at h2:2, n3" in printed
-    assert f"at entry 5 of term {3 + TERM_LEAP}: voters n1 at h1:1\n" in printed
+    assert f"at entry 5 of term {3 + TERM_INCREMENT}: voters n1 at h1:1\n" in printed
     assert "Kept: everything up to entry 4" in printed
     assert "Never start again on their old disks: n2, n3." in printed
     assert "Nothing was changed" in printed
@@ -66,7 +66,7 @@ def test_nothing_is_changed_without_yes(
 def test_the_new_configuration_is_the_last_entry(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The log is kept, the term leaps, and there is a copy inside the directory."""
+    """The log is kept, the term jumps ahead, and there is a copy inside the directory."""
     before = content(directory)
 
     assert main(["recover", str(directory), "--members", "n1=here:7,n9=there:8", "--yes"]) == 0
@@ -75,17 +75,17 @@ def test_the_new_configuration_is_the_last_entry(
     files = open_files(directory)
     found, _ = files.load()
     files.close()
-    assert (3 + TERM_LEAP, None) == (found.term, found.vote)
+    assert (3 + TERM_INCREMENT, None) == (found.term, found.vote)
     assert entries(1, 1, 1, 1, 2) == found.entries.slice(1, 5)
     last = list(found.entries)[-1]
-    assert (5, 3 + TERM_LEAP, Kind.MEMBERS) == (last.index, last.term, last.kind)
+    assert (5, 3 + TERM_INCREMENT, Kind.MEMBERS) == (last.index, last.term, last.kind)
     members = Members(("n1", "n9"), addresses=(("n1", "here:7"), ("n9", "there:8")))
     assert members == Members.from_bytes(last.payload)
     assert main(["inspect", str(directory)]) == 0
 
 
-def test_a_log_that_is_all_snapshot_is_recovered(tmp_path: Path) -> None:
-    """The new entry follows the snapshot, with its stamp; if that is damaged nothing is done."""
+def test_a_fully_compacted_log_is_recovered(tmp_path: Path) -> None:
+    """The new entry takes the snapshot's timestamp. With a damaged snapshot, nothing is done."""
     place = tmp_path / "data"
     files = open_files(place)
     files.load()
@@ -125,7 +125,7 @@ def test_the_newest_configuration_in_the_log_is_printed(
 
 
 def test_a_directory_in_use_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A running server would go on with a journal that is not its own any more."""
+    """A running server would continue with a journal that is not its own any more."""
     files = open_files(directory)
     files.load()
     before = content(directory)
@@ -146,7 +146,7 @@ def test_members_without_the_survivor_are_refused(
     assert before == content(directory)
 
 
-def test_an_older_copy_is_not_overwritten(directory: Path) -> None:
+def test_an_older_safety_copy_is_not_overwritten(directory: Path) -> None:
     """Each recovery has a copy of its own, and `--copy-to` needs a new folder."""
     recover = ["recover", str(directory), "--members", "n1", "--yes"]
     first = content(directory)

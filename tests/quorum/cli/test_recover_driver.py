@@ -10,7 +10,7 @@ from quorum._cli.app import main
 from quorum.lowlevel import JournalStorage, Members
 
 
-async def test_one_of_three_goes_on_and_is_joined_by_new_servers(real_cluster, tmp_path):
+async def test_a_sole_survivor_is_recovered_and_joined_by_new_servers(real_cluster, tmp_path):
     """Nothing that the survivor had is lost, and new servers receive it."""
     cluster = real_cluster
     members = cluster.members

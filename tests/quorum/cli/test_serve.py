@@ -91,7 +91,7 @@ def test_servers_with_tls_report_their_health(start, tmp_path, capsys):
 
 
 @pytest.mark.long
-def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
+def test_a_leader_transfers_leadership_before_it_stops(start, capfd):
     """Without it, the other one of two voters could not be elected."""
     ports = addresses(2)
     members = ",".join(map("=".join, zip("ab", ports, strict=True)))

@@ -1,4 +1,4 @@
-"""A cluster is founded only on request, grows from one server, and shows its status."""
+"""A cluster is bootstrapped only on request, grows from one server, and shows its status."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from quorum import blocking
 from quorum._cli import serve, status
 from quorum._cli.app import main
 from quorum._core.messages import Members
-from quorum._remote.core.connection import Greeting
+from quorum._remote.core.connection import HelloReply
 from quorum.batteries import Counter
 from quorum.settings import load_settings
 from quorumkit import free_ports
@@ -22,7 +22,7 @@ ADDRESS = "127.0.0.1:7000"
 
 @pytest.mark.parametrize("source", ["arguments", "options", "variables"])
 @pytest.mark.parametrize(
-    ("settings", "founders"),
+    ("settings", "initial_voters"),
     [
         ({}, {"n1": "127.0.0.1:0"}),
         ({"listen": ADDRESS}, {"n1": ADDRESS}),
@@ -30,10 +30,10 @@ ADDRESS = "127.0.0.1:7000"
         ({"name": "bob", "members": f"bob={ADDRESS}"}, {"bob": ADDRESS}),
     ],
 )
-def test_founding_does_not_depend_on_the_source_of_the_settings(
-    monkeypatch, source, settings, founders
+def test_bootstrapping_does_not_depend_on_the_source_of_the_settings(
+    monkeypatch, source, settings, initial_voters
 ):
-    """With `--name` and `--listen`, a server waits instead of founding a cluster."""
+    """With `--name` and `--listen`, a server waits instead of bootstrapping a cluster."""
     given = {"directory": "data"}
     if source == "arguments":
         given |= settings
@@ -45,7 +45,7 @@ def test_founding_does_not_depend_on_the_source_of_the_settings(
         options = [f"--{name}={value}" for name, value in settings.items()]
         main(["serve", "quorum.batteries:Counter", "--data-dir=data", *options])
 
-    assert founders == load_settings(default_cluster="counter", **given).members
+    assert initial_voters == load_settings(default_cluster="counter", **given).members
 
 
 def wait_for_status(capsys, address, condition):
@@ -86,7 +86,7 @@ def test_a_server_for_development_grows_to_three(tmp_path, capsys):
         assert ["leader", "voter", "voter"] == sorted(row.split()[2] for row in rows.values())
         assert 1 == len({row.split()[4] for row in rows.values()})
     with ExitStack() as stack:
-        assert 42 == start("n1", name="n1", members=members).look(Counter.get)
+        assert 42 == start("n1", name="n1", members=members).read_stale(Counter.get)
         rows = wait_for_status(capsys, addresses["n1"], lambda code, _: code == 1)
         assert "not ready: no leader is known" in rows["n1"]
         assert "no answer" in rows["n2"]
@@ -120,12 +120,12 @@ def test_status_ends_with_how_many_servers_can_be_lost(monkeypatch, capsys, memb
     def greeting(name):
         known = evolve(members, cluster_id="other" if name == "x" else "ours")
         why = "" if name in ready else "it is behind"
-        return Greeting(known, name, "a", has_room=True, release="", why_not_ready=why)
+        return HelloReply(known, name, "a", has_capacity=True, release="", why_not_ready=why)
 
     async def answers(*_):
         return {(name, 7000): greeting(name) for name in members.everyone}
 
-    monkeypatch.setattr(status, "greet_all", answers)
+    monkeypatch.setattr(status, "handshake_with_all", answers)
     main(["status", "a:7000"])
 
     *_, before, last = "".join(capsys.readouterr()).splitlines()
@@ -150,13 +150,13 @@ def test_status_shows_the_library_version(monkeypatch, capsys, versions, line):
 
     async def answers(*_):
         return {
-            (name, 7000): Greeting(
+            (name, 7000): HelloReply(
                 Members(voters=("a", "b")), name, "a", True, name, "", (), "", *it
             )
             for name, it in zip("ab", versions, strict=False)
         }
 
-    monkeypatch.setattr(status, "greet_all", answers)
+    monkeypatch.setattr(status, "handshake_with_all", answers)
     main(["status", "a:7000"])
 
     assert capsys.readouterr().err.splitlines()[0].endswith(line)

@@ -56,7 +56,7 @@ class Group:
     config: Config
     nodes: dict[NodeId, Raft] = field(factory=dict)
     now: float = 0.0
-    mail: list[tuple[NodeId, NodeId, Message]] = field(factory=list)
+    in_flight: list[tuple[NodeId, NodeId, Message]] = field(factory=list)
     """The messages in transit, as (sender, receiver, message)."""
     writes: dict[NodeId, list[Persist]] = field(factory=dict)
     """The pending writes of the nodes in `slow_disks`."""
@@ -80,8 +80,8 @@ class Group:
         """Start a node, by default with an empty disk that has this ID."""
         if recovered is None:
             recovered = Recovered(mark=SnapshotMark(members=members), server_id=server_id)
-        chance = random.Random(name)
-        node = Raft(name, recovered, self.config, now=self.now, random=chance)
+        rng = random.Random(name)
+        node = Raft(name, recovered, self.config, now=self.now, random=rng)
         self.nodes[name] = node
         self.applied.setdefault(name, [])
         self.writes.setdefault(name, [])
@@ -95,7 +95,7 @@ class Group:
             self.log.append((name, effect))
             match effect:
                 case Send(to, message):
-                    self.mail.append((name, to, message))
+                    self.in_flight.append((name, to, message))
                 case Persist(ticket):
                     if name in self.slow_disks:
                         self.writes[name].append(effect)
@@ -120,8 +120,8 @@ class Group:
 
     def deliver(self, only: Callable[[NodeId, NodeId, Message], bool] | None = None) -> int:
         """Deliver what is on its way now (that the filter lets through); drop the rest."""
-        mail, self.mail = self.mail, []
-        passed = [post for post in mail if only is None or only(*post)]
+        in_flight, self.in_flight = self.in_flight, []
+        passed = [envelope for envelope in in_flight if only is None or only(*envelope)]
         for sender, to, message in passed:
             if to in self.nodes:
                 identity = self.nodes[sender].identity if sender in self.nodes else ANONYMOUS
@@ -135,7 +135,7 @@ class Group:
                 return
         raise AssertionError("the group does not come to rest")
 
-    def pass_time(
+    def advance_time(
         self, seconds: float, only: Callable[[NodeId, NodeId, Message], bool] | None = None
     ) -> None:
         """Let time pass, with every timer that falls into it."""
@@ -152,13 +152,13 @@ class Group:
     def elect(self, name: NodeId) -> None:
         """Make this node the leader, by a transfer if another node wins the election."""
         while self.leader() is None:
-            self.pass_time(self.config.election_timeout)
+            self.advance_time(self.config.election_timeout)
         leader = self.leader()
         if leader is not None and leader != name:
             self.tag += 1
             self.step(leader, TransferRequested(self.tag, name))
             self.settle()
-            self.pass_time(self.config.heartbeat)
+            self.advance_time(self.config.heartbeat)
         assert self.leader() == name
 
     def leader(self) -> NodeId | None:
@@ -209,7 +209,7 @@ def make_group() -> Callable[..., Group]:
 
 @pytest.fixture
 def run() -> Callable[..., Entries]:
-    """A run of commands: `run(first, term, b"x", b"y")`."""
+    """A batch of commands: `run(first, term, b"x", b"y")`."""
 
     def make(first: int, term: int, *payloads: bytes) -> Entries:
         count = len(payloads)
@@ -219,8 +219,8 @@ def run() -> Callable[..., Entries]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """`pytest tests/quorum/core/test_traces.py --rewrite` records the golden conversations anew."""
-    parser.addoption("--rewrite", action="store_true", help="record golden conversations anew")
+    """`pytest tests/quorum/core/test_traces.py --rewrite` records the golden traces anew."""
+    parser.addoption("--rewrite", action="store_true", help="record golden traces anew")
 
 
 @pytest.fixture

@@ -7,28 +7,28 @@ from quorum._core.effects import Send
 from quorum._core.messages import VoteReply
 
 
-def letter(to: str) -> Send:
+def message_to(to: str) -> Send:
     return Send(to, VoteReply(1, granted=True))
 
 
-def test_a_message_waits_for_its_ticket_and_for_no_later_one():
-    """Each leaves as soon as what it needs is durable."""
+def test_a_message_waits_only_for_the_write_that_it_depends_on():
+    """Each message is sent as soon as its own write is durable."""
     gate = DurabilityGate(durable=0)
     early = gate.issue(1, 0.0, hard=True)
     late = gate.issue(2, 0.0, hard=False)
-    gate.hold(late, letter("late"))
-    gate.hold(early, letter("early"))
+    gate.hold(late, message_to("late"))
+    gate.hold(early, message_to("early"))
     assert gate.release() == []
 
     gate.persisted_up_to(early)
-    assert [letter("early")] == gate.release()
+    assert [message_to("early")] == gate.release()
 
     gate.persisted_up_to(late)
-    assert [letter("late")] == gate.release()
+    assert [message_to("late")] == gate.release()
 
 
-def test_one_answer_covers_all_tickets_before_it():
-    """Tickets are cumulative, so one sync answers many."""
+def test_one_persisted_event_confirms_all_earlier_writes():
+    """Writes complete in order, so one fsync confirms many."""
     gate = DurabilityGate(durable=0)
     for last in (1, 2, 3):
         gate.issue(last, 0.0, hard=False)

@@ -27,7 +27,9 @@ from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 ABC = Members(voters=("a", "b", "c"))
 
 
-def make(name: str = "a", *, term: int = 0, vote: str | None = None, entries=None, **settings):
+def make_server(
+    name: str = "a", *, term: int = 0, vote: str | None = None, entries=None, **settings
+):
     """A lone core of a three-server cluster."""
     recovered = Recovered(term, vote, SnapshotMark(members=ABC), entries or Entries(1))
     return Raft(name, recovered, tuned(Config(), **settings), now=0.0, random=random.Random(name))
@@ -41,15 +43,15 @@ def persists(effects):
     return [effect for effect in effects if isinstance(effect, Persist)]
 
 
-def ask(term: int, *, index: int = 0, last_term: int = 0, **kind) -> RequestVote:
+def vote_request(term: int, *, index: int = 0, last_term: int = 0, **kind) -> RequestVote:
     return RequestVote(term, index, last_term, **kind)
 
 
-def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term():
+def test_a_vote_is_persisted_with_its_term_before_it_is_sent():
     """A crash before the write reveals no vote, and a crash after it keeps the vote."""
-    voter = make()
+    voter = make_server()
 
-    effects = voter.step([Received("b", ask(3))], now=0.1)
+    effects = voter.step([Received("b", vote_request(3))], now=0.1)
 
     assert sends(effects) == []
     (write,) = persists(effects)
@@ -61,21 +63,23 @@ def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term()
 def test_a_vote_that_a_crash_has_lost_does_not_count_in_the_term_before():
     """The server voted for b in term 2, and crashed while it wrote its vote for c in term 3."""
     disk = SimulatedDisk(term=2, vote="b", mark=SnapshotMark(members=ABC))
-    disk.queue += persists(make(term=2, vote="b").step([Received("c", ask(3))], now=0.1))
+    disk.queue += persists(
+        make_server(term=2, vote="b").step([Received("c", vote_request(3))], now=0.1)
+    )
     assert [(3, "c")] == [(write.term, write.vote) for write in disk.queue]
     disk.crash(Mock(randint=min))  # no pending write survives
 
     restarted = Raft("a", disk.load(), Config(), now=0.0, random=random.Random(1))
-    effects = restarted.step([Received("c", ask(2))], now=0.1)
+    effects = restarted.step([Received("c", vote_request(2))], now=0.1)
 
     assert [Send("c", VoteReply(2, granted=False))] == sends(effects)
 
 
 def test_a_campaign_at_the_start_is_a_pre_vote():
     """It changes no term."""
-    effects = make(campaign_at_start=True).step([], now=0.05)
+    effects = make_server(campaign_at_start=True).step([], now=0.05)
 
-    assert sends(effects) == [Send(name, ask(1, pre_vote=True)) for name in "bc"]
+    assert sends(effects) == [Send(name, vote_request(1, pre_vote=True)) for name in "bc"]
     assert not persists(effects)
 
 
@@ -86,9 +90,9 @@ def test_campaigns_at_the_start_keep_all_invariants():
         assert run(seed, steps=400, config=Config(campaign_at_start=True)).violations == []
 
 
-def test_a_leader_whose_process_has_ended_is_not_waited_for():
+def test_an_election_starts_early_when_the_leader_exits():
     """Its followers ask for votes within two heartbeats, and say yes to each other."""
-    follower, voter = make("a", term=3), make("c", term=3)
+    follower, voter = make_server("a", term=3), make_server("c", term=3)
     heartbeat = Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))
     for each in (follower, voter):
         each.step([heartbeat], now=0.1)
@@ -104,18 +108,18 @@ def test_a_leader_whose_process_has_ended_is_not_waited_for():
 
 def test_peer_stopped_is_ignored_without_pre_vote():
     """A wrong hint would unseat a leader."""
-    follower = make(pre_vote=False)
+    follower = make_server(pre_vote=False)
     follower.step([Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))], now=0.1)
     follower.step([PeerStopped("b")], now=0.1)
     assert follower.deadline >= 0.1 + Config().election_timeout
 
 
-def test_one_vote_a_term_also_after_a_restart():
-    """The recovered vote binds; the same candidate may ask again."""
-    voter = make(term=3, vote="b")
+def test_a_server_votes_once_per_term_even_across_a_restart():
+    """The recovered vote still applies; the same candidate may ask again."""
+    voter = make_server(term=3, vote="b")
 
-    other = voter.step([Received("c", ask(3))], now=0.1)
-    same = voter.step([Received("b", ask(3))], now=0.1)
+    other = voter.step([Received("c", vote_request(3))], now=0.1)
+    same = voter.step([Received("b", vote_request(3))], now=0.1)
 
     assert [Send("c", VoteReply(3, granted=False))] == sends(other)
     assert [Send("b", VoteReply(3, granted=True))] == sends(same)
@@ -123,12 +127,12 @@ def test_one_vote_a_term_also_after_a_restart():
 
 def test_a_vote_stands_when_the_candidate_turns_out_to_be_leader_of_the_same_term():
     """Becoming its follower must not clear the vote."""
-    voter = make()
-    (write,) = persists(voter.step([Received("b", ask(3))], now=0.1))
+    voter = make_server()
+    (write,) = persists(voter.step([Received("b", vote_request(3))], now=0.1))
     voter.step([Persisted(write.ticket)], now=0.1)
     voter.step([Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))], now=0.2)
 
-    late = voter.step([Received("c", ask(3, index=9, last_term=3))], now=9.0)
+    late = voter.step([Received("c", vote_request(3, index=9, last_term=3))], now=9.0)
 
     assert Send("c", VoteReply(3, granted=False)) in sends(late)
 
@@ -139,9 +143,9 @@ def test_a_vote_stands_when_the_candidate_turns_out_to_be_leader_of_the_same_ter
 )
 def test_votes_go_to_logs_that_are_at_least_as_up_to_date(run, index, term, granted):
     """Logs are compared by last term, and then by length (§5.4.1)."""
-    voter = make(term=2, entries=run(1, 2, b"x", b"y"))
+    voter = make_server(term=2, entries=run(1, 2, b"x", b"y"))
 
-    effects = voter.step([Received("b", ask(5, index=index, last_term=term))], now=0.1)
+    effects = voter.step([Received("b", vote_request(5, index=index, last_term=term))], now=0.1)
     (write,) = persists(effects)
     effects = voter.step([Persisted(write.ticket)], now=0.1)
 
@@ -150,11 +154,11 @@ def test_votes_go_to_logs_that_are_at_least_as_up_to_date(run, index, term, gran
 
 def test_a_pre_vote_changes_nothing():
     """The statistics and the deadline stay the same, and nothing is written (thesis 9.6)."""
-    voter = make()
+    voter = make_server()
     voter.step([], now=0.0)
     before = (voter.statistics(), voter.deadline)
 
-    effects = voter.step([Received("b", ask(8, pre_vote=True))], now=0.1)
+    effects = voter.step([Received("b", vote_request(8, pre_vote=True))], now=0.1)
 
     assert [Send("b", VoteReply(0, granted=True, pre_vote=True))] == effects
     assert before == (voter.statistics(), voter.deadline)
@@ -163,11 +167,11 @@ def test_a_pre_vote_changes_nothing():
 @pytest.mark.parametrize("pre_vote", [True, False])
 def test_a_follower_with_a_leader_does_not_elect_another(pre_vote):
     """Within the least election timeout of hearing a leader, candidates are ignored (§6)."""
-    follower = make()
+    follower = make_server()
     heartbeat = AppendEntries(1, 0, 0, 0, 1, Entries(1))
     (write,) = persists(follower.step([Received("b", heartbeat)], now=1.0))
     follower.step([Persisted(write.ticket)], now=1.0)
-    request = ask(2, index=9, last_term=9, pre_vote=pre_vote)
+    request = vote_request(2, index=9, last_term=9, pre_vote=pre_vote)
 
     soon = follower.step([Received("c", request)], now=1.4999)
     late = follower.step([Received("c", request)], now=1.5)
@@ -182,10 +186,10 @@ def test_a_follower_with_a_leader_does_not_elect_another(pre_vote):
 
 def test_an_election_that_the_leader_asked_for_is_not_ignored():
     """TimeoutNow makes the successor disrupt on purpose (thesis 3.10)."""
-    follower = make()
+    follower = make_server()
     follower.step([Received("b", AppendEntries(1, 0, 0, 0, 1, Entries(1)))], now=1.0)
 
-    effects = follower.step([Received("c", ask(2, disrupt=True))], now=1.1)
+    effects = follower.step([Received("c", vote_request(2, disrupt=True))], now=1.1)
 
     assert persists(effects)[0].vote == "c"
 
@@ -196,20 +200,20 @@ def test_pre_vote_keeps_the_term_of_an_isolated_server(make_group):
     group.elect("b")
     term = group.nodes["a"].statistics().term
 
-    group.pass_time(20, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(20, lambda sender, to, _: "a" not in (sender, to))
 
     assert term == group.nodes["a"].statistics().term
     assert group.leader() == "b"
 
 
-def test_a_server_that_was_cut_off_does_not_disturb_when_it_returns(make_group):
+def test_a_partitioned_server_does_not_disrupt_when_it_rejoins(make_group):
     """After the heal the leader and the term are the same."""
     group = make_group()
     group.elect("b")
     term = group.nodes["b"].statistics().term
-    group.pass_time(20, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(20, lambda sender, to, _: "a" not in (sender, to))
 
-    group.pass_time(20)
+    group.advance_time(20)
 
     assert [node.statistics().leader for node in group.nodes.values()] == ["b"] * 3
     assert term == group.nodes["b"].statistics().term
@@ -217,7 +221,7 @@ def test_a_server_that_was_cut_off_does_not_disturb_when_it_returns(make_group):
 
 def test_duplicate_and_late_votes_elect_no_leader():
     """Votes are counted by voter and in their own ballot only."""
-    candidate = make(pre_vote=False)
+    candidate = make_server(pre_vote=False)
     now = candidate.deadline
     (write,) = persists(candidate.step([], now=now))
     effects = [
@@ -250,7 +254,7 @@ def test_a_lone_server_leads_when_its_vote_is_durable(make_group):
     """A single server needs no other votes, but must wait for its disk."""
     group = make_group("a")
     group.slow_disks.add("a")
-    group.pass_time(2.0)
+    group.advance_time(2.0)
     assert group.leader() is None
 
     group.sync("a")
@@ -258,9 +262,9 @@ def test_a_lone_server_leads_when_its_vote_is_durable(make_group):
     assert group.leader() == "a"
 
 
-def test_a_higher_term_in_a_refusal_is_taken_over_without_a_vote():
+def test_a_higher_term_in_a_rejection_is_adopted_without_a_vote():
     """Seeing a term is not granting a vote in it."""
-    candidate = make(pre_vote=False)
+    candidate = make_server(pre_vote=False)
     now = candidate.deadline
     candidate.step([], now=now)
 
@@ -279,7 +283,7 @@ def test_a_server_behind_in_term_and_one_behind_in_log_still_elect_a_leader(make
     stranded = Recovered(term=50, mark=SnapshotMark(members=ABC))
     group.add("a", ABC, stranded)
 
-    group.pass_time(10)
+    group.advance_time(10)
 
     assert group.leader() in ("b", "c")
     assert len({node.statistics().term for node in group.nodes.values()}) == 1
@@ -290,7 +294,7 @@ def test_a_leader_without_contact_to_a_majority_steps_down(make_group):
     group = make_group()
     group.elect("a")
 
-    group.pass_time(1.0, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(1.0, lambda sender, to, _: "a" not in (sender, to))
 
     assert Role.FOLLOWER is group.nodes["a"].statistics().role
     assert group.nodes["a"].statistics().leader is None
@@ -303,7 +307,7 @@ def test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign(make_group)
     group.slow_disks.add("a")
     group.propose("a", b"x")
 
-    group.pass_time(group.config.disk_grace + 3)
+    group.advance_time(group.config.disk_grace + 3)
 
     assert group.leader() in ("b", "c")
     assert [b"x"] == group.applied["b"] == group.applied["c"]
@@ -338,18 +342,20 @@ def test_the_same_events_give_the_same_effects():
     """Equal seeds and events give identical effects."""
     stories = []
     for _ in range(2):
-        server = make()
-        story = []
+        server = make_server()
+        history = []
         for _ in range(50):
-            story += server.step([Received("b", ask(9, pre_vote=True))], now=server.deadline)
-        stories.append(repr(story))
+            history += server.step(
+                [Received("b", vote_request(9, pre_vote=True))], now=server.deadline
+            )
+        stories.append(repr(history))
 
     assert stories[0] == stories[1]
 
 
 def test_a_clock_that_goes_back_is_refused():
     """A clock that jumps back moves no deadline."""
-    server = make()
+    server = make_server()
     server.step([], now=0.2)
     deadline = server.deadline
 
@@ -385,7 +391,7 @@ def test_a_server_that_may_not_campaign_still_forgets_a_silent_leader(make_group
     group.settle()
     assert "a" == group.nodes["d"].statistics().leader
 
-    group.pass_time(5.0, lambda sender, to, _: "d" not in (sender, to))
+    group.advance_time(5.0, lambda sender, to, _: "d" not in (sender, to))
 
     statistics = group.nodes["d"].statistics()
     assert (Role.FOLLOWER, None) == (statistics.role, statistics.leader)
@@ -395,6 +401,6 @@ def test_a_server_that_may_not_campaign_still_forgets_a_silent_leader(make_group
 def test_a_sole_voter_does_not_wait_for_a_leader(make_group):
     """No other server could be one."""
     group = make_group("a")
-    group.pass_time(group.config.election_timeout / 5)
+    group.advance_time(group.config.election_timeout / 5)
 
     assert "a" == group.leader()

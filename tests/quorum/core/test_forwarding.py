@@ -21,39 +21,39 @@ from quorum._core.raft import Raft
 FORWARDING = Config(forward=True)
 
 
-def passing_on(make_group):
+def forwarding_group(make_group):
     group = make_group(config=FORWARDING)
     group.elect("b")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     return group
 
 
-def of(group, name, kind, tag):
+def effects_for_tag(group, name, kind, tag):
     return [effect for effect in group.effects(name, kind) if effect.tag == tag]
 
 
-def test_a_proposal_at_a_follower_gets_a_place_in_the_leaders_log(make_group):
+def test_a_proposal_at_a_follower_is_appended_by_the_leader(make_group):
     """The command is applied on every server, at the index that the caller received."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     term = group.nodes["b"].statistics().term
 
     group.step("a", Proposed(101, (b"x", b"y")))
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     index = group.nodes["b"].statistics().commit - 1
-    assert [Admit(101, index, term)] == of(group, "a", Admit, 101)
+    assert [Admit(101, index, term)] == effects_for_tag(group, "a", Admit, 101)
     assert [b"x", b"y"] == group.applied["a"] == group.applied["b"]
 
 
-def test_the_answer_comes_before_the_entries(make_group):
+def test_the_forward_reply_precedes_the_entries(make_group):
     """The caller learns its index before the entry is applied."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
 
     group.deliver()
 
-    to_a = [type(message) for _, to, message in group.mail if to == "a"]
+    to_a = [type(message) for _, to, message in group.in_flight if to == "a"]
     assert ForwardReply is to_a[0]
 
 
@@ -92,79 +92,79 @@ def test_without_a_leader_nothing_is_forwarded(make_group):
     assert Refuse(101, Refusal.NOT_LEADER, None) in effects
 
 
-def test_a_leader_that_cannot_take_it_says_so(make_group):
+def test_the_leaders_refusal_of_a_forward_reaches_the_caller(make_group):
     """During a leadership transfer the forwarded proposal is refused and not written."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("b", TransferRequested(55, "c"))
-    group.mail.clear()
+    group.in_flight.clear()
     group.step("a", Proposed(101, (b"x",)))
 
     group.settle(lambda _s, _t, message: isinstance(message, Forward | ForwardReply))
 
-    assert [Refusal.TRANSFERRING] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.TRANSFERRING] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
     assert [] == group.applied["b"]
 
 
 def test_an_unanswered_forward_has_an_unknown_outcome(make_group):
     """The entry may be in the leader's log, so the outcome is reported as unknown."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
 
-    group.pass_time(1.0, lambda _s, _t, message: not isinstance(message, ForwardReply))
+    group.advance_time(1.0, lambda _s, _t, message: not isinstance(message, ForwardReply))
 
-    assert [Refusal.UNKNOWN] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.UNKNOWN] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
     assert [b"x"] == group.applied["a"]
 
 
-def test_an_answer_that_comes_after_the_entries_is_unknown_too(make_group):
+def test_a_forward_reply_after_its_entries_gives_an_unknown_outcome(make_group):
     """The entries were applied before the follower knew their index."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
     group.deliver()
-    (late,) = [post for post in group.mail if isinstance(post[2], ForwardReply)]
+    (late,) = [envelope for envelope in group.in_flight if isinstance(envelope[2], ForwardReply)]
     group.settle(lambda _s, _t, message: not isinstance(message, ForwardReply))
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     assert [b"x"] == group.applied["a"]
 
-    group.mail = [late]
+    group.in_flight = [late]
     group.deliver()
 
-    assert [Refusal.UNKNOWN] == [e.reason for e in of(group, "a", Refuse, 101)]
-    assert [] == of(group, "a", Admit, 101)
+    assert [Refusal.UNKNOWN] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
+    assert [] == effects_for_tag(group, "a", Admit, 101)
 
 
-def test_a_message_that_comes_twice_is_appended_once(make_group):
+def test_a_duplicate_forward_is_appended_once(make_group):
     """The network may repeat it; the log must not."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
-    group.mail *= 2
+    group.in_flight *= 2
 
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     assert [b"x"] == group.applied["a"] == group.applied["b"]
 
 
-def test_a_leader_change_settles_forwarded_requests(make_group):
+def test_a_leader_change_resolves_forwarded_requests(make_group):
     """No caller keeps waiting for a former leader."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
-    group.mail.clear()
+    group.in_flight.clear()
 
-    group.pass_time(3.0, lambda sender, to, _: "b" not in (sender, to))
+    group.advance_time(3.0, lambda sender, to, _: "b" not in (sender, to))
 
-    assert [Refusal.UNKNOWN] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.UNKNOWN] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
 
 
 def test_a_message_of_an_earlier_term_is_not_appended(make_group):
-    """It was meant for a leader of the past."""
-    group = passing_on(make_group)
+    """It was meant for a former leader."""
+    group = forwarding_group(make_group)
     term = group.nodes["b"].statistics().term
-    group.mail = [("a", "b", Forward(term - 1, 7, (b"old",)))]
+    group.in_flight = [("a", "b", Forward(term - 1, 7, (b"old",)))]
 
     group.deliver()
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     assert [] == group.applied["b"]
 
@@ -173,17 +173,17 @@ def test_a_change_of_members_can_be_requested_at_any_server(make_group):
     """The leader decides; the follower's caller gets the index, or the reason of a refusal."""
     group = make_group()
     group.elect("b")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     members = Members(voters=("a", "b"), learners=("c",))
 
     group.step("a", MembersProposed(101, members, expected=99))
     group.settle()
-    assert [Refusal.CONFLICT] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.CONFLICT] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
 
     group.step("a", MembersProposed(102, members))
     group.settle()
-    group.pass_time(0.1)
-    (admitted,) = of(group, "a", Admit, 102)
+    group.advance_time(0.1)
+    (admitted,) = effects_for_tag(group, "a", Admit, 102)
     assert members == group.nodes["a"].statistics().members
     assert admitted.first < group.nodes["a"].statistics().members_index
 
@@ -192,47 +192,49 @@ def test_a_change_that_arrives_twice_is_made_once(make_group):
     """The network may repeat messages."""
     group = make_group()
     group.elect("b")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     group.step("a", MembersProposed(101, Members(voters=("a", "b"), learners=("c",))))
-    group.mail *= 2
+    group.in_flight *= 2
     group.settle()
-    assert 1 == len(of(group, "a", Admit, 101)) + len(of(group, "a", Refuse, 101))
+    assert 1 == len(effects_for_tag(group, "a", Admit, 101)) + len(
+        effects_for_tag(group, "a", Refuse, 101)
+    )
 
 
 def test_a_command_that_a_restarted_leader_gets_again_is_not_refused(make_group):
     """It had appended the first copy before its crash, and commits that when it leads again."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     group.step("a", Proposed(101, (b"x",)))
-    copy = list(group.mail)
+    copy = list(group.in_flight)
     group.deliver()
     old = group.nodes["b"]._state
     disk = Recovered(old.term, old.vote, old.log.mark, old.log.slice(1, old.log.last_index + 1))
     group.add("b", old.log.members, disk)
 
-    group.mail = copy
+    group.in_flight = copy
     group.settle()
-    group.pass_time(5.0, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(5.0, lambda sender, to, _: "c" not in (sender, to))
 
     assert [b"x"] == group.applied["a"]
-    assert [Refusal.UNKNOWN] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.UNKNOWN] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
 
 
 def test_a_refused_command_is_not_appended_by_a_very_late_copy(make_group):
     """The leader no longer remembers the request itself. Later ones are still accepted."""
-    group = passing_on(make_group)
+    group = forwarding_group(make_group)
     term = group.nodes["b"].statistics().term
     group.step("b", TransferRequested(55, "c"))
-    group.mail.clear()
+    group.in_flight.clear()
     group.step("a", Proposed(101, (b"refused",)))
-    copy = list(group.mail)
+    copy = list(group.in_flight)
     group.settle()
     others = [Forward(term, context, (b"other",)) for context in range(SEEN_FORWARDS_MAX)]
     group.step("b", *[Received("c", each) for each in others])
-    group.pass_time(2.0, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(2.0, lambda sender, to, _: "c" not in (sender, to))
 
-    group.mail += copy
+    group.in_flight += copy
     group.propose("a", b"later")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
-    assert [Refusal.TRANSFERRING] == [e.reason for e in of(group, "a", Refuse, 101)]
+    assert [Refusal.TRANSFERRING] == [e.reason for e in effects_for_tag(group, "a", Refuse, 101)]
     assert [b"later"] == group.applied["b"]

@@ -29,9 +29,9 @@ def leased(make_group, voters="abc", learners="", config=LEASES):
     for name in members.everyone:
         group.add(name, members, server_id=f"disk-{name}")
     group.elect("a")
-    group.pass_time(2 * LENGTH)
+    group.advance_time(2 * LENGTH)
     group.propose("a", b"first")  # with only configurations in its log, a leader founds again
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     group.applied = {name: [] for name in group.nodes}
     return group
 
@@ -55,7 +55,7 @@ def gets_lease(group, name):
     return holds_lease(group, name)
 
 
-def length_at(group, name):
+def lease_duration_at(group, name):
     return group.nodes[name].statistics().members.read_lease
 
 
@@ -81,10 +81,10 @@ def assert_write_waits_until(group, end):
     group.propose(leader, b"x")
     group.settle()
     assert group.now < end - 0.001
-    group.pass_time(end - 0.001 - group.now)
+    group.advance_time(end - 0.001 - group.now)
     assert group.applied[leader] == []
 
-    group.pass_time(LENGTH)
+    group.advance_time(LENGTH)
     assert group.applied[leader] == [b"x"]
 
 
@@ -97,7 +97,7 @@ def test_a_confirmed_read_gives_any_member_a_lease(make_group, voters, name):
     group.settle()
 
     assert reads_at_once(group, name)
-    assert group.mail == []
+    assert group.in_flight == []
 
 
 def test_ordinary_reads_neither_use_a_lease_nor_ask_for_one(make_group):
@@ -112,7 +112,7 @@ def test_ordinary_reads_neither_use_a_lease_nor_ask_for_one(make_group):
         assert not reads_at_once(group, name, lease=False)
 
 
-def test_a_cluster_without_leases_pays_nothing(make_group):
+def test_disabled_leases_have_no_overhead(make_group):
     """It sends only what 0.4 can read, and a new leader commits at once."""
     group = leased(make_group, config=Config())
     assert not gets_lease(group, "a")
@@ -135,10 +135,10 @@ def test_a_lease_counts_from_the_beginning_of_its_read(make_group):
         reads_at_once(group, name)
         group.now += 0.2
         group.settle()
-        group.pass_time(LENGTH - 0.201)
+        group.advance_time(LENGTH - 0.201)
         assert reads_at_once(group, name)
 
-        group.pass_time(0.002)
+        group.advance_time(0.002)
         assert not reads_at_once(group, name)
 
 
@@ -158,7 +158,7 @@ def test_a_new_leader_waits_for_the_lease_of_the_old_one(make_group):
     """The election itself does not wait."""
     group = leased(make_group)
     end = freeze_holder(group, "a")
-    group.pass_time(1.5)
+    group.advance_time(1.5)
 
     assert_write_waits_until(group, end)
 
@@ -185,7 +185,7 @@ def test_a_sole_voter_that_restarts_waits_for_its_learner(make_group):
 # Rule 2.
 
 
-def test_a_commit_waits_for_a_silent_holder(make_group):
+def test_a_commit_waits_for_a_silent_lease_holder(make_group):
     """A learner counts too."""
     for name in "cz":
         group = leased(make_group, learners="z")
@@ -198,12 +198,12 @@ def test_a_commit_does_not_wait_for_a_heartbeat_after_the_lease(make_group):
     freeze_holder(group, "c")
     group.propose("a", b"x")
     group.settle()
-    group.pass_time(0.002)
+    group.advance_time(0.002)
 
     assert group.applied["a"] == [b"x"]
 
 
-def test_a_commit_waits_for_a_removed_holder(make_group):
+def test_a_commit_waits_for_a_removed_lease_holder(make_group):
     """The leader sends it nothing more, so it does not learn of its removal."""
     group = leased(make_group, learners="z")
     end = freeze_holder(group, "z")
@@ -212,7 +212,7 @@ def test_a_commit_waits_for_a_removed_holder(make_group):
     assert_write_waits_until(group, end)
 
 
-def test_another_disk_does_not_acknowledge_for_a_holder(make_group):
+def test_another_server_id_cannot_acknowledge_for_a_lease_holder(make_group):
     """The replaced machine may still run."""
     group = leased(make_group)
     end = freeze_holder(group, "c")
@@ -222,11 +222,11 @@ def test_another_disk_does_not_acknowledge_for_a_holder(make_group):
     assert gets_lease(group, "c")
 
 
-def test_holders_that_answer_delay_no_commit(make_group):
-    """They are left out of no thrifty round, and learn of each commit at once."""
+def test_responsive_lease_holders_delay_no_commit(make_group):
+    """The leader never defers them, and notifies them of each commit at once."""
     group = leased(make_group, config=tuned(LEASES, thrifty_after=1))
     assert all(gets_lease(group, name) for name in "abc")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     for count in range(1, 5):
         group.propose("a", b"x")
@@ -248,7 +248,7 @@ def test_a_follower_that_lacks_a_commit_gets_no_lease(make_group):
     assert not reads_at_once(group, "c")
 
 
-def test_a_holder_with_a_slow_disk_delays_commits_only_once(make_group):
+def test_a_lease_holder_with_a_slow_disk_delays_commits_once(make_group):
     """It has all committed entries, but only because the commits wait for it."""
     group = leased(make_group, config=evolve(LEASES, disk_grace=60.0))
     assert gets_lease(group, "c")
@@ -256,7 +256,7 @@ def test_a_holder_with_a_slow_disk_delays_commits_only_once(make_group):
     group.propose("a", b"x")
     for _ in range(13):
         gets_lease(group, "c")
-        group.pass_time(LENGTH / 10)
+        group.advance_time(LENGTH / 10)
 
     assert group.applied["a"] == [b"x"]
 
@@ -264,7 +264,7 @@ def test_a_holder_with_a_slow_disk_delays_commits_only_once(make_group):
 # Rule 4.
 
 
-def test_a_holder_that_has_acknowledged_an_entry_waits_for_it(make_group):
+def test_a_lease_read_waits_for_acknowledged_entries(make_group):
     """The leader has answered the writer, and the holder does not know of the commit yet."""
     group = leased(make_group)
     assert gets_lease(group, "c")
@@ -276,7 +276,7 @@ def test_a_holder_that_has_acknowledged_an_entry_waits_for_it(make_group):
     assert not reads_at_once(group, "c")
 
 
-def test_a_holder_waits_for_its_state_machine(make_group):
+def test_a_lease_read_waits_for_the_state_machine(make_group):
     """The lease replaces only the messages."""
     for name in "ac":
         group = leased(make_group)
@@ -289,7 +289,7 @@ def test_a_holder_waits_for_its_state_machine(make_group):
         assert not reads_at_once(group, name)
 
 
-def test_a_holder_waits_until_a_snapshot_is_restored(make_group):
+def test_a_lease_read_waits_until_a_snapshot_is_restored(make_group):
     """It acknowledges the snapshot without waiting for the state machine."""
     group = leased(make_group)
     assert gets_lease(group, "c")
@@ -305,9 +305,9 @@ def test_a_grant_from_before_a_restart_gives_no_lease(make_group):
     group = leased(make_group)
     reads_at_once(group, "c")
     group.deliver()
-    ((_, _, grant),) = group.mail
+    ((_, _, grant),) = group.in_flight
     restart(group, "c")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     reads_at_once(group, "c")
     group.step("c", Received("a", grant, group.nodes["a"].identity))
 
@@ -323,42 +323,42 @@ def test_leases_begin_when_all_members_have_asked_for_them(make_group):
     group = make_group("abc", LEASES)
     del group.nodes["c"]
     group.elect("a")
-    group.pass_time(1)
-    assert length_at(group, "a") == 0
+    group.advance_time(1)
+    assert lease_duration_at(group, "a") == 0
 
     group.config = Config()
     group.add("c", Members(voters="abc"))
-    group.pass_time(1)
-    assert length_at(group, "a") == 0
+    group.advance_time(1)
+    assert lease_duration_at(group, "a") == 0
 
     group.nodes["c"]._state.config = Config(read_lease=1)
-    group.pass_time(1)
-    assert [length_at(group, name) for name in "abc"] == [1, 1, 1]
+    group.advance_time(1)
+    assert [lease_duration_at(group, name) for name in "abc"] == [1, 1, 1]
 
 
-def test_a_length_that_is_not_committed_is_not_granted(make_group):
+def test_an_uncommitted_lease_duration_is_not_granted(make_group):
     """The next leader may lack it, and would not wait."""
     group = leased(make_group)
     restart(group, "c", read_lease=None)
-    group.pass_time(1)
+    group.advance_time(1)
     restart(group, "c")
     group.slow_disks |= {"b", "c"}
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
-    assert length_at(group, "a") == LENGTH
+    assert lease_duration_at(group, "a") == LENGTH
     assert not gets_lease(group, "a")
 
 
-def test_the_length_stays_until_all_leases_have_ended(make_group):
+def test_the_lease_duration_is_fixed_until_all_leases_expire(make_group):
     """The next leader would use the new length, even if it was not committed."""
     for name in "az":
         group = leased(make_group, learners="z")
         assert gets_lease(group, name)
         restart(group, "b", read_lease=None)
-        group.pass_time(0.2, without("z"))
+        group.advance_time(0.2, without("z"))
         end = group.nodes.pop(name).leased_index()[1]
         group.nodes.pop("a", None)
-        group.pass_time(1.5)
+        group.advance_time(1.5)
 
         assert_write_waits_until(group, end)
 
@@ -369,14 +369,14 @@ def test_constant_reads_do_not_keep_leases_from_being_switched_off(make_group):
     restart(group, "c", read_lease=0)
     for _ in range(30):
         holders = [name for name in "ab" if gets_lease(group, name)]
-        group.pass_time(LENGTH / 10)
+        group.advance_time(LENGTH / 10)
 
-    assert (holders, length_at(group, "b")) == ([], 0)
+    assert (holders, lease_duration_at(group, "b")) == ([], 0)
 
 
-def test_a_change_of_members_keeps_the_length(make_group):
+def test_a_membership_change_keeps_the_lease_duration(make_group):
     """The operator's configuration has none."""
     group = leased(make_group)
     group.step("a", MembersProposed(1, Members(voters="ab")))
 
-    assert length_at(group, "a") == LENGTH
+    assert lease_duration_at(group, "a") == LENGTH

@@ -16,7 +16,7 @@ def leaders(group):
     return [node.statistics().leader for node in group.nodes.values()]
 
 
-def test_a_shared_pause_changes_no_role(make_group):
+def test_pausing_all_processes_changes_no_role(make_group):
     """The leader's write was pending for longer than `disk_grace`, too."""
     group = make_group()
     group.elect("a")
@@ -48,7 +48,7 @@ def test_the_silence_before_and_after_a_pause_adds_up(make_group):
 
     for _ in range(4):
         pause(group, "abc")
-        group.pass_time(group.config.election_timeout / 2, without("a"))
+        group.advance_time(group.config.election_timeout / 2, without("a"))
 
     assert group.leader() in ("b", "c")
     assert leaders(group)[0] is None

@@ -24,29 +24,29 @@ def configuration(index: int, term: int, *voters: str) -> Entries:
     return Entries(index, (term,), (0,), bytes((Kind.MEMBERS,)), (payload,))
 
 
-def test_a_log_knows_the_terms_it_has_and_the_one_before():
-    """Outside of what it holds it says None, never a guess."""
+def test_term_at_covers_all_entries_and_the_preceding_index():
+    """It returns None for any other index."""
     log = log_of(2, 2, 3, first=5, base_term=1)
 
     assert [log.term_at(index) for index in range(3, 9)] == [None, 1, 2, 2, 3, None]
     assert (log.last_index, log.last_term) == (7, 3)
 
 
-def test_appending_somewhere_else_than_at_the_end_is_a_bug():
-    """A run continues the log, or the caller has not truncated."""
+def test_a_non_contiguous_append_is_an_error():
+    """The caller must truncate conflicting entries first."""
     with pytest.raises(AssertionError):
         log_of(1, 1).append(Entries(2, (1,), (0,), b"\0", (b"",)))
 
 
-def test_agreement_ends_where_the_terms_differ(run):
+def test_the_matching_prefix_ends_where_the_terms_differ(run):
     """Same index and term means same entry (Log Matching), so terms decide."""
     log = log_of(1, 1, 2, 2)
 
-    assert log.agreement(Entries(3, (2, 2), (0, 0), bytes(2), (b"", b""))) == 4
-    assert log.agreement(Entries(3, (2, 3), (0, 0), bytes(2), (b"", b""))) == 3
-    assert log.agreement(Entries(3, (3, 3), (0, 0), bytes(2), (b"", b""))) == 2
-    assert log.agreement(run(5, 9, b"new")) == 4
-    assert log.agreement(Entries(3, (2, 2, 2), (0,) * 3, bytes(3), (b"",) * 3)) == 4
+    assert log.last_matching_index(Entries(3, (2, 2), (0, 0), bytes(2), (b"", b""))) == 4
+    assert log.last_matching_index(Entries(3, (2, 3), (0, 0), bytes(2), (b"", b""))) == 3
+    assert log.last_matching_index(Entries(3, (3, 3), (0, 0), bytes(2), (b"", b""))) == 2
+    assert log.last_matching_index(run(5, 9, b"new")) == 4
+    assert log.last_matching_index(Entries(3, (2, 2, 2), (0,) * 3, bytes(3), (b"",) * 3)) == 4
 
 
 @given(
@@ -54,29 +54,29 @@ def test_agreement_ends_where_the_terms_differ(run):
     st.integers(0, 15),
     st.integers(0, 6),
 )
-def test_last_within_is_the_last_index_with_a_term_that_low(terms, index, term):
+def test_the_conflict_search_finds_the_last_index_up_to_a_term(terms, index, term):
     """The result is the highest i <= index with term(i) <= term, or an index before the log."""
     log = log_of(*terms)
     fitting = [i for i, t in enumerate(terms, 1) if i <= index and t <= term]
 
-    assert max(fitting, default=0) == log.last_within(index, term)
+    assert max(fitting, default=0) == log.last_index_up_to_term(index, term)
 
 
 @given(st.lists(st.integers(0, 40), min_size=1, max_size=20), st.integers(1, 8), st.integers(1, 99))
-def test_fit_gives_at_least_one_entry_and_keeps_both_limits(sizes, entries_max, bytes_max):
+def test_a_batch_has_at_least_one_entry_and_obeys_both_limits(sizes, entries_max, bytes_max):
     """Only a single entry may be larger than the byte limit."""
     payloads = tuple(bytes(size) for size in sizes)
     count = len(sizes)
     entries = Entries(1, (1,) * count, (0,) * count, bytes(count), payloads)
     log = Log(SnapshotMark(), entries, 0)
 
-    stop = log.fit(1, entries_max, bytes_max)
+    stop = log.batch_stop(1, entries_max, bytes_max)
 
     assert 2 <= stop <= min(count, entries_max) + 1
     assert stop == 2 or log.size(1, stop) <= bytes_max
 
 
-def test_the_configuration_follows_the_log_back_when_it_is_truncated():
+def test_truncation_rolls_back_the_configuration():
     """A configuration takes effect on append, and is rolled back on truncation."""
     log = Log(SnapshotMark(members=Members(voters=("a",))), Entries(1), 0)
     log.append(configuration(1, 1, "a", "b"))

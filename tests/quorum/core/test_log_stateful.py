@@ -97,12 +97,12 @@ class LogAgainstList(RuleBasedStateMachine):
 
     @invariant()
     def it_agrees_with_itself_and_with_nothing_else(self) -> None:
-        """Check `agreement` and `last_within` against their definitions."""
+        """Check `last_matching_index` and `last_index_up_to_term` against their definitions."""
         whole = self.log.slice(self.kept, len(self.entries) + 1)
-        assert self.log.agreement(whole) == whole.last
+        assert self.log.last_matching_index(whole) == whole.last
         for term in {entry.term for entry in self.entries[self.kept - 1 :]}:
             fitting = [e.index for e in self.entries[self.kept - 1 :] if e.term <= term]
-            assert self.log.last_within(len(self.entries), term) == max(fitting)
+            assert self.log.last_index_up_to_term(len(self.entries), term) == max(fitting)
 
 
 TestLog = LogAgainstList.TestCase

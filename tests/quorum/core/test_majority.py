@@ -20,7 +20,7 @@ def naive_majorities(servers: tuple[str, ...]) -> list[tuple[str, ...]]:
 
 
 @given(members, st.dictionaries(names, st.integers(0, 9)))
-def test_reached_is_the_best_that_some_majority_of_both_sets_has(members, values):
+def test_the_quorum_value_is_the_highest_that_a_joint_majority_has(members, values):
     """The answer is the highest value for which both sets have a majority at or above it."""
 
     def best(servers):
@@ -57,7 +57,7 @@ def test_there_is_no_majority_without_voters():
     assert reached(Members(), {"a": 7}, 0) == 0
 
 
-def test_learners_count_for_nothing():
+def test_learners_do_not_count_towards_a_majority():
     """With one voter and four learners, the voter alone is the majority."""
     members = Members(voters=("a",), learners=("b", "c", "d", "e"))
 

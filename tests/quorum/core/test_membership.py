@@ -37,14 +37,14 @@ def test_any_set_of_voters_can_follow_any_other(make_group, target):
 
     change(group, "a", target)
     group.settle()
-    group.pass_time(5.0)
+    group.advance_time(5.0)
 
     leader = group.leader()
     assert leader in target
     assert Members(voters=tuple(target)) == members_of(group, leader)
     group.propose(leader, b"after")
     group.settle()
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     assert all(group.applied[name] == [b"before", b"after"] for name in target)
 
 
@@ -70,7 +70,7 @@ def test_while_joint_both_majorities_decide(make_group):
     group.settle(lambda sender, to, _: {sender, to} <= set("abc"))
     assert commit == group.nodes["a"].statistics().commit
 
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     assert Members(voters=tuple("axy")) == members_of(group, "a")
 
 
@@ -82,9 +82,9 @@ def test_a_truncated_configuration_is_rolled_back(make_group):
     change(group, "a", "abx")
     assert members_of(group, "a").joint
 
-    group.mail.clear()
-    group.pass_time(3.0, lambda sender, to, _: {sender, to} <= {"b", "c"})
-    group.pass_time(3.0)
+    group.in_flight.clear()
+    group.advance_time(3.0, lambda sender, to, _: {sender, to} <= {"b", "c"})
+    group.advance_time(3.0)
 
     assert Members(voters=tuple("abc")) == members_of(group, "a")
 
@@ -98,13 +98,13 @@ def test_a_crash_of_the_leader_does_not_strand_the_joint_configuration(make_grou
     group.deliver()
     del group.nodes["a"]
 
-    group.pass_time(5.0)
+    group.advance_time(5.0)
 
     assert group.leader() in "bcd"
     assert not members_of(group, group.leader()).joint
 
 
-def test_one_change_at_a_time(make_group):
+def test_only_one_membership_change_runs_at_a_time(make_group):
     """The second waits for the end of the first."""
     group = make_group()
     group.elect("a")
@@ -121,7 +121,7 @@ def test_no_change_before_the_leader_has_committed_in_its_term(make_group):
     group = make_group()
     group.slow_disks |= {"a", "b", "c"}
     while group.leader() is None:
-        group.pass_time(0.1)
+        group.advance_time(0.1)
         for name in "abc":
             group.sync(name)
         group.settle()
@@ -176,11 +176,11 @@ def test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down(ma
 
     assert Role.FOLLOWER is group.nodes["a"].statistics().role
     assert Members(voters=("b", "c")) == members_of(group, "a")
-    group.pass_time(3.0)
+    group.advance_time(3.0)
     assert group.leader() in ("b", "c")
 
 
-def test_a_removed_server_does_not_disturb(make_group):
+def test_a_removed_server_does_not_disrupt_the_cluster(make_group):
     """The removed server requests votes, but changes no other server's term."""
     group = make_group()
     group.elect("a")
@@ -188,7 +188,7 @@ def test_a_removed_server_does_not_disturb(make_group):
     group.settle()
     term = group.nodes["a"].statistics().term
 
-    group.pass_time(20.0)
+    group.advance_time(20.0)
 
     assert ("a", term) == (group.leader(), group.nodes["a"].statistics().term)
 
@@ -202,7 +202,7 @@ def test_learners_get_the_log_but_do_not_vote(make_group):
     group.settle()
     group.propose("a", b"x")
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     assert group.applied["d"] == [b"x"]
 
     commit = group.nodes["a"].statistics().commit
@@ -218,45 +218,45 @@ def test_learners_elect_no_leader(make_group):
     join(group, "d", "e")
     change(group, "a", "abc", learners="de")
     group.settle()
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     group.log.clear()
     assert all(members_of(group, name).learners == ("d", "e") for name in "cde")
 
-    group.pass_time(10.0, lambda sender, to, _: {sender, to} <= set("cde"))
+    group.advance_time(10.0, lambda sender, to, _: {sender, to} <= set("cde"))
 
     announced = [effect for name in "cde" for effect in group.effects(name, Announce)]
     assert Role.LEADER not in {effect.role for effect in announced}
 
 
-def test_leadership_moves_on_request(make_group):
+def test_leadership_is_transferred_on_request(make_group):
     """The target has the whole log before it receives TimeoutNow, and the request is answered."""
     group = make_group()
     group.elect("a")
     group.propose("a", b"x")
 
     group.step("a", TransferRequested(5, "c"))
-    assert not any(isinstance(message, TimeoutNow) for _, _, message in group.mail)
+    assert not any(isinstance(message, TimeoutNow) for _, _, message in group.in_flight)
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     assert group.leader() == "c"
     assert 5 in [effect.tag for effect in group.effects("a", Answer)]
 
 
-def test_nothing_is_accepted_while_leadership_moves_and_the_flag_is_always_cleared(make_group):
+def test_proposals_are_refused_only_until_a_transfer_ends(make_group):
     """If the target never answers, the leader resumes after an election timeout."""
     group = make_group()
     group.elect("a")
     group.step("a", TransferRequested(5, "c"))
     assert [Refuse(6, Refusal.TRANSFERRING, None)] == group.step("a", Proposed(6, (b"x",)))
 
-    group.pass_time(0.7, lambda _s, _t, message: not isinstance(message, TimeoutNow))
+    group.advance_time(0.7, lambda _s, _t, message: not isinstance(message, TimeoutNow))
 
     assert group.leader() == "a"
     assert any(isinstance(e, Admit) for e in group.step("a", Proposed(7, (b"x",))))
 
 
-def test_leadership_goes_to_voters_only(make_group):
+def test_leadership_is_transferred_only_to_voters(make_group):
     """A non-member cannot lead; the leader itself already does."""
     group = make_group()
     group.elect("a")
@@ -267,7 +267,7 @@ def test_leadership_goes_to_voters_only(make_group):
     )
 
 
-def test_configurations_read_back_and_refuse_garbage():
+def test_configurations_round_trip_and_reject_garbage():
     """Their payload is canonical JSON."""
     members = Members(voters=("b", "a"), learners=("c",), addresses=(("a", "host:1"),))
     assert members == Members.from_bytes(members.to_bytes())
@@ -303,7 +303,7 @@ def test_a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected(make_g
     group.slow_disks.clear()
     vote = (state.term, "a")
     group.add("a", members, Recovered(*vote, SnapshotMark(members=members), kept))
-    group.pass_time(10.0)
+    group.advance_time(10.0)
 
     assert group.leader() == "a"
     assert Members(voters=("a",), learners=("b",)) == members_of(group, "a")
@@ -321,12 +321,12 @@ def test_a_joining_learner_becomes_a_voter_when_it_has_caught_up(make_group):
     group.settle(lambda sender, to, _: "d" not in (sender, to))
     assert members == members_of(group, "a")
 
-    group.pass_time(1.0)
+    group.advance_time(1.0)
 
     assert Members(voters=tuple("abcd")) == members_of(group, "a") == members_of(group, "d")
 
 
-def test_a_learner_that_is_too_slow_stays_one(make_group):
+def test_a_slow_learner_is_not_promoted(make_group):
     """Its rounds take longer than an election timeout: as a voter it would hold up the cluster."""
     group = make_group()
     group.elect("a")
@@ -338,7 +338,7 @@ def test_a_learner_that_is_too_slow_stays_one(make_group):
     group.slow_disks.add("d")
     for k in range(20):
         group.propose("a", b"%d" % k)
-        group.pass_time(0.9)
+        group.advance_time(0.9)
         group.sync("d")
         group.propose("a", b"always one more")
         group.settle()
@@ -354,7 +354,7 @@ def test_a_learner_that_is_not_joining_is_never_promoted(make_group):
     join(group, "d")
     change(group, "a", "abc", learners="d")
 
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     assert members_of(group, "a") == Members(voters=tuple("abc"), learners=("d",))
 
@@ -365,7 +365,7 @@ def test_a_leader_may_make_itself_a_joining_learner(make_group):
     group.elect("a")
     members = Members(voters=("b", "c"), learners=("a",), joining=("a",))
     group.step("a", MembersProposed(1, members))
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     leader = group.leader()
 
@@ -380,13 +380,13 @@ def test_a_joining_learner_that_fell_silent_is_not_promoted(make_group):
     join(group, "d")
     members = Members(voters=("a", "b", "c"), learners=("d",), joining=("d",))
     group.step("a", MembersProposed(1, members))
-    group.pass_time(0.4, lambda sender, to, _: {sender, to} == {"a", "d"})
-    group.pass_time(2.0, lambda *_: False)
+    group.advance_time(0.4, lambda sender, to, _: {sender, to} == {"a", "d"})
+    group.advance_time(2.0, lambda *_: False)
 
-    group.pass_time(2.0, lambda sender, to, _: "d" not in (sender, to))
+    group.advance_time(2.0, lambda sender, to, _: "d" not in (sender, to))
 
     assert members == members_of(group, "a")
-    group.pass_time(2.0)
+    group.advance_time(2.0)
     assert Members(voters=tuple("abcd")) == members_of(group, "a")
 
 

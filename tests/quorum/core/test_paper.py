@@ -62,22 +62,22 @@ class Server:
         self.now = 0.0
         self.effects = self.raft.step([], now=0.0)
 
-    def hear(self, *events):
+    def handle(self, *events):
         """Step without completing any write."""
         self.effects = self.raft.step(events, now=self.now)
         return self.effects
 
     def receive(self, sender, message):
-        return self.hear(Received(sender, message))
+        return self.handle(Received(sender, message))
 
     def sync(self):
         """Complete the writes ordered in the last step."""
         tickets = [effect.ticket for effect in self.effects if isinstance(effect, Persist)]
-        return self.hear(Persisted(tickets[-1])) if tickets else []
+        return self.handle(Persisted(tickets[-1])) if tickets else []
 
     def time_out(self):
         self.now = self.raft.deadline
-        return self.hear()
+        return self.handle()
 
     def lead(self):
         """Campaign and win, with b's vote; return what the first step as leader orders."""
@@ -220,8 +220,8 @@ def test_a_follower_that_hears_nothing_becomes_a_candidate():
     assert Announce(Role.CANDIDATE, 1, None, "no leader was heard") in effects
 
 
-def test_the_leader_and_a_granted_vote_put_the_election_off():
-    """The other half of the same sentence: both restart the timer."""
+def test_a_heartbeat_or_a_granted_vote_resets_the_election_timer():
+    """Figure 2, Followers."""
     server = Server(term=1)
     first = server.raft.deadline
     server.now = first - 0.01
@@ -279,7 +279,7 @@ def test_a_majority_of_votes_makes_a_leader():
     assert Announce(Role.LEADER, 1, "a", "elected") in effects
 
 
-def test_a_vote_counts_once_however_often_it_comes():
+def test_a_duplicate_vote_counts_once():
     """§5.2: "votes from a majority of the servers in the full cluster", not that many messages."""
     server = Server(members=Members(voters=tuple("abcde")))
     server.time_out()
@@ -337,7 +337,7 @@ def test_a_leader_of_an_older_term_is_refused():
 
 
 @pytest.mark.parametrize(("previous", "hint"), [((3, 2), (2, 2)), ((2, 1), (1, 1))])
-def test_entries_after_a_gap_or_another_past_are_refused(previous, hint):
+def test_entries_after_a_gap_or_a_term_mismatch_are_rejected(previous, hint):
     """Figure 2.
 
     "Reply false if log doesn't contain an entry at prevLogIndex whose term matches prevLogTerm
@@ -351,7 +351,7 @@ def test_entries_after_a_gap_or_another_past_are_refused(previous, hint):
     assert [("b", AppendReply(3, 1, None, *hint))] == sent(effects, AppendReply)
 
 
-def test_a_conflicting_entry_and_all_that_follow_it_go():
+def test_a_conflicting_entry_and_all_that_follow_it_are_deleted():
     """Figure 2.
 
     "If an existing entry conflicts with a new one (same index but different terms), delete the
@@ -377,7 +377,7 @@ def test_only_new_entries_are_appended():
     assert [Persist(1, 1, None, log(1, first=4))] == [e for e in more if isinstance(e, Persist)]
 
 
-def test_the_commit_index_goes_no_further_than_what_was_compared():
+def test_the_commit_index_is_capped_at_the_last_new_entry():
     """Figure 2.
 
     "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new
@@ -403,7 +403,7 @@ def test_entries_are_acknowledged_when_they_are_durable():
 # Leaders
 
 
-def test_a_new_leader_says_so_at_once_with_an_entry_of_its_own():
+def test_a_new_leader_immediately_broadcasts_a_noop():
     """Figure 2.
 
     "Upon election: send initial empty AppendEntries RPCs (heartbeat) to each server"; §8:
@@ -441,7 +441,7 @@ def test_a_command_is_appended_and_answered_when_applied():
     server.lead()
     server.sync()
 
-    effects = server.hear(Proposed(1, (b"x",)))
+    effects = server.handle(Proposed(1, (b"x",)))
 
     assert Admit(1, 2, 1) in effects
     assert [e for e in effects if isinstance(e, Apply)] == []
@@ -461,14 +461,14 @@ def test_a_follower_that_lacks_entries_is_sent_them():
     server.lead()
     server.receive("c", AppendReply(1, server.raft._state.round, 1))
 
-    effects = server.hear(Proposed(1, (b"x",)))
+    effects = server.handle(Proposed(1, (b"x",)))
 
     (message,) = [message for to, message in sent(effects, AppendEntries) if to == "c"]
     assert [b"x"] == list(message.entries.payloads)
     assert message.entries.first == 2
 
 
-def test_a_refusal_takes_the_leader_back():
+def test_a_rejection_decrements_next_index():
     """Figure 2.
 
     "If AppendEntries fails because of log inconsistency: decrement nextIndex and retry
@@ -533,11 +533,11 @@ def test_a_new_leader_answers_reads_after_it_has_committed_in_its_term():
     server = Server()
     server.lead()
     server.sync()
-    early = server.hear(ReadRequested(7))
+    early = server.handle(ReadRequested(7))
     assert [e for e in early if isinstance(e, Answer)] == []
 
     server.receive("b", AppendReply(1, server.raft._state.round, 1))
-    server.hear(EntriesApplied(1))
+    server.handle(EntriesApplied(1))
     effects = server.receive("b", AppendReply(1, server.raft._state.round, 1))
 
     assert [Answer(7, 1)] == [e for e in effects if isinstance(e, Answer)]
@@ -552,10 +552,10 @@ def test_a_follower_redirects_the_client_to_the_leader():
     server = Server(term=1)
     server.receive("b", append(1, (0, 0), Entries(1)))
 
-    assert [Refuse(1, Refusal.NOT_LEADER, "b")] == server.hear(Proposed(1, (b"x",)))
+    assert [Refuse(1, Refusal.NOT_LEADER, "b")] == server.handle(Proposed(1, (b"x",)))
 
 
-def test_a_candidate_asks_before_it_increments_its_term():
+def test_a_pre_vote_precedes_the_term_increment():
     """Thesis 9.6.
 
     "a candidate only increments its term if it first learns from a majority of the cluster

@@ -30,16 +30,16 @@ def alone(entries: Entries | None = None) -> Raft:
 
 def lead(server: Raft) -> list[Effect]:
     """Let it elect itself, its disk and its machine answering at once."""
-    story: list[Effect] = []
+    history: list[Effect] = []
     events: list[Event] = []
     now = server.deadline
     for _ in range(9):
         effects = server.step(events, now=now)
-        story += effects
+        history += effects
         events = [Persisted(e.ticket) for e in effects if isinstance(e, Persist)]
         events += [EntriesApplied(e.entries.last) for e in effects if isinstance(e, Apply)]
     assert server.statistics().role is Role.LEADER
-    return story
+    return history
 
 
 def test_events_are_handled_before_timers():
@@ -54,8 +54,8 @@ def test_events_are_handled_before_timers():
     assert "b" == server.statistics().leader
 
 
-def test_nothing_happens_before_the_deadline_and_something_at_it():
-    """The deadline is the whole contract about time."""
+def test_timers_fire_at_the_deadline_and_not_before():
+    """A driver needs no timer other than `Raft.deadline`."""
     server = alone()
     server.step([], now=0.0)
 
@@ -63,7 +63,7 @@ def test_nothing_happens_before_the_deadline_and_something_at_it():
     assert [] != server.step([], now=server.deadline)
 
 
-def test_a_step_writes_once_whatever_came_in():
+def test_a_step_batches_all_events_into_one_write():
     """Many proposals share one `Persist`, and so one write and one sync."""
     server = alone()
     lead(server)
@@ -74,7 +74,7 @@ def test_a_step_writes_once_whatever_came_in():
     assert (2, 101) == (write.entries.first, write.entries.last)
 
 
-def test_the_machine_is_never_flooded(run):
+def test_unapplied_entries_in_flight_are_limited(run):
     """The number of entries that wait to be applied stays within a limit."""
     server = alone(run(1, 0, *[b""] * (APPLY_AHEAD_MAX + 500)))
     (first,) = [e for e in lead_without_applying(server) if isinstance(e, Apply)]
@@ -92,13 +92,13 @@ def test_the_machine_is_never_flooded(run):
 
 def lead_without_applying(server: Raft) -> list[Effect]:
     """Do the same as `lead`, but with a slow state machine."""
-    story: list[Effect] = []
+    history: list[Effect] = []
     events: list[Event] = []
     for _ in range(5):
         effects = server.step(events, now=9.0)
-        story += effects
+        history += effects
         events = [Persisted(e.ticket) for e in effects if isinstance(e, Persist)]
-    return story
+    return history
 
 
 def test_role_changes_are_announced_once():
@@ -138,7 +138,7 @@ def test_unknown_senders_change_nothing():
     assert before == server.statistics()
 
 
-def test_a_follower_that_asked_the_leader_to_read_wakes_up_in_time():
+def test_the_deadline_includes_pending_read_index_requests():
     """The ReadIndex request's timeout is part of the server's deadline."""
     three = Recovered(mark=SnapshotMark(members=Members(voters=("a", "b", "c"))))
     server = Raft("a", three, Config(), now=0.0, random=random.Random(1))
@@ -149,8 +149,8 @@ def test_a_follower_that_asked_the_leader_to_read_wakes_up_in_time():
     assert server.deadline <= 0.1 + Config().election_timeout < inf
 
 
-def test_cluster_time_goes_on_over_a_restart(run):
-    """A new leader's stamps start at its log's last one, and follow its own clock's pace."""
+def test_cluster_time_continues_across_a_restart(run):
+    """A new leader continues from the last timestamp in its log, at the rate of its own clock."""
     entries = Entries(1, (1,), (5_000,), bytes(1), (b"x",))
     server = alone(entries)
     lead(server)

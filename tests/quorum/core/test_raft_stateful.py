@@ -49,15 +49,15 @@ class Cluster(RuleBasedStateMachine):
         self.config = CONFIG
         self.disks = {name: SimulatedDisk.bootstrap(ABC) for name in NAMES}
         self.observer = Invariants(self.disks)
-        self.mail = []
+        self.in_flight = []
         self.cores = {}
         for name in NAMES:
             self.start(name)
 
     def start(self, name):
-        chance = random.Random(f"{name}{self.tag}")
+        rng = random.Random(f"{name}{self.tag}")
         recovered = self.disks[name].load()
-        self.cores[name] = Raft(name, recovered, self.config, now=self.now, random=chance)
+        self.cores[name] = Raft(name, recovered, self.config, now=self.now, random=rng)
         self.observer.started(name)
         self.step(name)
 
@@ -71,7 +71,7 @@ class Cluster(RuleBasedStateMachine):
         for effect in effects:
             match effect:
                 case Send(to, message):
-                    self.mail.append((name, to, message))
+                    self.in_flight.append((name, to, message))
                 case Persist() | Trim():
                     self.disks[name].queue.append(effect)
                 case Snapshot(mark):
@@ -90,11 +90,11 @@ class Cluster(RuleBasedStateMachine):
     @rule(place=st.integers(0, 10**6), keep=st.booleans())
     def deliver(self, place, keep):
         """Any message on its way may arrive next, and may arrive again later."""
-        if self.mail:
-            place %= len(self.mail)
-            sender, to, message = self.mail[place]
+        if self.in_flight:
+            place %= len(self.in_flight)
+            sender, to, message = self.in_flight[place]
             if not keep:
-                del self.mail[place]
+                del self.in_flight[place]
             self.step(to, Received(sender, message))
 
     @initialize(name=names)
@@ -116,9 +116,9 @@ class Cluster(RuleBasedStateMachine):
         for name in NAMES:
             self.sync(name)
         for _ in range(limit):
-            if not self.mail:
+            if not self.in_flight:
                 break
-            sender, to, message = self.mail.pop(0)
+            sender, to, message = self.in_flight.pop(0)
             self.step(to, Received(sender, message))
             for name in NAMES:
                 self.sync(name)
@@ -126,8 +126,8 @@ class Cluster(RuleBasedStateMachine):
     @rule(place=st.integers(0, 10**6))
     def drop(self, place):
         """Any message may be lost."""
-        if self.mail:
-            del self.mail[place % len(self.mail)]
+        if self.in_flight:
+            del self.in_flight[place % len(self.in_flight)]
 
     @rule(name=names)
     def sync(self, name):

@@ -76,11 +76,11 @@ def test_the_leader_and_one_follower_are_no_majority_of_four_or_five(make_group)
         group.settle(among("ab"))
         assert answered(group, "b") == []
 
-        group.pass_time(group.config.heartbeat)
+        group.advance_time(group.config.heartbeat)
         assert answered(group, "b") == [100]
 
 
-def test_the_request_of_a_learner_proves_nothing(make_group):
+def test_a_learners_read_index_confirms_no_leadership(make_group):
     """The two other voters can elect a new leader without the learner."""
     group = led_by_a(make_group, Members(voters="abc", learners="d"))
 
@@ -109,7 +109,7 @@ def test_a_leader_that_is_being_removed_does_not_count_itself(make_group):
     assert not is_answered_at_once(group, "b")
 
 
-def test_the_request_of_a_voter_with_another_disk_proves_nothing(make_group):
+def test_a_read_index_from_another_server_id_confirms_nothing(make_group):
     """The lost disk may have voted for a new leader."""
     group, members = make_group(""), Members(voters="abc")
     for name in "abc":
@@ -145,8 +145,8 @@ def test_a_replaced_leader_gives_no_read_index_to_a_voter_of_its_successor(make_
     group.settle(among("bc"))
 
     group.step("c", ReadRequested(100))
-    ((_, _, request),) = group.mail
-    group.mail = [("c", "a", request)]
+    ((_, _, request),) = group.in_flight
+    group.in_flight = [("c", "a", request)]
     group.settle(among("ac"))
 
     assert answered(group, "c") == []
@@ -169,7 +169,7 @@ def test_a_repeated_request_confirms_no_later_read(make_group):
     group = make_group()
     group.elect("a")
     group.step("b", ReadRequested(100))
-    copy = list(group.mail)
+    copy = list(group.in_flight)
     group.settle()
     group.step("c", Received("a", TimeoutNow(group.nodes["a"].statistics().term)))
     group.settle(among("bc"))
@@ -178,7 +178,7 @@ def test_a_repeated_request_confirms_no_later_read(make_group):
 
     group.step("a", ReadRequested(101))
     group.step("b", ReadRequested(102))
-    group.mail = copy
+    group.in_flight = copy
     group.settle(among("ab"))
 
     assert (answered(group, "a"), answered(group, "b")) == ([], [100])
@@ -190,18 +190,18 @@ def test_a_later_read_does_not_join_a_request_that_was_sent(make_group):
     group.elect("a")
     group.step("b", ReadRequested(100))
     group.deliver()
-    reply, group.mail = group.mail, []
+    reply, group.in_flight = group.in_flight, []
     group.propose("a", b"x")
     group.settle(among("ac"))
 
     group.step("b", ReadRequested(101))
-    group.mail = reply
+    group.in_flight = reply
     group.deliver()
 
     assert answered(group, "b") == [100]
 
 
-def test_requests_do_not_keep_a_leader_in_office(make_group):
+def test_read_index_requests_do_not_count_for_check_quorum(make_group):
     """A request may be arbitrarily old, so it is no sign of life."""
     group = make_group()
     group.elect("a")

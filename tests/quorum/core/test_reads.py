@@ -56,10 +56,10 @@ def test_an_answer_to_an_earlier_round_confirms_nothing(make_group):
     group.elect("a")
     group.propose("a", b"x")
     group.deliver()
-    late, group.mail = group.mail, []
+    late, group.in_flight = group.in_flight, []
 
     group.step("a", ReadRequested(1))
-    group.mail = late
+    group.in_flight = late
     group.deliver(lambda _s, to, _m: to == "a")
 
     assert answers(group, "a") == []
@@ -81,7 +81,7 @@ def test_a_leader_that_was_replaced_answers_no_read(make_group):
     group.elect("a")
     group.step("a", ReadRequested(1))
 
-    group.pass_time(2.0, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(2.0, lambda sender, to, _: "a" not in (sender, to))
 
     assert answers(group, "a") == []
     assert [Refuse(1, Refusal.NOT_LEADER, None)] == refusals(group, "a")
@@ -92,7 +92,7 @@ def test_a_new_leader_answers_only_after_its_first_commit(make_group):
     group = make_group()
     group.slow_disks |= set("abc")
     while group.leader() is None:
-        group.pass_time(0.1)
+        group.advance_time(0.1)
         for name in "abc":
             group.sync(name)
         group.settle()
@@ -110,9 +110,9 @@ def test_a_new_leader_answers_only_after_its_first_commit(make_group):
 
 
 def test_a_read_waits_until_the_machine_has_caught_up(make_group):
-    """Confirmed is not applied: the order is confirm, wait, read."""
+    """After leadership is confirmed, the read index must still be applied."""
     group = make_group("a")
-    group.pass_time(2.0)
+    group.advance_time(2.0)
     leader = group.nodes["a"]
     effects = leader.step([Proposed(1, (b"x",))], now=group.now)
     ticket = effects[-1].ticket
@@ -134,7 +134,7 @@ def test_a_follower_asks_the_leader_once_for_all_its_readers(make_group):
     group.settle()
 
     group.step("a", ReadRequested(101), ReadRequested(102))
-    assert sum(isinstance(message, ReadIndex) for _, _, message in group.mail) == 1
+    assert sum(isinstance(message, ReadIndex) for _, _, message in group.in_flight) == 1
     group.settle()
 
     assert [answer.tag for answer in answers(group, "a") if answer.tag > 100] == [101, 102]
@@ -170,7 +170,7 @@ def test_a_lost_read_index_request_times_out(make_group):
     group.elect("b")
     group.step("a", ReadRequested(1))
 
-    group.pass_time(1.0, lambda _s, _t, message: isinstance(message, AppendEntries))
+    group.advance_time(1.0, lambda _s, _t, message: isinstance(message, AppendEntries))
 
     assert 1 in [refusal.tag for refusal in refusals(group, "a")]
 
@@ -201,7 +201,7 @@ def test_a_stale_read_shares_an_earlier_confirmation(make_group):
     group.elect("b")
     group.step("a", ReadRequested(101))
     group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
 
     at_once = group.step("a", ReadRequested(102, max_age=5.0))
     group.settle(lambda sender, to, _: "b" not in (sender, to))
@@ -256,14 +256,14 @@ def test_a_read_whose_entries_will_not_come_is_refused_when_the_leader_is_lost(m
     group.settle(lambda _s, to, message: to != "c" or isinstance(message, ReadIndexReply))
     assert [] == answers(group, "c") + refusals(group, "c")
 
-    group.pass_time(2.0, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(2.0, lambda sender, to, _: "c" not in (sender, to))
 
     assert [Refuse(7, Refusal.NOT_LEADER, None)] == refusals(group, "c")
     group.step("c", ReadRequested(8, max_age=1000.0))
     assert [Refuse(8, Refusal.NOT_LEADER, None)] == refusals(group, "c")[1:]
 
 
-def test_a_stream_of_reads_does_not_keep_an_isolated_leader_in_office(make_group):
+def test_an_isolated_leader_steps_down_despite_constant_reads(make_group):
     """Rounds for reads once postponed the heartbeat, and with it CheckQuorum, without end."""
     group = make_group()
     group.elect("a")
@@ -292,15 +292,15 @@ def elect_without_the_reply_of_c(group):
     """Let "b" take over and commit its no-op, while "c" is still probed. Return its replies."""
     late = []
 
-    def hold_back(*post):
-        if post[:2] == ("c", "b") and isinstance(post[2], AppendReply):
-            late.append(post)
-        return post not in late
+    def hold_back(*envelope):
+        if envelope[:2] == ("c", "b") and isinstance(envelope[2], AppendReply):
+            late.append(envelope)
+        return envelope not in late
 
     group.elect("a")
     group.step("a", TransferRequested(100, "b"))
     group.settle(hold_back)
-    group.pass_time(2 * group.config.commit_delay, hold_back)
+    group.advance_time(2 * group.config.commit_delay, hold_back)
     assert group.nodes["b"]._state.peers["c"].match < group.nodes["b"].statistics().commit
     return late
 
@@ -311,7 +311,7 @@ def test_a_read_just_after_an_election_waits_for_no_heartbeat(make_group):
         group = make_group(names)
         late = elect_without_the_reply_of_c(group)
         group.step("c", ReadRequested(101))
-        group.mail += late
+        group.in_flight += late
         group.settle()
 
         assert [101] == [answer.tag for answer in group.effects("c", Answer)]
@@ -320,8 +320,8 @@ def test_a_read_just_after_an_election_waits_for_no_heartbeat(make_group):
 def test_a_follower_without_callers_also_learns_the_first_commit_soon(make_group):
     """Its watches wait for `commit_delay`, as always, and not for a heartbeat."""
     group = make_group()
-    group.mail = elect_without_the_reply_of_c(group)
+    group.in_flight = elect_without_the_reply_of_c(group)
     group.settle()
-    group.pass_time(2 * group.config.commit_delay)
+    group.advance_time(2 * group.config.commit_delay)
 
     assert group.nodes["c"].statistics().commit == group.nodes["b"].statistics().commit

@@ -24,7 +24,7 @@ def follower(entries: Entries | None = None, term: int = 1) -> Raft:
     return Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
 
 
-def hear(server: Raft, message: AppendEntries, *, durable: bool = True):
+def handle(server: Raft, message: AppendEntries, *, durable: bool = True):
     """Deliver, and complete the write if there is one; return all effects."""
     effects = server.step([Received("b", message)], now=0.1)
     if durable:
@@ -37,14 +37,14 @@ def replies(effects):
     return [e.message for e in effects if isinstance(e, Send) and type(e.message) is AppendReply]
 
 
-def test_a_follower_answers_for_entries_when_they_are_durable(run):
+def test_a_follower_acknowledges_entries_once_durable(run):
     """The answer is held until the write is done; a heartbeat is answered at once."""
     server = follower()
-    effects = hear(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x")), durable=False)
+    effects = handle(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x")), durable=False)
     assert replies(effects) == []
     (write,) = [e for e in effects if isinstance(e, Persist)]
 
-    heartbeat = hear(server, AppendEntries(1, 1, 1, 0, 2, Entries(2)))
+    heartbeat = handle(server, AppendEntries(1, 1, 1, 0, 2, Entries(2)))
     assert [AppendReply(1, 2, 0)] == replies(heartbeat)
 
     effects = server.step([Persisted(write.ticket)], now=0.1)
@@ -55,7 +55,7 @@ def test_a_gap_is_refused_with_a_hint(run):
     """The leader learns where the logs may still agree."""
     server = follower(run(1, 1, b"x", b"y"))
 
-    effects = hear(server, AppendEntries(1, 7, 1, 0, 1, run(8, 1, b"z")))
+    effects = handle(server, AppendEntries(1, 7, 1, 0, 1, run(8, 1, b"z")))
 
     assert [AppendReply(1, 1, None, 2, 1)] == replies(effects)
 
@@ -63,9 +63,9 @@ def test_a_gap_is_refused_with_a_hint(run):
 def test_a_late_message_does_not_truncate_what_came_after_it(run):
     """Entries 1..3 arrived; the repeated message with entry 1 only changes nothing."""
     server = follower()
-    hear(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x", b"y", b"z")))
+    handle(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x", b"y", b"z")))
 
-    effects = hear(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x")))
+    effects = handle(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x")))
 
     assert server.statistics().last_index == 3
     assert [e for e in effects if isinstance(e, Persist)] == []
@@ -75,7 +75,7 @@ def test_conflicting_entries_are_replaced_in_one_write(run):
     """Truncation and the new entries are the same `Persist`, so no crash falls between them."""
     server = follower(run(1, 1, b"x", b"old", b"older"))
 
-    effects = hear(server, AppendEntries(2, 1, 1, 0, 1, run(2, 2, b"new")))
+    effects = handle(server, AppendEntries(2, 1, 1, 0, 1, run(2, 2, b"new")))
 
     (write,) = [e for e in effects if isinstance(e, Persist)]
     assert (2, run(2, 2, b"new")) == (write.term, write.entries)
@@ -85,8 +85,8 @@ def test_conflicting_entries_are_replaced_in_one_write(run):
 def test_replaced_entries_do_not_return_after_a_restart(run):
     """One new entry replaces two old ones, so the write must also shorten the log on the disk."""
     server, disk = follower(), SimulatedDisk.bootstrap(ABC)
-    effects = hear(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x", b"old", b"older")))
-    effects += hear(server, AppendEntries(2, 1, 1, 0, 1, run(2, 2, b"new")))
+    effects = handle(server, AppendEntries(1, 0, 0, 0, 1, run(1, 1, b"x", b"old", b"older")))
+    effects += handle(server, AppendEntries(2, 1, 1, 0, 1, run(2, 2, b"new")))
     disk.queue += [e for e in effects if isinstance(e, Persist)]
     disk.begin()
     disk.finish()
@@ -98,17 +98,17 @@ def test_the_commit_index_stops_at_the_last_entry_that_was_verified(run):
     """A heartbeat with a higher commit index commits nothing on an unverified tail."""
     server = follower(run(1, 1, b"x", b"perhaps another's"), term=1)
 
-    hear(server, AppendEntries(2, 1, 1, 2, 1, Entries(2)))
+    handle(server, AppendEntries(2, 1, 1, 2, 1, Entries(2)))
 
     assert server.statistics().commit == 1
 
 
 def test_the_commit_index_never_falls(run):
-    """An old message knows less; it takes nothing back."""
+    """A delayed message with a lower commit index changes nothing."""
     server = follower(run(1, 1, b"x", b"y"))
-    hear(server, AppendEntries(1, 2, 1, 2, 2, Entries(3)))
+    handle(server, AppendEntries(1, 2, 1, 2, 2, Entries(3)))
 
-    hear(server, AppendEntries(1, 1, 1, 0, 1, Entries(2)))
+    handle(server, AppendEntries(1, 1, 1, 0, 1, Entries(2)))
 
     assert server.statistics().commit == 2
 
@@ -117,7 +117,7 @@ def test_nothing_is_applied_before_it_is_durable_here(run):
     """The entry is committed elsewhere, but the state machine waits for our slow disk."""
     server = follower()
 
-    early = hear(server, AppendEntries(1, 0, 0, 1, 1, run(1, 1, b"x")), durable=False)
+    early = handle(server, AppendEntries(1, 0, 0, 1, 1, run(1, 1, b"x")), durable=False)
     assert [e for e in early if isinstance(e, Apply)] == []
 
     late = server.step([Persisted(1)], now=0.1)
@@ -128,7 +128,7 @@ def test_a_stale_leader_learns_the_newer_term():
     """Its message is refused and changes nothing."""
     server = follower(term=5)
 
-    effects = hear(server, AppendEntries(3, 0, 0, 0, 9, Entries(1)))
+    effects = handle(server, AppendEntries(3, 0, 0, 0, 9, Entries(1)))
 
     assert [AppendReply(5, 0, None)] == replies(effects)
     assert server.statistics().leader is None
@@ -166,13 +166,13 @@ def test_a_leader_counts_its_own_log_only_as_far_as_it_is_durable(make_group):
 
 
 def test_two_followers_commit_without_the_leaders_disk(make_group):
-    """A majority is a majority (thesis 10.2.1); the leader applies when it has it itself."""
+    """Thesis 10.2.1. The leader applies the entry only after its own write."""
     group = make_group()
     group.elect("a")
     group.slow_disks.add("a")
     group.propose("a", b"x")
     group.settle()
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
     assert [b"x"] == group.applied["b"] == group.applied["c"]
     assert group.applied["a"] == []
@@ -185,12 +185,12 @@ def test_entries_of_older_terms_commit_only_with_one_of_our_own(make_group):
     old_term = group.nodes["a"].statistics().term
     group.propose("a", b"old")
     group.settle(lambda sender, to, _: {sender, to} <= {"a", "b"})
-    group.pass_time(3.0, lambda sender, to, _: {sender, to} <= {"c", "d", "e"})
+    group.advance_time(3.0, lambda sender, to, _: {sender, to} <= {"c", "d", "e"})
     assert group.leader() in ("c", "d", "e")
     assert b"old" not in group.applied[group.leader()]
 
     new_leader = group.leader()
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     assert not any(b"old" in group.applied[name] for name in group.nodes)
     assert new_leader == group.leader()
@@ -241,12 +241,12 @@ def test_lost_messages_are_noticed_by_the_next_heartbeat(make_group):
     group.deliver(lambda _s, to, _m: to != "c")
     group.settle()
 
-    group.pass_time(0.5)
+    group.advance_time(0.5)
 
     assert group.applied["c"] == [b"x"]
 
 
-def test_an_idle_leader_spreads_the_commit_soon(make_group):
+def test_an_idle_leader_sends_its_commit_index_promptly(make_group):
     """Followers need not wait for a heartbeat to apply."""
     group = make_group(config=Config(heartbeat=0.2, commit_delay=0.005))
     group.elect("a")
@@ -254,12 +254,12 @@ def test_an_idle_leader_spreads_the_commit_soon(make_group):
     group.settle()
     assert group.applied["b"] == []
 
-    group.pass_time(0.006)
+    group.advance_time(0.006)
 
     assert [b"x"] == group.applied["b"] == group.applied["c"]
 
 
-def test_an_answer_from_before_a_peer_was_added_counts_for_nothing(make_group):
+def test_a_reply_from_before_a_peer_was_added_is_ignored(make_group):
     """Round numbers distinguish replies from an earlier membership of the peer."""
     group = make_group()
     group.elect("a")
@@ -302,7 +302,7 @@ def divergent(terms: int, each: int) -> tuple[Entries, Entries]:
     return build(2), build(3)
 
 
-def test_a_divergence_of_many_terms_heals_in_as_many_round_trips():
+def test_a_log_conflict_takes_one_round_trip_per_term():
     """10,000 entries in 50 terms need at most 52 probes, not one per entry."""
     mine, theirs = divergent(terms=25, each=200)
     two = SnapshotMark(members=Members(voters=("a", "b")))
@@ -346,7 +346,7 @@ def test_a_divergence_of_many_terms_heals_in_as_many_round_trips():
 @given(st.integers(0, 1 << 32))
 def test_any_order_of_delivery_ends_in_equal_logs(seed):
     """Loss, repetition and reordering delay, they do not corrupt."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     members = ABC
     nodes = {
         n: Raft(
@@ -358,14 +358,14 @@ def test_any_order_of_delivery_ends_in_equal_logs(seed):
         )
         for n in "abc"
     }
-    now, mail, applied = 0.0, [], {n: [] for n in "abc"}
+    now, in_flight, applied = 0.0, [], {n: [] for n in "abc"}
 
     def step(name, *events):
         durable = []
         for effect in nodes[name].step(events, now=now):
             match effect:
                 case Send(to, message):
-                    mail.append((to, Received(name, message)))
+                    in_flight.append((to, Received(name, message)))
                 case Persist(ticket):
                     durable.append(Persisted(ticket))
                 case Apply(entries):
@@ -376,26 +376,26 @@ def test_any_order_of_delivery_ends_in_equal_logs(seed):
             step(name, *durable)
 
     for k in range(400):
-        choice = chance.random()
-        if mail and choice < 0.7:
-            to, event = mail[chance.randrange(len(mail))]
-            if chance.random() < 0.8:
-                mail.remove((to, event))
+        choice = rng.random()
+        if in_flight and choice < 0.7:
+            to, event = in_flight[rng.randrange(len(in_flight))]
+            if rng.random() < 0.8:
+                in_flight.remove((to, event))
             step(to, event)
         elif choice < 0.8:
-            step(chance.choice("abc"), Proposed(k, (b"%d" % k,)))
+            step(rng.choice("abc"), Proposed(k, (b"%d" % k,)))
         else:
             now += 0.05
             for name in "abc":
                 step(name)
     longest = max(applied.values(), key=len)
-    for story in applied.values():
-        assert story == longest[: len(story)]
+    for history in applied.values():
+        assert history == longest[: len(history)]
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_entries_read_back_one_by_one(kind):
-    """A run is its entries."""
+def test_iterating_a_batch_yields_its_entries(kind):
+    """`Entries` stores columns, but iterates as `Entry` objects."""
     entries = Entries(5, (2, 3), (10, 20), bytes((kind, 0)), (b"x", b"y"))
 
     assert [(5, 2, 10, kind, b"x"), (6, 3, 20, Kind.COMMAND, b"y")] == [
@@ -419,7 +419,7 @@ def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
     config = Config(tail_entries=0, tuning=Tuning(snapshot_entries=3, inflight_max=1))
     group = make_group(config=config)
     group.elect("a")
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     match = dict(group.nodes["a"].statistics().match)["c"]
     for command in b"123456":
         group.propose("a", bytes([command]))
@@ -435,31 +435,31 @@ def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
 
 
 @pytest.mark.parametrize("leader", ["a", "b"], ids=["same leader", "new leader"])
-def test_a_dead_server_draws_only_heartbeats(make_group, leader):
-    """A broker would queue everything else for it."""
+def test_a_dead_server_is_sent_only_heartbeats(make_group, leader):
+    """A transport with a message broker would queue all entries for it."""
     group = make_group()
     group.elect("a")
     del group.nodes["c"]
     group.elect(leader)
-    group.pass_time(2 * group.config.election_timeout)
+    group.advance_time(2 * group.config.election_timeout)
     group.log.clear()
 
     group.propose(leader, b"x")
-    group.pass_time(2.0)
+    group.advance_time(2.0)
 
     sent = [send.message for send in group.effects(leader, Send) if send.to == "c"]
     assert {0} == {len(each.entries) for each in sent if isinstance(each, AppendEntries)}
 
 
 @pytest.mark.parametrize("size", [0, 10, 400])
-def test_a_follower_catches_up_over_a_carrier_that_limits_messages(make_group, size):
+def test_a_follower_catches_up_despite_a_message_size_limit(make_group, size):
     """`message_bytes_max` covers the whole encoded message, also if the commands are tiny."""
     group = make_group(config=Config(message_bytes_max=1000))
     group.elect("a")
     for _ in range(200):
         group.propose("a", bytes(size))
-        group.pass_time(0.01, lambda sender, to, _: "c" not in (sender, to))
+        group.advance_time(0.01, lambda sender, to, _: "c" not in (sender, to))
 
-    group.pass_time(1.0, lambda _sender, _to, message: len(wire.encode(message)) <= 1000)
+    group.advance_time(1.0, lambda _sender, _to, message: len(wire.encode(message)) <= 1000)
 
     assert [bytes(size)] * 200 == group.applied["c"]

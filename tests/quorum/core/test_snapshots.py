@@ -33,7 +33,7 @@ def fill(group, leader, count):
         group.settle()
 
 
-def test_a_long_log_is_compacted_but_for_a_tail(make_group):
+def test_compaction_keeps_a_tail_of_the_log(make_group):
     """The snapshot is ordered after the entries that it covers, and then the log shrinks."""
     group = make_group(config=SMALL)
     group.elect("a")
@@ -57,7 +57,7 @@ def test_large_entries_are_compacted_by_their_bytes(make_group):
     assert group.nodes["a"].statistics().snapshot_index > 0
 
 
-def test_empty_entries_count_towards_the_bytes(make_group):
+def test_empty_entries_count_towards_the_snapshot_threshold(make_group):
     """The log is bounded even if no driver asks for a snapshot."""
     group = make_group(config=Config(snapshot_bytes=1000))
     group.elect("a")
@@ -90,19 +90,19 @@ def test_a_follower_that_is_too_far_behind_gets_a_snapshot_and_then_entries(make
     for k in range(30):
         group.propose("a", b"%d" % k)
         group.settle(lambda sender, to, _: "c" not in (sender, to))
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert sorted({order.to for _, order in group.snapshots}) == ["c"]
 
     group.send_snapshots()
     group.settle()
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
     ours, theirs = group.nodes["a"].statistics(), group.nodes["c"].statistics()
     assert (ours.commit, ours.last_index) == (theirs.commit, theirs.last_index)
     assert len(group.effects("c", Restore)) == 1
 
 
-def test_servers_take_their_snapshots_in_turns(make_group):
+def test_servers_stagger_their_snapshots(make_group):
     """A snapshot of a large state is work, so in each interval every server has its own index."""
     group = make_group(
         config=Config(tail_entries=0, tuning=Tuning(snapshot_entries=30, thrifty_after=1000))
@@ -176,12 +176,12 @@ def test_a_snapshot_that_was_lost_is_sent_again(make_group):
     for k in range(30):
         group.propose("a", b"%d" % k)
         group.settle(lambda sender, to, _: "c" not in (sender, to))
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     (_, order) = group.snapshots.pop()
     group.snapshots.clear()
 
     group.step("a", SnapshotSent("c", order.mark, ok=False))
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
     assert [order.to for _, order in group.snapshots] == ["c"]
 
@@ -198,19 +198,19 @@ def test_no_snapshot_is_sent_to_a_follower_that_is_silent(make_group):
     for k in range(30):
         group.propose("a", b"%d" % k)
         group.settle(without_c)
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     (_, order) = group.snapshots.pop()
-    group.pass_time(1.0, without_c)
+    group.advance_time(1.0, without_c)
     group.step("a", SnapshotSent("c", order.mark, ok=False))
-    group.pass_time(1.0, without_c)
+    group.advance_time(1.0, without_c)
     assert [] == group.snapshots
 
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert ["c"] == [order.to for _, order in group.snapshots]
 
 
 def test_a_snapshot_replaces_a_log_that_diverged(run):
-    """Conflicting entries go at once, and so does the configuration among them."""
+    """Conflicting entries are discarded at once, including their configurations."""
     odd = Entries(2, (1,), (0,), bytes((Kind.MEMBERS,)), (Members(voters=("x",)).to_bytes(),))
     recovered = Recovered(1, None, SnapshotMark(members=ABC), run(1, 1, b"x"))
     server = Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
@@ -232,7 +232,7 @@ def test_a_snapshot_replaces_a_log_that_diverged(run):
     assert statistics.members == ABC
 
 
-def test_a_longer_log_goes_too_when_a_snapshot_disagrees(run):
+def test_a_conflicting_snapshot_discards_even_a_longer_log(run):
     """What follows an entry that was never committed was never committed either."""
     recovered = Recovered(1, None, SnapshotMark(members=ABC), run(1, 1, *[b"x"] * 12))
     server = Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
@@ -255,7 +255,7 @@ def test_a_snapshot_that_matches_the_log_keeps_it(run):
     assert (server.statistics().commit, server.statistics().last_index) == (2, 3)
 
 
-def test_an_old_snapshot_and_a_leader_of_the_past_change_nothing(run):
+def test_a_stale_snapshot_or_leader_changes_nothing(run):
     """Neither the term nor the log nor the machine goes back."""
     mark = SnapshotMark(5, 3, 0, ABC)
     recovered = Recovered(4, None, mark, run(6, 3, b"x"), 3)
@@ -278,8 +278,8 @@ def test_an_old_snapshot_and_a_leader_of_the_past_change_nothing(run):
     ) == (4, 5, 6)
 
 
-def test_our_snapshot_is_dropped_when_the_leaders_overtook_it():
-    """It was taken before, and finished after."""
+def test_a_local_snapshot_is_dropped_if_a_newer_one_was_installed():
+    """The local snapshot began before the installation, and finished after it."""
     mark = SnapshotMark(9, 2, 0, ABC)
     recovered = Recovered(2, None, mark, Entries(10), 2)
     server = Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
@@ -289,7 +289,7 @@ def test_our_snapshot_is_dropped_when_the_leaders_overtook_it():
     assert [e for e in effects if isinstance(e, Trim)] == []
 
 
-def test_a_restart_goes_on_from_the_snapshot_and_the_log(run):
+def test_a_restart_recovers_from_the_snapshot_and_the_log(run):
     """The machine is restored first; only then are later entries applied."""
     mark = SnapshotMark(5, 3, 0, Members(voters=("a",)))
     recovered = Recovered(4, "a", mark, run(6, 3, b"x"), 3)
@@ -308,7 +308,7 @@ def test_a_lone_server_recovers_its_committed_entries_after_a_restart(make_group
     recovered = Recovered(2, "a", SnapshotMark(members=Members(voters=("a",))), run(1, 2, b"x"))
     group.add("a", Members(), recovered)
 
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     assert group.applied["a"] == [b"x"]
     assert Role.LEADER is group.nodes["a"].statistics().role
@@ -323,7 +323,7 @@ def test_a_snapshot_is_sent_to_a_newcomer_when_the_log_is_fully_compacted(make_g
     group.step("a", MembersProposed(99, Members(voters=tuple("abcd"))))
     group.settle()
     for _ in range(5):
-        group.pass_time(0.2)
+        group.advance_time(0.2)
         group.send_snapshots()
         group.settle()
 
@@ -331,24 +331,24 @@ def test_a_snapshot_is_sent_to_a_newcomer_when_the_log_is_fully_compacted(make_g
     assert len(group.effects("a", SendSnapshot)) >= 1
 
 
-def with_snapshot_on_its_way(make_group, config=SMALL):
+def with_snapshot_in_flight(make_group, config=SMALL):
     """Return a group whose leader "a" has begun to send a snapshot to "c"."""
     group = make_group(config=config)
     group.elect("a")
     away = group.nodes.pop("c")
     fill(group, "a", 25)
     group.nodes["c"] = away
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert len(group.snapshots) == 1
     return group
 
 
 def test_the_log_is_kept_for_a_follower_that_receives_a_snapshot(make_group):
     """One snapshot is enough under load. Afterwards the log shrinks again."""
-    group = with_snapshot_on_its_way(make_group)
+    group = with_snapshot_in_flight(make_group)
     fill(group, "a", 50)
     group.send_snapshots()
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert group.nodes["c"].statistics().applied == group.nodes["a"].statistics().applied
 
     fill(group, "a", 10)
@@ -358,7 +358,7 @@ def test_the_log_is_kept_for_a_follower_that_receives_a_snapshot(make_group):
 
 def test_the_log_that_is_kept_for_a_follower_has_a_limit(make_group):
     """Beyond it the leader warns, and names the setting."""
-    group = with_snapshot_on_its_way(make_group, tuned(SMALL, catch_up_bytes_max=1000))
+    group = with_snapshot_in_flight(make_group, tuned(SMALL, catch_up_bytes_max=1000))
     fill(group, "a", 50)
 
     statistics = group.nodes["a"].statistics()
@@ -368,17 +368,17 @@ def test_the_log_that_is_kept_for_a_follower_has_a_limit(make_group):
 
 def test_a_follower_gets_one_snapshot_at_a_time(make_group):
     """This holds even if its leader is elected again meanwhile."""
-    group = with_snapshot_on_its_way(make_group)
+    group = with_snapshot_in_flight(make_group)
     group.elect("b")
     group.elect("a")
-    group.pass_time(1.0)
+    group.advance_time(1.0)
 
     assert len(group.effects("a", SendSnapshot)) == 1
 
 
 def test_a_rejection_from_before_the_snapshot_does_not_cause_another(make_group):
     """Heartbeats and the snapshot use different connections, so they overtake each other."""
-    group = with_snapshot_on_its_way(make_group)
+    group = with_snapshot_in_flight(make_group)
     group.now = group.nodes["a"].deadline
     group.step("a")
     group.deliver()
@@ -419,12 +419,12 @@ def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_grou
         group.settle(lambda sender, to, _: "c" not in (sender, to))
     group.step("a", SnapshotRequested())
     leader.peers["c"].probe(0)
-    group.pass_time(0.2, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(0.2, lambda sender, to, _: "c" not in (sender, to))
     assert [order.to for _, order in group.snapshots] == ["c"]
 
-    group.mail += late
+    group.in_flight += late
     group.settle()
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
     assert group.applied["c"] == group.applied["a"]
 
@@ -451,7 +451,7 @@ def test_expensive_entries_are_not_kept_for_a_silent_follower(make_group):
     group = make_group(config=tuned(Config(), thrifty_after=1))
     group.elect("a")
     del group.nodes["c"]
-    group.pass_time(1)
+    group.advance_time(1)
     fill(group, "a", 20)
 
     assert 0 == compact_without_cheap_entries(group)

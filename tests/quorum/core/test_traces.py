@@ -68,7 +68,7 @@ ROUNDS_MAX = 100
 
 
 @pytest.mark.parametrize("path", TRACES, ids=lambda path: path.stem)
-def test_the_conversation_is_as_recorded(path, make_group, rewrite):
+def test_a_trace_matches_its_golden_file(path, make_group, rewrite):
     """The output matches the file exactly; `--rewrite` records it again."""
     recorded = path.read_text()
 
@@ -79,8 +79,8 @@ def test_the_conversation_is_as_recorded(path, make_group, rewrite):
     assert path.read_text() == played
 
 
-def test_the_folder_has_its_conversations():
-    """None got lost on the way to this test."""
+def test_the_golden_traces_are_found():
+    """Otherwise the parametrized test would pass without running."""
     assert len(TRACES) >= 16
 
 
@@ -98,23 +98,23 @@ class Script:
 
     def play(self, text: str) -> str:
         """Keep comments and commands; replace what follows a command by what happens."""
-        told: list[str] = []
+        output: list[str] = []
         for line in text.splitlines():
             if line.startswith("#"):
-                told += [""] * bool(told and not told[-1].startswith("#")) + [line]
+                output += [""] * bool(output and not output[-1].startswith("#")) + [line]
             elif line.startswith(">"):
-                told += ["", line]
+                output += ["", line]
                 verb, *words = line[1:].split()
                 getattr(self, f"on_{verb}")(*words)
-                self.tell()
-                told += [f"  {each}" for each in self.lines]
+                self.print_effects()
+                output += [f"  {each}" for each in self.lines]
                 self.lines.clear()
-        return "\n".join(told) + "\n"
+        return "\n".join(output) + "\n"
 
-    def tell(self) -> None:
+    def print_effects(self) -> None:
         """Print the new effects, and apply their writes to the disks."""
         for name, effect in self.group.log[self.seen :]:
-            self.lines.append(f"{name}{_in_words(effect)}")
+            self.lines.append(f"{name}{_format_effect(effect)}")
             disk = self.disks[name]
             match effect:
                 case Persist() | Trim():
@@ -167,10 +167,12 @@ class Script:
 
     def on_crash(self, name: NodeId) -> None:
         """Power fails; writes under way are lost."""
-        self.disks[name].crash(_Unlucky())
+        self.disks[name].crash(_WorstCaseRandom())
         self.group.writes[name].clear()
         del self.group.nodes[name]
-        self.group.mail = [post for post in self.group.mail if name not in post[:2]]
+        self.group.in_flight = [
+            envelope for envelope in self.group.in_flight if name not in envelope[:2]
+        ]
 
     def on_restart(self, name: NodeId) -> None:
         """Restart a server from its disk."""
@@ -199,16 +201,16 @@ class Script:
     def on_miss(self, name: NodeId) -> None:
         """Let the election timeout pass at this server only."""
         state = self.state_of(name)
-        state.heard, state.election_deadline = float("-inf"), self.group.now
+        state.last_leader_contact, state.election_deadline = float("-inf"), self.group.now
         self.group.step(name)
 
     def on_elect(self, name: NodeId) -> None:
         """The server campaigns until it leads, without printing the election."""
         while not self.state_of(name).is_leader:
-            if not self.group.mail:
+            if not self.group.in_flight:
                 self.on_campaign(name)
             self.on_deliver()
-        self.tell()
+        self.print_effects()
         self.lines.clear()
 
     def on_heartbeat(self, *names: NodeId) -> None:
@@ -228,40 +230,42 @@ class Script:
 
     def on_deliver(self, *what: str) -> None:
         """Deliver what is on its way now: all, or from `a-` or to `-b` or on a link `a-b`."""
-        mail, self.group.mail = self.group.mail, []
-        for post in mail:
-            if _selected(post, what):
-                self._deliver(*post)
+        in_flight, self.group.in_flight = self.group.in_flight, []
+        for envelope in in_flight:
+            if _selected(envelope, what):
+                self._deliver(*envelope)
             else:
-                self.group.mail.append(post)
+                self.group.in_flight.append(envelope)
 
     def _deliver(self, sender: NodeId, to: NodeId, message: Message) -> None:
-        self.tell()
+        self.print_effects()
         if {sender, to} & self.cut or to not in self.group.nodes:
-            self.lines.append(f"({sender} to {to} is lost: {_message(message)})")
+            self.lines.append(f"({sender} to {to} is lost: {_format_message(message)})")
         else:
-            self.lines.append(f"{to} hears {sender}: {_message(message)}")
+            self.lines.append(f"{to} hears {sender}: {_format_message(message)}")
             self.group.step(to, Received(sender, message))
 
     def on_repeat(self, *what: str) -> None:
         """Deliver, and keep a copy for later."""
-        copies = [post for post in self.group.mail if _selected(post, what)]
+        copies = [envelope for envelope in self.group.in_flight if _selected(envelope, what)]
         self.on_deliver(*what)
-        self.group.mail += copies
+        self.group.in_flight += copies
 
     def on_drop(self, *what: str) -> None:
         """Lose what is on its way."""
-        self.group.mail = [post for post in self.group.mail if not _selected(post, what)]
+        self.group.in_flight = [
+            envelope for envelope in self.group.in_flight if not _selected(envelope, what)
+        ]
 
-    def on_settle(self, manner: str = "") -> None:
+    def on_settle(self, mode: str = "") -> None:
         """Deliver all messages; with `quietly`, print nothing."""
         for _ in range(ROUNDS_MAX):
-            if not self.group.mail:
+            if not self.group.in_flight:
                 break
             self.on_deliver()
-        assert not self.group.mail, "the servers never come to rest"
-        self.tell()
-        if manner == "quietly":
+        assert not self.group.in_flight, "the servers never come to rest"
+        self.print_effects()
+        if mode == "quietly":
             self.lines.clear()
 
     def on_cut(self, *names: NodeId) -> None:
@@ -320,7 +324,7 @@ class Script:
 
     def on_state(self, *names: NodeId) -> None:
         """Print the state of servers."""
-        self.tell()
+        self.print_effects()
         for name in names or tuple(self.group.nodes):
             state = self.group.nodes[name].statistics()
             log = self.state_of(name).log
@@ -334,31 +338,33 @@ class Script:
 
     def on_follow(self, leader: NodeId) -> None:
         """Print a leader's progress for each follower."""
-        self.tell()
+        self.print_effects()
         for name, peer in self.state_of(leader).peers.items():
             self.lines.append(f"{name}: {peer.mode.value}, match {peer.match}, next {peer.next}")
 
     def on_configuration(self, *names: NodeId) -> None:
         """Print the current configuration of servers."""
-        self.tell()
+        self.print_effects()
         for name in names or tuple(self.group.nodes):
             state = self.group.nodes[name].statistics()
-            self.lines.append(f"{name}: {_members(state.members)} from {state.members_index}")
+            self.lines.append(
+                f"{name}: {_format_members(state.members)} from {state.members_index}"
+            )
 
 
-class _Unlucky(random.Random):
+class _WorstCaseRandom(random.Random):
     """Nothing that was under way survives."""
 
     def randint(self, a: int, b: int) -> int:
         return a
 
 
-def _selected(post: tuple[NodeId, NodeId, Message], what: tuple[str, ...]) -> bool:
-    sender, to, _ = post
+def _selected(envelope: tuple[NodeId, NodeId, Message], what: tuple[str, ...]) -> bool:
+    sender, to, _ = envelope
     return not what or bool({f"{sender}-{to}", f"{sender}-", f"-{to}"} & set(what))
 
 
-def _run(entries: Entries) -> str:
+def _format_entries(entries: Entries) -> str:
     """Format entries as index, term and contents."""
     words = []
     for entry in entries:
@@ -366,30 +372,30 @@ def _run(entries: Entries) -> str:
             case Kind.NOOP:
                 text = "no-op"
             case Kind.MEMBERS:
-                text = _members(Members.from_bytes(entry.payload))
+                text = _format_members(Members.from_bytes(entry.payload))
             case Kind.COMMAND:
                 text = entry.payload.decode()
         words.append(f"{entry.index}:{text} (term {entry.term})")
     return ", ".join(words)
 
 
-def _members(members: Members) -> str:
+def _format_members(members: Members) -> str:
     text = "".join(members.voters) or "nobody"
     if members.joint:
         text = f"{''.join(members.outgoing)}->{text}"
     return text + f" and learners {''.join(members.learners)}" * bool(members.learners)
 
 
-def _in_words(effect: Effect) -> str:
+def _format_effect(effect: Effect) -> str:
     match effect:
         case Send(to, message):
-            return f" to {to}: {_message(message)}"
+            return f" to {to}: {_format_message(message)}"
         case Persist(ticket, term, vote, entries, reset):
             text = f" writes ({ticket}): term {term}, vote {vote or '-'}"
             text += f", log starts after {reset.index}" if reset else ""
-            return text + (f", {_run(entries)}" if entries else "")
+            return text + (f", {_format_entries(entries)}" if entries else "")
         case Apply(entries):
-            return f" applies {_run(entries)}"
+            return f" applies {_format_entries(entries)}"
         case Admit(tag, first, term):
             return f" admits request {tag} at {first} in term {term}"
         case Answer(tag, index):
@@ -411,7 +417,7 @@ def _in_words(effect: Effect) -> str:
             return f" drops its log before {first} in favour of the snapshot up to {mark.index}"
 
 
-def _message(message: Message) -> str:
+def _format_message(message: Message) -> str:
     term = f"term {message.term}"
     match message:
         case RequestVote(_, index, last, pre_vote, disrupt):
@@ -421,7 +427,7 @@ def _message(message: Message) -> str:
         case VoteReply(granted=granted, pre_vote=pre_vote):
             return f"{'PreVote' if pre_vote else 'Vote'} {'yes' if granted else 'no'}, {term}"
         case AppendEntries(_, index, previous, commit, _, entries):
-            what = _run(entries) if entries else "nothing"
+            what = _format_entries(entries) if entries else "nothing"
             return f"Append {term}, after {index} (term {previous}): {what}; commit {commit}"
         case AppendReply(match=None):
             return f"Append no, {term}, try after {message.hint_index} (term {message.hint_term})"

@@ -17,7 +17,7 @@ def test_a_transfer_whose_target_is_not_elected_fails(make_group):
     group = make_group()
     group.elect("a")
     group.step("a", TransferRequested(99, "b"))
-    group.pass_time(3.0, lambda _s, to, message: to != "b" or not isinstance(message, VoteReply))
+    group.advance_time(3.0, lambda _s, to, message: to != "b" or not isinstance(message, VoteReply))
 
     assert outcome(group, 99) is Refusal.NO_TAKEOVER
 
@@ -38,7 +38,7 @@ def test_a_transfer_waits_for_the_end_of_a_membership_change(make_group):
     assert (outcome(group, 99), group.leader()) == ("success", "b")
 
 
-def test_a_removed_leader_hands_over_at_once(make_group):
+def test_a_removed_leader_transfers_leadership_at_once(make_group):
     """No time passes, although commands keep arriving."""
     group = make_group()
     group.elect("a")

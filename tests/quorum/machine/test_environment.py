@@ -19,7 +19,7 @@ def described(*options, before="", **variables):
     return set(done.stdout.decode().splitlines())
 
 
-def test_each_setting_that_can_change_a_result_has_a_line():
+def test_each_interpreter_setting_that_can_change_a_result_is_described():
     """The seed of `hash` has none, and an import of `decimal` changes nothing."""
     usual = described(TZ="UTC0", PYTHONHASHSEED="1")
     assert usual == described(before="import decimal; ", TZ="UTC0", PYTHONHASHSEED="2")

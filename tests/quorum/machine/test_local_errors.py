@@ -171,8 +171,8 @@ def attempts(how):
 
 
 @pytest.mark.parametrize("how", LOCAL)
-def test_a_local_error_is_no_result(how):
-    """It leaves `apply`, also if the application has wrapped it."""
+def test_a_node_local_error_is_not_a_command_result(how):
+    """It propagates from `apply`, even if the application has wrapped it."""
     local = (MemoryError, OSError, RecursionError, ImportError, MachineFailed, sqlite3.Error)
     for machine, payload in attempts(how):
         with pytest.raises(local):
@@ -190,7 +190,7 @@ def test_a_deterministic_error_is_the_result(how):
             assert isinstance(apply(machine, payload), Failed)
 
 
-def test_a_local_error_in_an_argument_or_a_result_is_no_result(monkeypatch):
+def test_a_node_local_error_in_serialization_is_not_a_command_result(monkeypatch):
     """Decoding and encoding need memory, too."""
     machine, payloads = Replicated(Notes()), [encode(Notes.send, PARCEL), encode(Notes.fetch)]
     monkeypatch.setattr(Parcel, "short", True)
@@ -218,13 +218,13 @@ async def test_the_context_of_the_process_does_not_reach_a_migration(autojump_cl
     with decimal.localcontext(prec=3):
         async with open_cluster(Share, names=["a"]) as cluster:
             await cluster.servers["a"].upgrade(2)
-            assert "0." + "3" * 28 == await cluster.replicas["a"].look(lambda it: it.part)
+            assert "0." + "3" * 28 == await cluster.replicas["a"].read_stale(lambda it: it.part)
 
 
 async def test_the_server_stops_and_applies_the_entry_after_its_restart(
     autojump_clock, monkeypatch
 ):
-    """The others go on, and a deterministic error stops none of them."""
+    """The others continue, and a deterministic error stops none of them."""
     failures = {}
 
     class Surviving(Cluster[Notes]):

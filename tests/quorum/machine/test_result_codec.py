@@ -57,7 +57,7 @@ def test_values_round_trip(value):
 
 
 @given(VALUES, st.data())
-def test_a_cut_encoding_is_refused(value, data):
+def test_a_truncated_encoding_is_refused(value, data):
     """No encoding is the beginning of another one."""
     encoded = encode(value, bytes_max=1 << 20)
     cut = data.draw(st.integers(0, len(encoded) - 1))
@@ -71,7 +71,7 @@ def test_a_cut_encoding_is_refused(value, data):
     st.binary(max_size=40)
     | st.lists(st.sampled_from(b"\xd8:;<\x81\x82\xa1\xc2\xf6@Aa\0\1")).map(bytes)
 )
-def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(data):
+def test_arbitrary_bytes_are_a_canonical_encoding_or_refused(data):
     """Decoding raises only ValueError, and every value has exactly one encoding."""
     try:
         value = decode(data)
@@ -105,7 +105,7 @@ def test_text_that_is_not_unicode_is_refused():
         encode("\ud800", bytes_max=100)
 
 
-def test_an_encoding_has_at_most_the_bytes_it_may_have():
+def test_the_encoded_size_limit_is_enforced():
     """The limit is exact, for a long value and for many short ones."""
     assert 2 + 98 == len(encode(b"x" * 98, bytes_max=100))
     for value in (b"x" * 99, [None] * 99, [[None] * 48] * 2, 1 << 800):

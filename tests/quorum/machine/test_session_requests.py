@@ -26,7 +26,7 @@ NUMBERS = st.integers(1, UINT_MAX)
 
 @settings(max_examples=50)
 @given(NUMBERS, st.lists(NUMBERS, min_size=2, max_size=2).map(sorted), st.binary(max_size=9))
-def test_a_command_is_what_went_into_the_envelope(session, numbers, command):
+def test_a_command_round_trips_through_its_session_envelope(session, numbers, command):
     """All fields survive a round trip, up to their maximum values."""
     below, sequence = numbers
     data = command_request(session, sequence, below, command)
@@ -34,7 +34,7 @@ def test_a_command_is_what_went_into_the_envelope(session, numbers, command):
     assert command == data[HEADER_BYTES:]
 
 
-def test_the_other_requests_have_their_fields_only():
+def test_session_control_requests_carry_only_their_own_fields():
     """They carry a TTL, an acknowledgement, or nothing."""
     assert (Request.OPEN, 7, 0, 0) == parse(open_request(7, 250))
     assert 250 == parse_ttl(open_request(7, 250))

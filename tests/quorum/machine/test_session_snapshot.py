@@ -8,21 +8,29 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum._machine.result_codec import encode
-from quorum._machine.session_snapshot import Image, Limits, Row, pack, unpack
+from quorum._machine.session_snapshot import Limits, SessionRow, SessionTable, pack, unpack
 
 LIMITS = Limits(sessions_max=3, window_max=4, ttl_ms=100, result_bytes_max=1024)
 NONE = encode(None, bytes_max=1)
-ROW = Row(id=5, ttl_ms=50, heard=60, below=3, results=((3, NONE), (6, encode(True, bytes_max=1))))
-IMAGE = Image(LIMITS, 100, (ROW, Row(id=2, ttl_ms=100, heard=70, below=1, results=())))
+ROW = SessionRow(
+    id=5,
+    ttl_ms=50,
+    last_contact=60,
+    first_unacked=3,
+    results=((3, NONE), (6, encode(True, bytes_max=1))),
+)
+IMAGE = SessionTable(
+    LIMITS, 100, (ROW, SessionRow(id=2, ttl_ms=100, last_contact=70, first_unacked=1, results=()))
+)
 
 
-def test_a_table_comes_back_with_what_follows_it():
+def test_a_session_table_round_trips_with_trailing_data():
     """The machine's own snapshot follows the table, and may be empty."""
     assert (IMAGE, b"rest") == unpack(pack(IMAGE) + b"rest")
-    assert (Image(LIMITS, 0, ()), b"") == unpack(pack(Image(LIMITS, 0, ())))
+    assert (SessionTable(LIMITS, 0, ()), b"") == unpack(pack(SessionTable(LIMITS, 0, ())))
 
 
-def test_a_table_that_ends_early_is_refused():
+def test_a_truncated_session_table_is_refused():
     """Truncation at any byte is detected."""
     data = pack(IMAGE)
     for cut in range(len(data)):
@@ -35,12 +43,12 @@ def test_a_table_that_ends_early_is_refused():
     [
         (evolve(ROW, id=0), "start at 1"),
         (evolve(ROW, id=2), "the same id"),
-        (evolve(ROW, below=0, results=()), "start at 1"),
+        (evolve(ROW, first_unacked=0, results=()), "start at 1"),
         (evolve(ROW, ttl_ms=0), "TTL exceeds"),
         (evolve(ROW, ttl_ms=101), "TTL exceeds"),
         (evolve(ROW, ttl_ms=39), "expired"),
-        (evolve(ROW, heard=101), "expired"),
-        (evolve(ROW, heard=71), "by last activity"),
+        (evolve(ROW, last_contact=101), "expired"),
+        (evolve(ROW, last_contact=71), "by last activity"),
         (evolve(ROW, results=((2, NONE),)), "out of its window"),
         (evolve(ROW, results=((7, NONE),)), "out of its window"),
         (evolve(ROW, results=((4, NONE), (4, NONE))), "out of its window"),
@@ -57,15 +65,15 @@ def test_an_inconsistent_table_is_refused(row, reason):
         unpack(pack(evolve(IMAGE, rows=(row, IMAGE.rows[1]))))
 
 
-def test_more_sessions_than_there_may_be_are_refused():
+def test_a_snapshot_with_too_many_sessions_is_refused():
     """The limits are part of the table."""
-    rows = tuple(Row(key, 100, 100, 1, ()) for key in range(1, 5))
+    rows = tuple(SessionRow(key, 100, 100, 1, ()) for key in range(1, 5))
     with pytest.raises(ValueError, match="many sessions"):
-        unpack(pack(Image(LIMITS, 100, rows)))
+        unpack(pack(SessionTable(LIMITS, 100, rows)))
 
 
 @given(st.integers(18, len(pack(IMAGE)) - 1), st.integers(1, 255))
-def test_a_changed_byte_makes_another_sound_table_or_none(position, change):
+def test_a_changed_byte_gives_another_valid_table_or_an_error(position, change):
     """No other error is raised, and no table has two encodings."""
     data = bytearray(pack(IMAGE))
     data[position] ^= change

@@ -21,7 +21,7 @@ from quorum._machine.session_requests import (
     open_request,
     parse,
 )
-from quorum._machine.sessions import EXPIRED, FORGOTTEN, Sessions
+from quorum._machine.sessions import ALREADY_ACKNOWLEDGED, EXPIRED, Sessions
 from quorum._machine.state_machine import snapshot_bytes
 from quorum.core import Entry, Kind
 from quorum.lowlevel import CommandMachine, Entries, Failed, WithoutResult
@@ -115,7 +115,7 @@ def feed(sessions) -> Feed:
 
 
 def test_a_session_has_the_id_of_its_request(feed):
-    """Its time to live is what was asked for, up to the machine's; the window is the machine's."""
+    """Its TTL is what was asked for, up to the machine's; the window is the machine's."""
     assert [(70, 10 * SECOND, 4), (8, 5, 4), (9, 10 * SECOND, 4)] == feed(
         open_request(70), open_request(8, 5), open_request(9, 99 * SECOND)
     )
@@ -127,7 +127,7 @@ def test_the_sessions_in_a_log_of_0_5_keep_their_commands(feed, sessions):
     assert ["plain", "a"] == lines(sessions)
 
 
-def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
+def test_a_duplicate_gets_the_cached_result_and_changes_nothing(feed, sessions):
     """Duplicates in the same or a later run get the cached result, even if it is a failure."""
     feed(open_request(1))
     once, refused = command_request(1, 1, 1, b"a"), command_request(1, 2, 1, b"no")
@@ -137,7 +137,7 @@ def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
     assert ["a"] == lines(sessions)
 
 
-def test_a_repetition_gets_its_result_from_a_snapshot(feed, sessions):
+def test_a_duplicate_gets_its_result_from_a_snapshot(feed, sessions):
     """A server that has started from a snapshot knows the command, and does not apply it again."""
     once = command_request(1, 1, 1, b"a")
     feed(open_request(1), once)
@@ -147,8 +147,8 @@ def test_a_repetition_gets_its_result_from_a_snapshot(feed, sessions):
     assert ["a"] == lines(sessions)
 
 
-def test_numbers_may_come_in_any_order(feed, sessions):
-    """Commands that are under way together overtake each other."""
+def test_sequence_numbers_may_come_in_any_order(feed, sessions):
+    """Commands that are in progress together overtake each other."""
     feed(open_request(1))
     third, first = command_request(1, 3, 1, b"c"), command_request(1, 1, 1, b"a")
     assert [(1, "c"), (2, "a"), (1, "c")] == feed(third, first, third)
@@ -162,13 +162,13 @@ def test_an_acknowledged_result_is_forgotten_and_its_command_never_applied_again
     feed(keep_alive_request(1, 3))
     assert len(snapshot_bytes(sessions)) < before
     for late in (command_request(1, 1, 1, b"a"), command_request(1, 2, 2, b"b")):
-        assert FORGOTTEN == feed(late)
+        assert ALREADY_ACKNOWLEDGED == feed(late)
     assert (2, "c") == feed(command_request(1, 3, 3, b"c"))
     assert (2, "c") == feed(command_request(1, 3, 1, b"c"))
     assert ["a", "c"] == lines(sessions)
 
 
-def test_numbers_beyond_the_window_are_refused(feed, sessions):
+def test_sequence_numbers_beyond_the_window_are_refused(feed, sessions):
     """This bounds the cache per client; acknowledgements move the window."""
     feed(open_request(1))
     assert (1, "d") == feed(command_request(1, 4, 1, b"d"))
@@ -179,7 +179,7 @@ def test_numbers_beyond_the_window_are_refused(feed, sessions):
     assert ["d", "e"] == lines(sessions)
 
 
-def test_a_session_ends_past_its_time_to_live_by_the_stamps(feed, sessions):
+def test_a_session_expires_by_log_timestamps_after_its_ttl(feed, sessions):
     """The session expires only after its TTL, and its later commands are refused."""
     feed(open_request(1), command_request(1, 1, 1, b"a"))
     assert (1, "a") == feed(command_request(1, 1, 1, b"a"), after=10 * SECOND)
@@ -205,7 +205,7 @@ def test_any_request_keeps_a_session_alive(feed, sessions):
     assert EXPIRED == feed(keep_alive_request(1, 1), after=10 * SECOND + 1)
 
 
-def test_sessions_expire_each_in_its_own_time(feed, sessions):
+def test_each_session_expires_by_its_own_ttl(feed, sessions):
     """A session with a shorter TTL expires first, even if it was active more recently."""
     feed(open_request(1))
     feed(open_request(2, 2 * SECOND), after=1 * SECOND)
@@ -213,7 +213,7 @@ def test_sessions_expire_each_in_its_own_time(feed, sessions):
     assert [None, EXPIRED] == feed(keep_alive_request(1, 1), keep_alive_request(2, 1))
 
 
-def test_one_session_too_many_ends_the_one_silent_for_longest(feed, sessions):
+def test_exceeding_the_session_limit_evicts_a_session(feed, sessions):
     """The least recently active session is evicted, not the oldest."""
     feed(open_request(1), open_request(2), open_request(3), keep_alive_request(1, 1))
     assert (5, 10 * SECOND, 4) == feed(open_request(5))
@@ -232,7 +232,7 @@ def test_a_closed_session_is_gone(feed, sessions):
     assert ["a"] == lines(sessions)
 
 
-def test_opening_and_closing_for_ever_takes_no_memory(feed, sessions):
+def test_opening_and_closing_sessions_leaks_no_memory(feed, sessions):
     """The deadlines of closed sessions are forgotten before they are due."""
     for _ in range(50):
         key, _, _ = feed(open_request(feed.next))
@@ -240,8 +240,8 @@ def test_opening_and_closing_for_ever_takes_no_memory(feed, sessions):
     assert len(sessions._deadlines) <= 7
 
 
-def test_an_old_id_is_never_given_again(feed, sessions):
-    """A request for a session that never was is refused, also if its number is a command's."""
+def test_a_session_id_is_never_reused(feed, sessions):
+    """A request for a session that never was is refused, even if its number is a command's."""
     feed(open_request(1), b"plain", close_request(1))
     for key in (1, 2, 3, 99):
         assert EXPIRED == feed(command_request(key, 1, 1, b"a"))
@@ -254,8 +254,8 @@ def test_commands_without_an_envelope_pass_through(feed, sessions):
     assert [(1, "a"), (2, "a"), (3, "")] == sessions.machine.lines
 
 
-def test_the_machine_gets_runs_and_indexes_as_in_the_log(feed, sessions):
-    """Only an entry that is not for the machine splits a run."""
+def test_the_wrapped_machine_gets_batches_with_their_log_indexes(feed, sessions):
+    """Only an entry that is not for the machine splits a batch."""
     feed(open_request(1))
     new = [command_request(1, number, 1, b"%d" % number) for number in (1, 2, 3)]
     feed(new[0], b"plain", new[1], new[0], keep_alive_request(1, 1), new[2], b"last")
@@ -282,7 +282,7 @@ def test_a_result_that_cannot_be_cached_is_replaced():
 
 
 @pytest.mark.parametrize("reason", ["\u20ac" * 2000, "\udc80", ValueError("no")])
-def test_a_refusal_stays_one_whatever_its_reason(reason):
+def test_a_cached_failure_stays_a_failure_whatever_its_reason(reason):
     """A failure that cannot be cached unchanged must not look like a success."""
     feed = Feed(Sessions(Answers(no=Failed(reason)), result_bytes_max=1024))
     request = command_request(1, 1, 1, b"no")
@@ -291,8 +291,8 @@ def test_a_refusal_stays_one_whatever_its_reason(reason):
     assert first == second
 
 
-def test_a_remembered_result_is_not_changed_by_its_owner():
-    """A machine may go on with the list that it gave away."""
+def test_a_cached_result_is_isolated_from_later_mutation():
+    """A state machine may keep modifying the list that it returned."""
     values: list[int] = [1]
     feed = Feed(Sessions(Answers(values=values)))
     request = command_request(1, 1, 1, b"values")
@@ -312,7 +312,7 @@ def test_a_remembered_result_is_not_changed_by_its_owner():
         struct.pack("<4sBQQQ", MAGIC, 9, 1, 1, 1) + b"a",
     ],
 )
-def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelope):
+def test_a_malformed_envelope_is_refused_and_does_nothing(feed, sessions, envelope):
     """It is an answer, not an exception, and it is not handed on as a command."""
     feed(open_request(1))
     before = snapshot_bytes(sessions)
@@ -322,7 +322,7 @@ def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelop
     assert before == snapshot_bytes(sessions)
 
 
-def test_a_machine_that_loses_a_result_is_found_out(feed, sessions):
+def test_a_machine_that_loses_a_result_is_detected(feed, sessions):
     """The server stops then, as it does without sessions."""
     sessions.machine.apply = lambda _entries: []
     feed(open_request(1))
@@ -351,7 +351,7 @@ def test_a_snapshot_under_other_limits_is_refused(feed, sessions):
 
 
 def test_a_snapshot_replaces_the_sessions_that_were_there(feed, sessions):
-    """A server that was behind goes on from the leader's table, not from a mixture."""
+    """A server that was behind continues from the leader's table, not from a mixture."""
     feed(open_request(1), command_request(1, 1, 1, b"a"))
     snapshot = snapshot_bytes(sessions)
     feed(open_request(3), command_request(1, 2, 2, b"b"), after=3)
@@ -362,8 +362,8 @@ def test_a_snapshot_replaces_the_sessions_that_were_there(feed, sessions):
     assert 0 == len(sessions)
 
 
-def test_a_stamp_that_goes_back_does_not_turn_the_clock(sessions):
-    """Leaders do not give such stamps; a session would live longer on replicas with a snapshot."""
+def test_an_earlier_timestamp_does_not_rewind_the_session_clock(sessions):
+    """Leaders never write one; a session would live longer on replicas with a snapshot."""
     sessions.apply(entries_of(1, [open_request(1), b"x"], [5 * SECOND, 3 * SECOND]))
     twin = Sessions(Diary(), sessions_max=3, window_max=4, ttl_ms=10 * SECOND)
     twin.restore(snapshot_bytes(sessions))
@@ -418,7 +418,7 @@ class Model:
         if kind.name == "KEEP_ALIVE":
             return None
         if sequence < row["below"]:
-            return FORGOTTEN
+            return ALREADY_ACKNOWLEDGED
         if sequence not in row["results"]:
             if sequence >= row["below"] + LIMITS["window_max"]:
                 return None  # a refusal, in words that are the machine's business
@@ -468,8 +468,8 @@ def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
 
 @pytest.mark.long
 @given(logs(), st.integers(0, 2**32))
-def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
-    """Results and snapshots are equal for any run boundaries and any restores between them."""
+def test_replicas_agree_with_the_model_however_entries_are_batched(log, seed):
+    """Results and snapshots are equal for any batch boundaries and any restores between them."""
     model, chance = Model(), Random(seed)
     expected = [model.apply(i, stamp, payload) for i, (stamp, payload) in enumerate(log, 1)]
     singly, cut = Sessions(Diary(), **LIMITS), Sessions(Diary(), **LIMITS)
@@ -495,7 +495,7 @@ def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
 
 
 @given(st.lists(st.binary(max_size=40).map(lambda rest: MAGIC + rest), min_size=1, max_size=8))
-def test_no_envelope_makes_it_raise(payloads):
+def test_no_session_envelope_makes_apply_raise(payloads):
     """Whatever follows the magic, there is an answer for each entry, and the state stays sound."""
     sessions = Sessions(Diary(), **LIMITS)
     assert len(payloads) == len(sessions.apply(entries_of(1, payloads, 5)))
@@ -518,7 +518,7 @@ def draw_request(random: Random) -> bytes:
 
 
 @pytest.mark.long
-def test_sessions_hold_in_the_simulator(run_seed):
+def test_session_guarantees_hold_in_the_simulator(run_seed):
     """Through crashes, snapshots and elections all replicas give the same results."""
     for seed in range(run_seed, run_seed + 4):
         report = run(

@@ -19,14 +19,14 @@ class Mailbox:
     def __init__(self):
         self.events = []
         self.snapshots = []
-        self.gone = []
+        self.stopped_peers = []
         self.parts = []
 
     def part_received(self, peer, server_id=""):
         self.parts.append(peer)
 
     def stopped(self, peer):
-        self.gone.append(peer)
+        self.stopped_peers.append(peer)
 
     def received(self, events):
         self.events.extend(events)

@@ -9,7 +9,7 @@ import trio.testing
 from quorum.net._client_port import ClientPort
 
 
-async def test_a_client_that_ends_before_its_first_byte_causes_no_warning(caplog):
+async def test_a_client_that_disconnects_before_its_first_byte_causes_no_warning(caplog):
     """A client dials several servers, and closes the streams of the slower ones."""
 
     async def serve(*_: Any) -> None:

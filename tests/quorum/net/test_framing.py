@@ -13,7 +13,9 @@ from quorum.net._framing import FrameReader, frame
 
 
 @given(st.lists(st.binary(max_size=50), max_size=6), st.lists(st.integers(0, 400), max_size=8))
-def test_bodies_survive_any_cutting_of_the_stream(bodies: list[bytes], cuts: list[int]) -> None:
+def test_frames_survive_any_fragmentation_of_the_stream(
+    bodies: list[bytes], cuts: list[int]
+) -> None:
     """However the network cuts the stream, the bodies come out whole and in order.
 
     Empty bodies are skipped: they are keepalives.
@@ -44,7 +46,7 @@ def test_a_long_frame_is_refused_at_its_header() -> None:
         reader.feed(frame(b"1234567890")[:8])
 
 
-def test_every_flipped_bit_is_noticed() -> None:
+def test_every_flipped_bit_is_detected() -> None:
     """No single flipped bit lets a changed body through."""
     sent = frame(b"payload")
     for bit in range(8 * len(sent)):

@@ -29,13 +29,13 @@ def tcp():
 
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("transport", [memory, lossy])
-async def test_our_links_in_memory_pass(check, transport, autojump_clock):
+async def test_memory_links_pass_the_conformance_suite(check, transport, autojump_clock):
     """These are the checks that users run on their own transports."""
     await check(transport())
 
 
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
-async def test_our_tcp_links_pass(check):
+async def test_tcp_links_pass_the_conformance_suite(check):
     """Each start has a new port."""
     await check(tcp())
 
@@ -108,7 +108,7 @@ class Persistent(MemoryLink):
 
     def send(self, sends):
         self.kept = (*self.kept, *sends)
-        if self._reach(sends[0].to):
+        if self._reachable_peer(sends[0].to):
             super().send(self.kept)
             self.kept = ()
 
@@ -136,7 +136,9 @@ class WithoutSnapshots(MemoryLink):
         (WithoutSnapshots, links.carries_a_cluster),
     ],
 )
-async def test_a_poor_transport_does_not_pass(kind, check, monkeypatch, autojump_clock):
+async def test_a_faulty_transport_fails_the_conformance_suite(
+    kind, check, monkeypatch, autojump_clock
+):
     """Each of these would make a cluster that fails now and then."""
     monkeypatch.setattr("quorum.net._memory.MemoryLink", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True):

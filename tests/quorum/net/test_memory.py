@@ -60,7 +60,7 @@ async def test_a_delay_is_exact(autojump_clock, ends):
     assert expected == [(at - begun, *rest) for at, *rest in mailboxes["bob"].arrivals]
 
 
-async def test_a_cut_has_a_direction(autojump_clock, ends):
+async def test_a_partition_can_be_one_way(autojump_clock, ends):
     """Lost messages are not delivered after `heal`."""
     network, mailboxes = ends
     network.cut("ann", "bob")

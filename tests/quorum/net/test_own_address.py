@@ -9,9 +9,9 @@ import trio
 
 from quorum._core.messages import Identity
 from quorum.net._addresses import OwnAddress
-from quorum.net._peer import Peer, Process
+from quorum.net._peer import Peer, PeerProcess
 from quorum.net.wire import Announcement
-from quorumkit._dialler import Dialler
+from quorumkit._dialer import Dialer
 from tests.quorum.net.helpers import open_links
 
 OLD, NEW, NAMED = ("10.0.0.1", 1), ("10.0.0.2", 1), ("ann.example", 1)
@@ -41,15 +41,15 @@ def test_a_server_chooses_its_best_address(given, listen, stored, confirmed, exp
 @pytest.mark.parametrize(("member_id", "index"), [("new", 9), ("old", 1), ("", 9)])
 def test_messages_go_to_the_successor_of_a_replaced_server(member_id, index):
     """That also holds for a peer that has missed the replacement, and for a learner."""
-    peer = Peer("ann", Dialler((), seconds=1), NEW)
-    peer.follow(member_id, index)
-    peer.opened(Mock(), Process("new", Announcement(OLD, NEW, 9)))
-    peer.opened(Mock(), Process("old", Announcement(OLD, OLD, 1)))
+    peer = Peer("ann", Dialer((), seconds=1), NEW)
+    peer.update_membership(member_id, index)
+    peer.opened(Mock(), PeerProcess("new", Announcement(OLD, NEW, 9)))
+    peer.opened(Mock(), PeerProcess("old", Announcement(OLD, OLD, 1)))
 
     assert "new" == peer.process.server_id
 
 
-async def test_a_founder_whose_address_is_not_known_has_not_answered(nursery):
+async def test_cluster_discovery_waits_for_an_initial_voter_with_an_unknown_address(nursery):
     """It may be the last server with the data, so the search waits for its address."""
     ann, _ = await open_links(nursery, "ann", await_founders=True)
     bob, mailbox = await open_links(nursery, "bob")

@@ -12,11 +12,11 @@ from quorum._core.messages import AppendEntries, Entries, TimeoutNow
 from quorum.lowlevel import Members
 from quorum.net import _peer as peers
 from quorum.net import _tcp as tcp
-from quorum.net._connection import RECEIVING, Connection, greet
+from quorum.net._connection import RECEIVING, Connection, initiate_handshake
 from quorum.net._framing import FrameReader, frame
 from quorum.net._peer import Peer
 from quorum.net.wire import Hello
-from quorumkit._dialler import Dialler
+from quorumkit._dialer import Dialer
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20
@@ -105,7 +105,7 @@ async def test_the_older_connection_is_used_when_the_newer_one_ends(nursery):
     ann.send([Send("bob", TimeoutNow(1))])
     await wait_until(lambda: others.events)
     async with await call(bob) as second:
-        await greet(second, Hello("test", "ann"), limit=LIMIT)
+        await initiate_handshake(second, Hello("test", "ann"), limit=LIMIT)
         await wait_until(lambda: len(bob._peers["ann"].connections) == 2)
     await wait_until(lambda: len(bob._peers["ann"].connections) == 1)
     bob.send([Send("ann", TimeoutNow(2))])
@@ -147,7 +147,7 @@ async def test_a_small_message_reports_no_progress(nursery, pair):
     assert [] == parts
 
 
-async def test_a_notice_of_progress_is_no_message(nursery, pair):
+async def test_a_progress_notice_is_not_delivered_as_a_message(nursery, pair):
     """It may arrive together with messages."""
     ours, theirs = pair
     parts = []
@@ -158,13 +158,13 @@ async def test_a_notice_of_progress_is_no_message(nursery, pair):
     assert [1] == parts
 
 
-def test_a_message_larger_than_the_limit_waits_alone(monkeypatch):
+def test_a_message_larger_than_the_limit_is_queued_alone(monkeypatch):
     """Without a connection the newest message is kept, whatever its size."""
-    monkeypatch.setattr(peers, "WAITING_BYTES_MAX", 100)
-    peer = Peer("bob", Dialler((), seconds=1.0))
+    monkeypatch.setattr(peers, "OUTBOX_BYTES_MAX", 100)
+    peer = Peer("bob", Dialer((), seconds=1.0))
     for frames in ([b"a" * 60], [b"b" * 60], [b"c" * 200]):
         assert not peer.send(frames)
-    assert [b"c" * 200] == list(peer.waiting)
+    assert [b"c" * 200] == list(peer.outbox)
 
 
 async def test_a_large_command_deposes_no_leader(real_cluster):
@@ -224,7 +224,7 @@ async def test_messages_are_sent_when_the_connection_is_made(nursery, size):
 
 
 async def test_a_wildcard_address_does_not_replace_a_known_host(nursery):
-    """A founder that listens on all addresses puts one in the log; dialling it reaches oneself."""
+    """An initial voter may put one in the log, and dialing it reaches the local host."""
     ann, _ = await open_links(nursery, "ann")
     ann.learn("bob", "10.0.0.2:8300")
     for wildcard in ("0.0.0.0:8300", "[::]:8300"):

@@ -31,7 +31,7 @@ from quorum.net import _connection as connection
 from quorum.net import _peer as peer
 from quorum.net import _snapshot_transfer as transfer
 from quorum.net import _tcp as links
-from quorum.net._connection import Connection, greet, welcome
+from quorum.net._connection import Connection, accept_handshake, initiate_handshake
 from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
 from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
@@ -72,15 +72,15 @@ async def test_a_message_to_an_unknown_server_is_dropped(nursery):
     assert {} == ann._peers
 
 
-async def test_a_connection_that_was_lost_is_made_again(nursery):
+async def test_a_lost_connection_is_reestablished(nursery):
     """The peer restarts on another port, and its new address is learned."""
     ann, _ = await open_links(nursery, "ann")
-    async with trio.open_nursery() as life:
-        bob, mailbox = await open_links(life, "bob")
+    async with trio.open_nursery() as peer_nursery:
+        bob, mailbox = await open_links(peer_nursery, "bob")
         ann.learn("bob", bob.address)
         ann.send([Send("bob", TimeoutNow(1))])
         await wait_until(lambda: mailbox.events)
-        life.cancel_scope.cancel()
+        peer_nursery.cancel_scope.cancel()
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
 
@@ -94,10 +94,10 @@ async def test_a_connection_that_was_lost_is_made_again(nursery):
 
 async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
     """Both ends of a connection report it, unless the port is still open."""
-    monkeypatch.setattr(links, "LASTING_SECONDS", 0.05)
+    monkeypatch.setattr(links, "STABLE_SECONDS", 0.05)
     ann, mailbox = await open_links(nursery, "ann")
-    async with trio.open_nursery() as life:
-        bob, others = await open_links(life, "bob")
+    async with trio.open_nursery() as peer_nursery:
+        bob, others = await open_links(peer_nursery, "bob")
         ann.learn("bob", bob.address)
         bob.learn("ann", ann.address)
         ann.send([Send("bob", TimeoutNow(1))])
@@ -105,18 +105,18 @@ async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
         await trio.sleep(0.1)
         bob._peers["ann"].connections[-1]._stream.socket.shutdown(socket.SHUT_RDWR)
         await trio.sleep(0.1)
-        assert [] == mailbox.gone
+        assert [] == mailbox.stopped_peers
         ann.send([Send("bob", TimeoutNow(2))])
         await wait_until(lambda: len(others.events) > 1)
         await trio.sleep(0.1)
-        life.cancel_scope.cancel()
-    await wait_until(lambda: mailbox.gone)
-    assert ["bob"] == mailbox.gone
+        peer_nursery.cancel_scope.cancel()
+    await wait_until(lambda: mailbox.stopped_peers)
+    assert ["bob"] == mailbox.stopped_peers
 
 
 async def test_only_the_newest_messages_wait_for_a_connection(nursery, monkeypatch):
-    """The queue during dialling has a limit in bytes."""
-    monkeypatch.setattr(peer, "WAITING_BYTES_MAX", 100)
+    """The queue during dialing has a limit in bytes."""
+    monkeypatch.setattr(peer, "OUTBOX_BYTES_MAX", 100)
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
@@ -126,7 +126,7 @@ async def test_only_the_newest_messages_wait_for_a_connection(nursery, monkeypat
     assert ("ann", TimeoutNow(49)) == mailbox.messages[-1]
 
 
-async def test_a_wrong_address_is_noticed(nursery, caplog):
+async def test_a_wrong_address_is_detected(nursery, caplog):
     """At the address is another server of the cluster: nothing is sent to it."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
@@ -162,7 +162,7 @@ async def test_a_caller_with_our_own_name_is_refused(nursery, caplog):
     """Two servers were given the same name; neither must take the other for itself."""
     bob, mailbox = await open_links(nursery, "bob")
     async with await call(bob) as stream:
-        await greet(stream, Hello("test", "bob"), limit=LIMIT)
+        await initiate_handshake(stream, Hello("test", "bob"), limit=LIMIT)
         await stream.send_all(frame(encode(TimeoutNow(1))))
         await wait_until(lambda: "our own name" in caplog.text)
     assert [] == mailbox.events
@@ -174,7 +174,9 @@ async def test_a_second_server_with_a_name_does_not_cut_off_the_first(nursery, c
 
     async def call_as_ann(*identity):
         stream = await call(bob)
-        await greet(stream, Hello("test", "ann", identity=Identity(*identity)), limit=LIMIT)
+        await initiate_handshake(
+            stream, Hello("test", "ann", identity=Identity(*identity)), limit=LIMIT
+        )
         await stream.send_all(frame(encode(TimeoutNow(1))))
         return stream
 
@@ -214,7 +216,7 @@ async def test_another_cluster_is_refused_on_both_sides(nursery, caplog):
     assert [] == mailbox.events
     async with await call(bob) as stream:
         with pytest.raises(WrongCluster, match="'red'"):
-            await greet(stream, Hello("blue", "ann"), limit=LIMIT)
+            await initiate_handshake(stream, Hello("blue", "ann"), limit=LIMIT)
 
 
 HELLO = MAGIC + frame(encode_hello(Hello("test", "mallory")))
@@ -267,7 +269,7 @@ async def test_a_hostile_frame_ends_its_connection_only(nursery, attack, caplog)
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
     async with await call(bob) as stream:
-        await greet(stream, Hello("test", "mallory"), limit=LIMIT)
+        await initiate_handshake(stream, Hello("test", "mallory"), limit=LIMIT)
         await stream.send_all(attack)
         await stream.send_eof()
         await wait_until(lambda: "closes the connection from mallory" in caplog.text)
@@ -277,7 +279,9 @@ async def test_a_hostile_frame_ends_its_connection_only(nursery, attack, caplog)
     assert [("ann", TimeoutNow(1))] == mailbox.messages
 
 
-async def test_a_stranger_that_keeps_calling_is_reported_once_with_its_address(nursery, caplog):
+async def test_a_foreign_peer_that_keeps_connecting_is_logged_once_with_its_address(
+    nursery, caplog
+):
     """A server with a retired secret calls several times in a second."""
     bob, _ = await open_links(nursery, "bob")
     for _ in range(3):
@@ -297,8 +301,8 @@ async def test_a_silent_caller_is_disconnected(nursery, monkeypatch, caplog):
     assert "never said hello" in caplog.text
 
 
-async def test_a_listener_that_never_answers_is_given_up(nursery, monkeypatch, caplog):
-    """Dialling has a limit, too."""
+async def test_a_listener_that_never_answers_times_out(nursery, monkeypatch, caplog):
+    """Dialing has a limit, too."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
     ann, _ = await open_links(nursery, "ann")
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -313,9 +317,9 @@ async def test_connections_have_a_limit(nursery, monkeypatch, caplog):
     monkeypatch.setattr(links, "CONNECTIONS_MAX", 1)
     bob, _ = await open_links(nursery, "bob")
     async with await call(bob) as first:
-        await greet(first, Hello("test", "ann"), limit=LIMIT)
+        await initiate_handshake(first, Hello("test", "ann"), limit=LIMIT)
         async with await call(bob) as second:
-            await greet(second, Hello("test", "cem"), limit=LIMIT)
+            await initiate_handshake(second, Hello("test", "cem"), limit=LIMIT)
             assert b"" == await second.receive_some()
     assert "has 1 connections" in caplog.text
 
@@ -337,7 +341,7 @@ async def test_a_reader_that_is_slow_gets_everything(nursery, pair):
     assert [b"last"] == await receiver.receive()
 
 
-async def test_a_reader_that_stands_still_loses_the_oldest_frames(nursery, pair, monkeypatch):
+async def test_a_stalled_reader_loses_the_oldest_frames(nursery, pair, monkeypatch):
     """The outbox has a limit; whole frames are dropped, never parts of them."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 200_000)
     ours, theirs = pair
@@ -389,7 +393,7 @@ async def test_a_snapshot_for_an_unknown_address_fails_at_once(nursery):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(b"x"))
 
 
-async def test_a_snapshot_that_cannot_be_saved_gets_no_receipt(nursery, caplog):
+async def test_a_snapshot_that_cannot_be_saved_is_not_acknowledged(nursery, caplog):
     """The sender must not believe that it arrived."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
@@ -404,8 +408,8 @@ async def test_a_snapshot_that_cannot_be_saved_gets_no_receipt(nursery, caplog):
     assert "disk full" in caplog.text
 
 
-async def test_snapshots_at_a_time_have_a_limit(nursery, monkeypatch, caplog):
-    """Each takes its part of the line and the disk; a further sender tries again later."""
+async def test_concurrent_snapshot_transfers_are_limited(nursery, monkeypatch, caplog):
+    """Each uses network and disk bandwidth; a further sender retries later."""
     monkeypatch.setattr(links, "SNAPSHOTS_MAX", 0)
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
@@ -467,10 +471,10 @@ async def test_a_snapshot_begins_with_its_announcement_alone(pair, attack):
     assert [] == mailbox.events
 
 
-async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
+async def test_a_stalled_snapshot_transfer_times_out(pair, monkeypatch):
     """The timeout covers a missing chunk, resume offset or receipt."""
-    monkeypatch.setattr(transfer, "STALL_MAX", 0.02)
-    monkeypatch.setattr(transfer, "SAVE_MAX", 0.02)
+    monkeypatch.setattr(transfer, "STALL_SECONDS_MAX", 0.02)
+    monkeypatch.setattr(transfer, "SAVE_SECONDS_MAX", 0.02)
     ours, theirs = pair
     await ours.send_all(START)
     with pytest.raises(ProtocolError, match="stopped sending"):
@@ -485,7 +489,7 @@ async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(bytes(64 << 20)))
 
 
-async def test_a_receipt_for_something_else_does_not_count(nursery, pair):
+async def test_a_mismatched_snapshot_acknowledgement_is_rejected(nursery, pair):
     """Only a receipt for the whole snapshot confirms the transfer."""
     ours, theirs = pair
     await theirs.send_all(frame(encode_chunk(NOTHING)))
@@ -549,7 +553,7 @@ async def cut_transfer(nursery, snapshot):
     wire.limit = 2_500_000
     with pytest.raises((ProtocolError, OSError)):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(snapshot))
-    await wait_until(lambda: bob._resume_cache.kept is not None)
+    await wait_until(lambda: bob._resume_cache.partial is not None)
     assert [] == mailbox.snapshots
     wire.limit = 1 << 30
     return ann, bob, wire, mailbox
@@ -563,7 +567,7 @@ async def test_an_interrupted_transfer_resumes(nursery):
     await ann.send_snapshot("bob", again, MemorySnapshot(snapshot))
     assert [("ann", again, snapshot)] == mailbox.snapshots
     assert wire.passed < (1 << 20) + 1000
-    assert bob._resume_cache.kept is None
+    assert bob._resume_cache.partial is None
 
 
 async def test_a_partial_copy_of_another_snapshot_is_not_resumed(nursery):
@@ -581,14 +585,14 @@ async def test_a_partial_snapshot_expires(nursery, monkeypatch):
     """The sender may never resume the transfer."""
     monkeypatch.setattr(links, "PARTIAL_SECONDS_MAX", 0.05)
     _, bob, _, _ = await cut_transfer(nursery, Random(1).randbytes(3 << 20))
-    await wait_until(lambda: bob._resume_cache.kept is None)
+    await wait_until(lambda: bob._resume_cache.partial is None)
 
 
 def test_only_one_partial_snapshot_is_kept():
     """It is returned only for its sender and mark, and only once."""
     resume_cache = transfer.ResumeCache()
     kept, older = (
-        transfer.Partial("ann", MARK, MemoryIncoming(lambda _: None, bytearray(b"x")))
+        transfer.PartialSnapshot("ann", MARK, MemoryIncoming(lambda _: None, bytearray(b"x")))
         for _ in range(2)
     )
     resume_cache.put(older)
@@ -606,7 +610,7 @@ async def test_a_handshake_works_byte_by_byte(nursery, pair):
     greeted = []
 
     async def receive():
-        greeted.append(await welcome(theirs, Hello("test", "bob"), limit=LIMIT))
+        greeted.append(await accept_handshake(theirs, Hello("test", "bob"), limit=LIMIT))
 
     nursery.start_soon(receive)
     for byte in MAGIC + frame(encode_hello(Hello("test", "ann", Purpose.SNAPSHOT))):
@@ -616,7 +620,7 @@ async def test_a_handshake_works_byte_by_byte(nursery, pair):
     assert Hello("test", "ann", Purpose.SNAPSHOT) == greeted[0][0]
 
 
-async def test_streams_can_come_from_a_listener_of_ones_own(nursery):
+async def test_streams_can_come_from_a_custom_listener(nursery):
     """One port can thus serve several protocols, which differ in their first bytes."""
     send_channel, receive_channel = trio.open_memory_channel(10)
 
@@ -698,7 +702,7 @@ async def test_a_cluster_over_tcp_survives_its_leader(real_cluster):
         assert [b"a", b"b", b"c"] == await cluster.agree()
 
 
-async def test_a_laggard_gets_a_snapshot_over_tcp(real_cluster):
+async def test_a_lagging_follower_gets_a_snapshot_over_tcp(real_cluster):
     """The snapshot is sent on a separate connection."""
     cluster = real_cluster
     cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
@@ -743,7 +747,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
             await leader.propose(command)
         await wait_until(lambda: leader.statistics().snapshot_index > 0)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(transfer.Partial, "add", add_and_stall)
+            patch.setattr(transfer.PartialSnapshot, "add", add_and_stall)
             await start_over_tcp(cluster, addresses, laggard)
             await wait_until(drafts)
             await cluster.stop(laggard)
@@ -754,7 +758,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
         await wait_until(lambda: not drafts())  # it may be saving a snapshot of its own
 
 
-async def test_addresses_travel_in_the_configuration(real_cluster):
+async def test_addresses_are_propagated_in_the_configuration(real_cluster):
     """A newcomer is found by the others, and finds them, from the change of members alone."""
     cluster = real_cluster
     addresses = tcp(cluster)
@@ -773,7 +777,7 @@ async def test_addresses_travel_in_the_configuration(real_cluster):
     assert known["ann"] == format_address(peers["ann"].address)
 
 
-async def test_a_whole_cluster_can_move(real_cluster):
+async def test_a_whole_cluster_can_change_addresses(real_cluster):
     """The addresses in the log are outdated, and there is no leader to correct them."""
     cluster = real_cluster
     before = [(name, "127.0.0.1:1") for name in ("ann", "bob")]
@@ -786,13 +790,13 @@ async def test_a_whole_cluster_can_move(real_cluster):
         await cluster.leader()
 
 
-async def test_an_acceptor_may_speak_right_after_its_hello(pair):
+async def test_an_acceptor_may_send_right_after_its_hello(pair):
     """It had messages waiting for the caller: they follow in the same packet, and none is lost."""
     ours, theirs = pair
     message = frame(encode(TimeoutNow(1)))
     await theirs.send_all(frame(encode_hello(Hello("test", "bob"))) + message)
 
-    hello, reader = await greet(ours, Hello("test", "ann"), limit=LIMIT)
+    hello, reader = await initiate_handshake(ours, Hello("test", "ann"), limit=LIMIT)
 
     assert "bob" == hello.sender
     assert [encode(TimeoutNow(1))] == reader.feed(await ours.receive_some())
@@ -822,7 +826,7 @@ async def test_a_lower_limit_for_commands_does_not_keep_a_server_from_following(
     await wait_until(lambda: at_bob.events)
 
 
-async def test_a_peer_that_has_called_is_not_logged_as_unreachable(nursery, caplog):
+async def test_a_peer_that_has_connected_is_not_logged_as_unreachable(nursery, caplog):
     """An attempt at its old address fails late. No later line would say that it is back."""
     ann, mailbox = await open_links(nursery, "ann")
     bob, _ = await open_links(nursery, "bob")
@@ -833,5 +837,5 @@ async def test_a_peer_that_has_called_is_not_logged_as_unreachable(nursery, capl
             bob.learn("ann", ann.address)
             bob.send([Send("ann", TimeoutNow(1))])
             await wait_until(lambda: mailbox.events)
-    await wait_until(lambda: not ann._peers["bob"].dialling)
+    await wait_until(lambda: not ann._peers["bob"].is_dialing)
     assert "cannot reach" not in caplog.text

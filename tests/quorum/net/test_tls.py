@@ -21,7 +21,7 @@ from quorum._core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
 from quorum.errors import ProtocolError
 from quorum.lowlevel import TcpLinks
 from quorum.net import _tcp as links
-from quorum.net._connection import greet
+from quorum.net._connection import initiate_handshake
 from quorum.net._framing import MAGIC, frame
 from quorum.net.wire import Hello, encode_hello
 from quorum.storage._memory_storage import MemorySnapshot
@@ -107,7 +107,7 @@ async def refusal(nursery, tls_ann, tls_bob, caplog):
     return caplog.text
 
 
-async def test_servers_with_their_names_certificates_talk(nursery, issuer):
+async def test_servers_with_matching_certificates_communicate(nursery, issuer):
     """Messages flow in order in both directions, and a snapshot uses another connection."""
     ann, answers = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob", "bob.example.org"))
@@ -124,7 +124,7 @@ async def test_servers_with_their_names_certificates_talk(nursery, issuer):
     assert [("ann", message, snapshot)] == mailbox.snapshots
 
 
-async def test_nothing_but_the_magic_is_readable(nursery, issuer):
+async def test_only_the_magic_bytes_are_sent_in_plain_text(nursery, issuer):
     """A man in the middle sees neither names nor messages."""
     ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
@@ -165,23 +165,23 @@ async def test_a_name_may_be_a_uri(nursery, issuer):
     await wait_until(lambda: mailbox.events)
 
 
-async def test_a_caller_of_a_foreign_authority_is_refused(nursery, issuer, caplog):
+async def test_a_caller_of_a_foreign_ca_is_refused(nursery, issuer, caplog):
     """Both logs say why."""
-    stranger = issuer.issue("ann", authority=issuer.foreign)
-    text = await refusal(nursery, stranger, issuer.issue("bob"), caplog)
+    foreign = issuer.issue("ann", authority=issuer.foreign)
+    text = await refusal(nursery, foreign, issuer.issue("bob"), caplog)
     assert "its certificate is not accepted" in text
     assert re.search(r"ann cannot reach bob: \S+ the connection was closed", text)
 
 
-async def test_a_server_of_a_foreign_authority_is_refused(nursery, issuer, caplog):
-    """The dialler checks as well."""
+async def test_a_server_of_a_foreign_ca_is_refused(nursery, issuer, caplog):
+    """The dialer checks as well."""
     impostor = issuer.issue("bob", authority=issuer.foreign)
     text = await refusal(nursery, issuer.issue("ann"), impostor, caplog)
     assert re.search(r"cannot reach bob: \S+ no TLS .*: its certificate is not accepted", text)
 
 
-async def test_a_callers_wrong_name_is_refused(nursery, issuer, caplog):
-    """The authority also signs those of clients: they may not speak as servers."""
+async def test_a_caller_with_the_wrong_certificate_name_is_refused(nursery, issuer, caplog):
+    """The CA also signs client certificates, which must not pass as servers."""
     text = await refusal(nursery, issuer.issue("client.ann"), issuer.issue("bob"), caplog)
     assert "it calls itself ann, its certificate is for client.ann" in text
     assert "the other end's log may say why" in text
@@ -193,8 +193,8 @@ async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
     assert "it calls itself ann, its certificate is for *.org" in text
 
 
-async def test_a_servers_wrong_name_is_refused(nursery, issuer, caplog):
-    """The dialler refuses before it sends any data."""
+async def test_a_server_with_the_wrong_certificate_name_is_refused(nursery, issuer, caplog):
+    """The dialer refuses before it sends any data."""
     text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
     assert re.search(r"cannot reach bob: \S+ the certificate there is for cem, not for bob", text)
 
@@ -233,7 +233,7 @@ async def test_a_caller_without_a_certificate_is_refused(nursery, issuer, caplog
     await raw.send_all(MAGIC)
     async with trio.SSLStream(raw, context, server_hostname="bob", https_compatible=True) as stream:
         with pytest.raises((ProtocolError, OSError)):
-            await greet(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")  # type: ignore[arg-type]
+            await initiate_handshake(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")  # type: ignore[arg-type]
     await wait_until(lambda: "bob closes" in caplog.text)
     assert [] == mailbox.events
 
@@ -264,18 +264,18 @@ async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, issuer
     assert [send.message for send in sends] == [event.message for event in mailbox.events]
 
 
-async def test_damage_on_the_way_ends_the_connection(nursery, issuer, caplog):
+async def test_tampering_in_transit_closes_the_connection(nursery, issuer, caplog):
     """Modified data is rejected, and the reason is reported."""
     bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     raw = await call(bob)
     async with await issuer.issue("ann").dial(raw, "bob") as stream:
-        await greet(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")
+        await initiate_handshake(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")
         await raw.send_all(bytes(100))
         await wait_until(lambda: "bob closes the connection from ann: TLS broke" in caplog.text)
     assert [] == mailbox.events
 
 
-def test_files_that_do_not_fit_are_refused_at_once(issuer, tmp_path):
+def test_unusable_tls_files_are_refused_at_once(issuer, tmp_path):
     """Missing, mismatched or encrypted files raise an error, without a password prompt."""
     ann, bob = issuer.issue("ann"), issuer.issue("bob")
     encrypted = serialization.load_pem_private_key(ann.key.read_bytes(), None).private_bytes(
@@ -334,7 +334,7 @@ async def test_a_renewed_certificate_needs_no_restart(nursery, issuer, caplog):
     await wait_until(try_again)
 
 
-async def test_the_old_certificate_stays_in_use_while_the_new_files_do_not_fit(
+async def test_the_old_certificate_stays_in_use_while_the_new_files_do_not_match(
     nursery, issuer, caplog
 ):
     """They are replaced one after the other; a mistake is logged once."""

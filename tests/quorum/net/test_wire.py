@@ -148,13 +148,13 @@ def test_decode_undoes_encode(message: Message) -> None:
 
 @pytest.mark.parametrize("seconds", [-1.0, float("inf"), float("nan")])
 def test_a_lease_of_an_impossible_length_is_refused(seconds: float) -> None:
-    """Its holder would read for ever, or its leader would never commit again."""
+    """Its holder would read forever, or its leader would never commit again."""
     for message in (AppendReply(7, 3, 43, read_lease=seconds), ReadIndexReply(7, 3, 43, seconds)):
         with pytest.raises(ProtocolError, match="length of a lease"):
             decode(encode(message))
 
 
-def test_the_length_of_leases_is_in_the_mark_of_a_snapshot() -> None:
+def test_the_lease_duration_is_in_the_snapshot_mark() -> None:
     """A server that begins from the snapshot may become the leader."""
     mark = SnapshotMark(30, 5, 99, Members(("a",), read_lease=0.1))
     decoded = decode(encode(InstallSnapshot(8, 1, mark)))
@@ -163,8 +163,8 @@ def test_the_length_of_leases_is_in_the_mark_of_a_snapshot() -> None:
     assert 0.1 == decoded.mark.members.read_lease
 
 
-def test_a_decoded_run_keeps_its_bytes() -> None:
-    """A follower can write the run of an AppendEntries without packing it again."""
+def test_decoded_entries_keep_their_encoded_bytes() -> None:
+    """A follower can write the entries of an AppendEntries without packing it again."""
     decoded = decode(encode(SAMPLES[0]))
 
     assert isinstance(decoded, AppendEntries)
@@ -253,7 +253,7 @@ def test_other_versions_and_types_are_refused() -> None:
         decode(bytes([VERSION, 99]) + body[2:])
 
 
-def test_a_lying_header_allocates_nothing() -> None:
+def test_a_forged_entry_count_allocates_nothing() -> None:
     """An AppendEntries that promises a million entries costs no more than its own bytes."""
     body = encode(AppendEntries(1, 0, 0, 0, 0, Entries(1)))
     lie = body[:-20] + bytes.fromhex("0100000000000000 00001000 01000000 01000000") + bytes(24)
@@ -307,7 +307,7 @@ def test_another_version_is_refused_by_number() -> None:
 
 @given(st.binary(max_size=60), st.booleans())
 def test_arbitrary_handshakes_raise_protocol_error_only(data: bytes, like: bool) -> None:
-    """Whatever a stranger sends first, the answer is ProtocolError."""
+    """Whatever an unknown peer sends first, the answer is ProtocolError."""
     if like:
         data = encode_hello(Hello("blue", "n1"))[:7] + data
     try:
@@ -317,7 +317,7 @@ def test_arbitrary_handshakes_raise_protocol_error_only(data: bytes, like: bool)
 
 
 @pytest.mark.parametrize("name", ["", "x" * (NAME_BYTES_MAX + 1)])
-def test_a_name_has_bounds(name: str) -> None:
+def test_the_length_of_a_name_is_limited(name: str) -> None:
     """A name that the other side would refuse is not sent."""
     with pytest.raises(ProtocolError, match="a name must have"):
         encode_hello(Hello("blue", name))

@@ -81,7 +81,7 @@ class Pool:
         self.calls.add(1)
 
 
-async def test_an_inner_command_gets_the_moment_of_the_outer_one(autojump_clock):
+async def test_a_nested_command_inherits_the_moment_of_the_outer_one(autojump_clock):
     """Only a moment that the caller has chosen is kept."""
     async with open_cluster(Pool, names=["a"]) as cluster:
         pool = cluster.replicas["a"]
@@ -94,7 +94,7 @@ async def test_an_inner_command_gets_the_moment_of_the_outer_one(autojump_clock)
         assert [outer, outer, Moment(7)] == inner
 
 
-async def test_calls_that_reach_a_moment_share_no_index(autojump_clock):
+async def test_calls_that_use_a_moment_indirectly_get_distinct_indexes(autojump_clock):
     """`start` takes no moment itself, but the tokens of its locks are log indexes."""
     tokens = set()
 

@@ -14,8 +14,8 @@ from pydantic import TypeAdapter, ValidationError
 import quorum
 from quorum import CommandFailed, Unavailable, command, errors
 from quorum._machine import result_codec
-from quorum._machine.state_machine import succeeded
-from quorum._objects.failures import as_own_type, failure_of
+from quorum._machine.state_machine import result_or_raise
+from quorum._objects.failures import as_original_type, failure_of
 
 
 class SoldOut(LookupError):
@@ -42,8 +42,8 @@ def at_caller(error, change=lambda data: data):
     """Return what a caller gets, if the result comes from the sessions in a snapshot."""
     data = change(result_codec.encode(failure_of(error), bytes_max=1 << 20))
     with pytest.raises(CommandFailed) as caught:
-        succeeded(result_codec.decode(data))
-    return as_own_type(caught.value)
+        result_or_raise(result_codec.decode(data))
+    return as_original_type(caught.value)
 
 
 async def test_do_raises_the_exception_of_the_command(autojump_clock):
@@ -63,7 +63,7 @@ async def test_do_raises_the_exception_of_the_command(autojump_clock):
 @pytest.mark.parametrize(
     "error", [KeyError(1), sqlite3.IntegrityError("twice"), PermissionError("no"), Refused(404)]
 )
-def test_exceptions_of_all_kinds_arrive(error):
+def test_exceptions_of_all_kinds_reach_the_caller(error):
     """Classes written in C and those with slots work, too."""
     arrived = at_caller(error)
 
@@ -83,13 +83,13 @@ def test_a_class_that_the_caller_cannot_use_arrives_as_its_base():
 
 
 @pytest.mark.parametrize("error", [Unavailable("no"), StopIteration(), StopAsyncIteration()])
-def test_an_exception_that_would_mislead_the_caller_is_only_a_failure(error):
+def test_an_exception_that_would_mislead_the_caller_becomes_a_generic_failure(error):
     """It would repeat the command, or end a loop silently."""
     assert type(at_caller(error)) is CommandFailed
 
 
 @pytest.mark.parametrize("left", [{"a", "b"}, object(), list(range(1000))])
-def test_an_attribute_that_would_arrive_changed_stays_behind(left):
+def test_an_exception_attribute_that_does_not_round_trip_is_dropped(left):
     """So does a large one. The other attributes arrive."""
     arrived = at_caller(SoldOut("pear", left=left))
 
@@ -160,7 +160,7 @@ class Slotted(Exception):
     code: int
 
 
-def test_attributes_outside_the_dict_arrive():
+def test_exception_attributes_outside_the_dict_reach_the_caller():
     """They are in slots, or belong to a class that is written in C."""
     slotted = Slotted()
     slotted.code = 3

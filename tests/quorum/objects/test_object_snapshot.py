@@ -85,7 +85,7 @@ def test_a_time_keeps_its_offset(zone):
 
 
 @pytest.mark.parametrize("price", [1, 2**60 + 1, True, 1.5, -0.0, float("nan")])
-def test_a_number_comes_back_as_it_was(price):
+def test_a_number_round_trips_exactly(price):
     """A restored replica must compute the same results as the others."""
     restored = Replicated(Shop())
     restored.restore(snapshot_bytes(Replicated(Shop(price))))

@@ -73,7 +73,7 @@ def test_requests_between_two_steps_form_one_event(pending):
     assert 5 == len(pending)
 
 
-def test_reads_of_another_kind_are_another_event(pending):
+def test_reads_of_different_consistency_form_separate_events(pending):
     """Reads with different consistency need different confirmations."""
     for kind in ({}, {"lease": True}, {"max_age": 2.0}, {"lease": True}):
         pending.read(**kind)
@@ -82,7 +82,7 @@ def test_reads_of_another_kind_are_another_event(pending):
     assert 4 == len(pending)
 
 
-def test_changes_and_transfers_go_alone(pending):
+def test_membership_changes_and_leadership_transfers_are_not_batched(pending):
     """They are not batched, because each has its own outcome."""
     members = Members(voters=("ann",))
     pending.change(members, 7)
@@ -90,8 +90,8 @@ def test_changes_and_transfers_go_alone(pending):
     assert [MembersProposed(1, members, 7), TransferRequested(2, "bob")] == pending.gather()
 
 
-def test_groups_are_bounded_in_entries_and_bytes():
-    """A group is admitted or refused whole, so it does not grow without limit."""
+def test_proposal_batches_are_bounded_in_entries_and_bytes():
+    """A batch is admitted or refused whole, so it does not grow without limit."""
     pending = PendingTasks(tuned(Config(), entries_max=3, message_bytes_max=1000))
     for command in (b"a", b"b", b"c", b"d", b"e" * 900, b"f"):
         pending.propose(command)
@@ -151,7 +151,7 @@ async def test_two_terms_as_leader_do_not_mix_their_proposals(pending, settle):
     assert [11] == new
 
 
-async def test_a_change_ends_with_the_configuration_that_is_not_joint(pending, settle):
+async def test_a_membership_change_completes_on_leaving_joint_consensus(pending, settle):
     """Its own entry is only the beginning; an older configuration does not count."""
     outcomes = await settle(pending.change(Members(voters=("ann",)), None))
     pending.admit(gather_one(pending).tag, 10, 2)
@@ -166,7 +166,7 @@ async def test_a_change_ends_with_the_configuration_that_is_not_joint(pending, s
     assert 0 == len(pending)
 
 
-async def test_answers_and_refusals_reach_the_whole_group(pending, settle):
+async def test_answers_and_refusals_reach_the_whole_batch(pending, settle):
     """Each gets an error of its own."""
     reads = [await settle(pending.read()) for _ in range(2)]
     pending.answer(gather_one(pending).tag, 42)
@@ -217,7 +217,7 @@ async def test_a_snapshot_of_a_later_term_supersedes_later_proposals(pending, se
     assert [Superseded] == [type(outcome) for outcome in cut]
 
 
-async def test_a_change_that_was_begun_is_not_undone_by_a_later_term(pending, settle):
+async def test_a_membership_change_that_was_begun_is_not_undone_by_a_later_term(pending, settle):
     """Its joint entry was applied, so the next leader completes the change."""
     outcomes = await settle(pending.change(Members(voters=("ann",)), None))
     pending.admit(gather_one(pending).tag, 10, 2)
@@ -266,19 +266,19 @@ async def test_closing_fails_pending_and_later_requests(pending, settle):
 
 
 async def test_answers_after_closing_are_ignored(pending):
-    """A step that was under way when the server stopped may still bring them."""
+    """A step that was in progress when the server stopped may still bring them."""
     for ask in (lambda: pending.propose(b"a"), pending.read):
         ask()
         tag = gather_one(pending).tag
-        pending._asked.clear()
+        pending._submitted_groups.clear()
         pending.admit(tag, 10, 2)
         pending.answer(tag, 10)
         pending.refuse(Refuse(tag, Refusal.NOT_LEADER))
     pending.applied(*run_of(10, 2))
-    assert [] == pending._admitted
+    assert [] == pending._appended_groups
 
 
-def test_members_that_would_fit_into_no_message_are_refused(pending):
+def test_an_oversized_configuration_is_refused(pending):
     """No follower would take their entry, and the leader would lose the lead."""
     with pytest.raises(ValueError, match="the limit is"):
         pending.change(Members(("ann",), addresses=[("ann", "x" * 40_000)]), None)
@@ -311,7 +311,7 @@ async def test_a_cancelled_caller_is_skipped(pending):
     overruled_after=st.integers(0, 60),
 )
 @settings(max_examples=60, deadline=None)
-def test_however_runs_are_cut_every_caller_gets_what_is_its_own(calls, cuts, overruled_after):
+def test_each_caller_gets_its_own_result_however_entries_are_batched(calls, cuts, overruled_after):
     """Results are exact before the point where another term begins, errors after it."""
     outcomes = trio.run(decide, calls, iter(cuts), overruled_after)
     assert expected_outcomes(calls, overruled_after) == outcomes

@@ -112,7 +112,7 @@ async def test_a_query_with_an_unsupported_result_type_is_named(servers, monkeyp
             await client.read(sizes)
 
 
-async def test_a_function_finds_the_servers(servers):
+async def test_server_addresses_can_come_from_a_function(servers):
     """It may know none at first, and may fail."""
     await servers.start("a")
     found = {}
@@ -128,8 +128,8 @@ async def test_a_function_finds_the_servers(servers):
 
 
 @pytest.mark.long
-async def test_a_stale_read_and_a_watch_outlast_the_majority(servers, nursery):
-    """The watch says that it is not current, and goes on when the majority is back."""
+async def test_a_stale_read_and_a_watch_survive_quorum_loss(servers, nursery):
+    """The watch says that it is not current, and continues when the majority is back."""
     await servers.start("ab")
     await servers.replicas["a"].do(App.add, 1)
     async with quorum.connect(servers.at["a"], timeout=3) as client:
@@ -148,9 +148,9 @@ async def test_a_stale_read_and_a_watch_outlast_the_majority(servers, nursery):
         await until(lambda: not watch.connected)
         with pytest.raises(quorum.Unavailable):
             await client.read(App.get)
-        assert await client.look(App.get) == 1
+        assert await client.read_stale(App.get) == 1
         outage = trio.current_time() - cut
-        total, age = await client.look_with_age(App.get)
+        total, age = await client.read_stale_with_age(App.get)
         assert total == 1
         assert outage <= age < inf
         del servers.links["b"].send
@@ -169,7 +169,7 @@ async def test_exceptions_reach_a_client_as_their_own_class(servers):
             await client.read(App.inverse)
 
 
-async def test_a_client_without_the_type_arguments_gets_no_other_values(servers):
+async def test_a_client_without_the_type_arguments_gets_no_mistyped_values(servers):
     """It would get a dict in place of a job. The server refuses before it removes the job."""
     await servers.start("a")
     await servers.replicas["a"].part(lambda app: app.jobs).do(Dict.put, (1, 2), Job(3))
@@ -255,7 +255,7 @@ async def test_commands_and_watches_survive_the_loss_of_the_only_known_server(se
 
 @pytest.mark.long
 async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypatch):
-    """Every command and change is carried out, loses its connection, and is then repeated."""
+    """Every command and change is carried out, loses its connection, and is then retried."""
     await servers.start("a")
     perform, cut = service.Service._perform, []
 
@@ -274,8 +274,7 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
 
 
 async def test_a_new_member_needs_an_address_of_its_own(servers):
-    """It would stay a learner for ever. Only the successor of a member may take its address."""
-    servers.founders = ("a",)
+    """It would stay a learner forever. Only the successor of a member may take its address."""
     await servers.start("a")
     async with quorum.connect(servers.at["a"]) as client:
         for address in (servers.at["a"], "0.0.0.0:7000", "[::]:7000"):
@@ -309,7 +308,7 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
         with pytest.raises(TypeError, match="has no method"):
             await client.part(lambda app: app.total).read(Counter.get)
         with pytest.raises(TypeError, match="is a command"):
-            await client._ask("watch", encode(App.add, 1), b"")
+            await client._request("watch", encode(App.add, 1), b"")
         for message in (frame(b"text"), protocol.pack(1, "unknown"), protocol.pack(-1, "status")):
             async with await trio.open_tcp_stream("127.0.0.1", servers.ports["a"]) as raw:
                 await raw.send_all(PREFIX + MAGIC + message)

@@ -40,7 +40,7 @@ async def secure(servers, tmp_path):
         yield client
 
 
-async def test_a_client_that_is_refused_again_and_again_is_logged_once(secure, servers, caplog):
+async def test_a_client_that_is_refused_repeatedly_is_logged_once(secure, servers, caplog):
     """A client without TLS comes back several times in a second, for as long as it runs."""
     for _ in range(3):
         async with await trio.open_tcp_stream(*parse_address(servers.at["a"])) as stream:
@@ -51,7 +51,7 @@ async def test_a_client_that_is_refused_again_and_again_is_logged_once(secure, s
     assert caplog.text.count("the caller does not use TLS") == 1
 
 
-async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatch):
+async def test_a_call_while_the_connection_closes_is_retried(secure, monkeypatch):
     """It used to start a task in the closed nursery of the connection."""
     closing, close = trio.Event(), trio.SocketStream.aclose
 
@@ -69,7 +69,7 @@ async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatc
 
 
 async def test_a_full_outbox_drops_no_request_and_no_reply(secure, monkeypatch):
-    """Raft repairs such a loss at once, but a client would wait for its whole timeout."""
+    """Raft retransmits at once, but a client would wait for its whole timeout."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 5000)
     monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 4900)
     monkeypatch.setattr(answers, "BATCH_BYTES_MAX", 4900)
@@ -144,7 +144,7 @@ with blocking.serve(batteries.Counter(), directory=sys.argv[1], listen=sys.argv[
 
 @pytest.mark.long
 @pytest.mark.parametrize(("hard_limit", "expected"), [(1024, 512), (4096, 2048)])
-def test_a_server_takes_as_many_clients_as_it_has_files_for(tmp_path, hard_limit, expected):
+def test_the_client_limit_follows_the_file_descriptor_limit(tmp_path, hard_limit, expected):
     """It raises the usual soft limit by itself, and still serves when it is full."""
     pytest.importorskip("resource")
     if allow_open_files(4096) < 4096:
@@ -152,7 +152,7 @@ def test_a_server_takes_as_many_clients_as_it_has_files_for(tmp_path, hard_limit
     address = f"127.0.0.1:{free_ports(1)[0]}"
     line = [sys.executable, "-c", SERVER_WITH_FEW_FILES, tmp_path, address, str(hard_limit)]
 
-    def is_greeted():
+    def completes_handshake():
         caller = stack.enter_context(socket.create_connection(parse_address(address), timeout=60))
         caller.sendall(PREFIX + MAGIC + protocol.pack(0, "hello", *protocol.VERSIONS))
         with suppress(ConnectionResetError):
@@ -163,14 +163,14 @@ def test_a_server_takes_as_many_clients_as_it_has_files_for(tmp_path, hard_limit
         stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE))
         client = stack.enter_context(quorum.blocking.connect(address, timeout=60))
         client.do(Counter.add)
-        assert 1 + sum(is_greeted() for _ in range(expected + 5)) == expected
+        assert 1 + sum(completes_handshake() for _ in range(expected + 5)) == expected
         assert client.do(Counter.add) == 2
 
 
-async def test_the_checks_go_on_when_the_oldest_client_leaves(servers, monkeypatch):
+async def test_liveness_checks_continue_when_the_oldest_client_leaves(servers, monkeypatch):
     """The others still get keepalives, and are closed when they have been silent for too long."""
     monkeypatch.setattr(client_port, "CHECK_SECONDS", 0.01)
-    monkeypatch.setattr(client_port, "CHECKS_AT_ONCE", 1)
+    monkeypatch.setattr(client_port, "CHECKS_PER_BATCH", 1)
     await servers.start("a")
     callers = [await trio.open_tcp_stream(*parse_address(servers.at["a"])) for _ in range(3)]
     for caller in callers:

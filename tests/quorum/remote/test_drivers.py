@@ -94,8 +94,8 @@ def test_calls_do_not_pass_through_the_trio_thread(address, monkeypatch):
         assert (client.do(App.add, 1), client.read(App.get)) == (2, 2)
 
 
-def test_a_task_that_is_cancelled_in_the_turn_of_its_call_sends_nothing(address):
-    """The other calls of that turn are applied, also one from another loop."""
+def test_a_task_cancelled_in_the_loop_iteration_of_its_call_sends_nothing(address):
+    """The other calls of that iteration are applied, also one from another loop."""
 
     async def main():
         async with aio.connect(address) as client:
@@ -124,10 +124,10 @@ def test_a_lock_is_renewed_while_the_loop_is_blocked(address):
     assert asyncio.run(main())
 
 
-def test_an_idle_client_of_threads_keeps_asking_for_the_members(address, monkeypatch):
+def test_an_idle_blocking_client_keeps_refreshing_the_member_list(address, monkeypatch):
     """No caller reads its socket then."""
     monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
-    take, greeted = ClientConnection._take_greeting, threading.Event()
+    take, greeted = ClientConnection._handle_hello_reply, threading.Event()
 
     def noting(connection, reply):
         take(connection, reply)
@@ -135,7 +135,7 @@ def test_an_idle_client_of_threads_keeps_asking_for_the_members(address, monkeyp
 
     with blocking.connect(address) as client:
         client.do(App.add, 1)
-        monkeypatch.setattr(ClientConnection, "_take_greeting", noting)
+        monkeypatch.setattr(ClientConnection, "_handle_hello_reply", noting)
         assert greeted.wait(30)
 
 
@@ -196,17 +196,17 @@ async def test_a_client_moves_to_the_leader(servers):
             while True:
                 await client.do(App.add, 1)
                 connection = current_connection(client)
-                if connection and connection.greeting.server == connection.greeting.leader:
+                if connection and connection.hello_reply.server == connection.hello_reply.leader:
                     break
 
 
 @pytest.mark.long
-async def test_a_server_without_a_leader_sends_its_watches_away(servers, nursery, monkeypatch):
+async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, monkeypatch):
     """The server does this itself, without help from the client or from a barrier that fails."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 600)
     monkeypatch.setattr(service, "BEHIND_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(service.Service, "_confirm_watches", AsyncMock())
-    monkeypatch.setattr(ClientConnection, "suspicion", "")
+    monkeypatch.setattr(ClientConnection, "suspect_reason", "")
     await servers.start("abc")
     async with quorum.connect(servers.at["a"]) as client:
         watch = client.watch(App.get)
@@ -215,7 +215,7 @@ async def test_a_server_without_a_leader_sends_its_watches_away(servers, nursery
         async def cut_off_and_write():
             await until(lambda: current_connection(client) and current_connection(client).requests)
             await client.read(App.get)  # so the watch has passed its barrier
-            lonely = current_connection(client).greeting.server
+            lonely = current_connection(client).hello_reply.server
             for name, links in servers.links.items():
                 links.send = partial(send_around, links.send, name, lonely)
             await servers.replicas[min({*"abc"} - {lonely})].do(App.add, 1)

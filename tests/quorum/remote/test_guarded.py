@@ -15,7 +15,7 @@ from quorum._objects.commands import command_of
 from quorum._objects.replicated_object import Write
 from quorum._remote import service
 from quorum._remote.client import read_as_json
-from quorum._remote.gate import Gate
+from quorum._remote.gate import Authorizer
 from quorum._trio.server import loop_of, simulate_crash
 from quorum.batteries import Lock, Table, hold
 from quorum.testing import open_cluster
@@ -113,13 +113,13 @@ async def is_denied(call, *args):
 
 
 @pytest.mark.parametrize("kind", [Vault, ThreadedVault])
-async def test_each_kind_of_call_is_checked(kind):
+async def test_each_kind_of_call_is_authorized(kind):
     """A replica with a token is treated like a client. The hash of a token is no token."""
     async with open_vault(kind) as callers:
         for vault in callers:
             eva = vault.with_token(EVA)
             assert await eva.do(Vault.sign) == await eva.read(Vault.name) == "eva"
-            assert await eva.part(notes).look(Table.get, "eva") == "hello"
+            assert await eva.part(notes).read_stale(Table.get, "eva") == "hello"
             async with hold(eva.part(lambda it: it.lock)):
                 pass
             for token in ("", BO, caller_of(EVA)):
@@ -127,7 +127,7 @@ async def test_each_kind_of_call_is_checked(kind):
                 await is_denied(other.do, Table.pop, "eva")
                 await is_denied(other.do_or_undo, lambda it: it.do(Table.pop, "eva"), print)
                 await is_denied(other.read, Table.get, "eva")
-                await is_denied(other.look, Table.get, "eva")
+                await is_denied(other.read_stale, Table.get, "eva")
                 await is_denied(anext, other.watch(Table.get, "eva"))
             with pytest.raises(TypeError, match="public method"):
                 await eva.read(lambda it: it.users)
@@ -200,18 +200,18 @@ async def test_only_an_operator_gets_a_traceback(token):
             batch.start_soon(check, vault.do, Vault.fail)
 
 
-async def test_the_greeting_does_not_quote_a_value_that_cannot_be_saved():
+async def test_the_handshake_does_not_quote_a_value_that_cannot_be_saved():
     """Each client gets it."""
     async with open_vault() as (replica, client):
         await replica.do(Vault.spoil)
         with pytest.raises(quorum.errors.SnapshotFailed):
             await replica.server.take_snapshot()
         await client.status()
-        greeting = client._shared.driver._core._current.greeting
+        greeting = client._shared.driver._core._current.hello_reply
         assert greeting.why_not_saved == "see the server's log"
 
 
-async def test_a_check_that_raises_denies(caplog):
+async def test_an_authorization_check_that_raises_denies_access(caplog):
     """Only the server's log says why."""
     async with open_vault() as (_, client):
         await is_denied(client.with_token(EVA).part(notes).read, Table.scan)
@@ -226,7 +226,7 @@ async def test_a_command_can_deny_too():
 
 
 @pytest.mark.parametrize("kind", [0, 1], ids=["replica", "client"])
-async def test_a_watch_ends_with_its_right(kind):
+async def test_a_watch_ends_when_its_permission_is_revoked(kind):
     """It does not share the results of an equal watch with another token."""
     async with open_vault() as callers, trio.open_nursery() as nursery:
         root, eva = (callers[kind].with_token(it).part(notes) for it in (ROOT, EVA))
@@ -242,13 +242,13 @@ async def test_a_watch_ends_with_its_right(kind):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_server_that_lags_knows_that_a_right_was_taken(autojump_clock):
+async def test_a_lagging_server_enforces_a_revocation(autojump_clock):
     """It has not applied that entry when the call arrives."""
     async with open_cluster(new_vault) as cluster:
         leader = await cluster.leader()
         behind = cluster.replicas[cluster.followers(leader)[0].id]
         await behind.with_token(EVA).do(Vault.sign)
-        gate = Gate(behind.server, behind._session.machine)
+        gate = Authorizer(behind.server, behind._session.machine)
         write = Write((), command_of(Vault.sign), (), {}, caller_of(EVA))
         async with trio.open_nursery() as nursery, loop_of(behind.server).paused():
             await cluster.replicas[leader.id].with_token(EVA).do(Vault.leave)
@@ -281,7 +281,7 @@ class Door(Guarded):
         pass
 
 
-async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
+async def test_a_class_with_authorization_disabled_needs_no_read_barrier(monkeypatch):
     """It is still asked about each call, and still knows its callers."""
     address, options = parts(None)
     async with (
@@ -294,10 +294,10 @@ async def test_a_class_that_checks_nobody_needs_no_barrier(monkeypatch):
         monkeypatch.setattr(quorum.Server, "read_barrier", lambda _: trio.Event().wait())
         for door in (replica, client):
             await door.with_token(EVA).do(Door.enter)
-        assert await replica.look(lambda it: it.visitors[1:]) == (caller_of(EVA),) * 2
+        assert await replica.read_stale(lambda it: it.visitors[1:]) == (caller_of(EVA),) * 2
 
 
-async def test_a_server_that_lags_lets_nobody_in_after_the_checks_have_begun(autojump_clock):
+async def test_a_lagging_server_denies_writes_once_authorization_is_enabled(autojump_clock):
     """Its write needs no barrier, so it fails in the log."""
 
     async def enter(door):
@@ -316,8 +316,8 @@ async def test_a_server_that_lags_lets_nobody_in_after_the_checks_have_begun(aut
         assert await behind.read(lambda it: it.visitors) == (caller_of(BO),)
 
 
-async def test_a_denied_repetition_does_not_claim_that_nothing_was_written(monkeypatch):
-    """The first attempt has taken the caller's own right away, and its reply is lost."""
+async def test_a_denied_retry_does_not_claim_that_nothing_was_written(monkeypatch):
+    """The first attempt has revoked the caller's own permission, and its reply is lost."""
     write = service.Service._write
 
     async def lose_reply(*args):
@@ -331,7 +331,7 @@ async def test_a_denied_repetition_does_not_claim_that_nothing_was_written(monke
             await client.with_token(EVA).do(Vault.leave)
 
 
-async def test_a_replay_knows_the_caller_and_does_not_ask_again(tmp_path, monkeypatch):
+async def test_a_replay_knows_the_caller_and_does_not_reauthorize(tmp_path, monkeypatch):
     """So rules that have changed since cannot drop an acknowledged write."""
     async with open_vault(directory=tmp_path) as (replica, client):
         await client.with_token(EVA).do(Vault.sign)
@@ -342,7 +342,7 @@ async def test_a_replay_knows_the_caller_and_does_not_ask_again(tmp_path, monkey
 
 
 def test_a_guarded_field_is_refused():
-    """Nobody would ask it."""
+    """Its authorization check would never be called."""
 
     @define
     class App:
@@ -352,8 +352,8 @@ def test_a_guarded_field_is_refused():
         quorum.lowlevel.Replicated(App())
 
 
-def test_tokens_and_ages_in_threads():
-    """The facades take their own ways to the server."""
+def test_tokens_and_read_staleness_work_in_threads():
+    """The facades have their own code paths to the server."""
     address, options = parts()
     with (
         blocking.open_replica("a", new_vault(), **options) as replica,
@@ -361,13 +361,13 @@ def test_tokens_and_ages_in_threads():
     ):
         for vault in (replica, client):
             assert vault.with_token(EVA).do(Vault.sign) == "eva"
-            assert vault.with_token(EVA).look_with_age(Vault.name)[0] == "eva"
+            assert vault.with_token(EVA).read_stale_with_age(Vault.name)[0] == "eva"
             with pytest.raises(Denied):
                 vault.with_token("").do(Vault.sign)
 
 
-def test_tokens_and_ages_in_asyncio():
-    """The same holds there."""
+def test_tokens_and_read_staleness_work_in_asyncio():
+    """The asyncio facade has its own code path to the server."""
 
     async def check():
         address, options = parts()
@@ -377,7 +377,7 @@ def test_tokens_and_ages_in_asyncio():
         ):
             for vault in (replica, client):
                 assert await vault.with_token(EVA).do(Vault.sign) == "eva"
-                assert (await vault.with_token(EVA).look_with_age(Vault.name))[0] == "eva"
+                assert (await vault.with_token(EVA).read_stale_with_age(Vault.name))[0] == "eva"
                 await is_denied(vault.with_token("").do, Vault.sign)
 
     asyncio.run(check())

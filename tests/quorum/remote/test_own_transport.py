@@ -31,13 +31,13 @@ def folder():
 
 @pytest.mark.long
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
-async def test_the_example_is_a_link(check, folder):
+async def test_the_example_transport_implements_link(check, folder):
     """Readers copy it."""
     await check(partial(EXAMPLE["UnixLink"], folder))
 
 
 def test_clients_of_threads_and_of_asyncio_use_the_transport(folder):
-    """No name is looked up, and a server that is not there is passed over."""
+    """No name is looked up, and a server that is not there is skipped."""
     servers = ["a:0", "gone:0"]
     dial = partial(EXAMPLE["open_stream"], folder, EXAMPLE["CLIENT"])
     storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))

@@ -148,11 +148,11 @@ class Desk:
 SHAPES = [query for name, query in vars(Desk).items() if name.startswith("as_")]
 
 
-def wreck(value):
+def clear_containers(value):
     """Empty each container in a result that is not read-only."""
     inner = value if isinstance(value, list | tuple) else getattr(value, "__dict__", {}).values()
     for part in list(value.values() if isinstance(value, Mapping) else inner):
-        wreck(part)
+        clear_containers(part)
     if type(value) in (list, dict, set, Table):
         value.clear()
 
@@ -170,7 +170,7 @@ async def test_the_rows_of_a_table_travel_as_deltas(autojump_clock, query, answe
 
 
 @pytest.mark.parametrize("query", [*SHAPES, Desk.checked])
-async def test_a_result_belongs_to_its_caller(autojump_clock, query):
+async def test_a_caller_may_mutate_its_watch_result(autojump_clock, query):
     """Each caller empties all that it gets. A plain object is the model."""
     model = Desk()
     async with served(Desk) as (replica, client):
@@ -181,11 +181,11 @@ async def test_a_result_belongs_to_its_caller(autojump_clock, query):
             for watch in watches:
                 result = await anext(watch)
                 assert query(model) == result
-                wreck(result)
+                clear_containers(result)
             for reader in (replica, client, client):
                 result = await reader.read(query)
                 assert query(model) == result
-                wreck(result)
+                clear_containers(result)
 
 
 @dataclass(frozen=True)

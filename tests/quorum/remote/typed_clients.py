@@ -38,7 +38,7 @@ async def with_trio() -> None:
         assert_type(await shop.do(Shop.sell, 1), int)
         await shop.do(Other.size)  # type: ignore[arg-type]
         await shop.read(Other.size)  # type: ignore[arg-type]
-        await shop.look(Other.size)  # type: ignore[arg-type]
+        await shop.read_stale(Other.size)  # type: ignore[arg-type]
         shop.watch(Other.size)  # type: ignore[arg-type]
         shop.part(lambda it: it.missing)  # type: ignore[attr-defined]
         orders = shop.part(lambda it: it.orders)
@@ -64,7 +64,7 @@ async def with_asyncio() -> None:
         assert_type(await shop.do(Shop.sell, 1), int)
         await shop.do(Other.size)  # type: ignore[arg-type]
         await shop.read(Other.size)  # type: ignore[arg-type]
-        await shop.look(Other.size)  # type: ignore[arg-type]
+        await shop.read_stale(Other.size)  # type: ignore[arg-type]
         shop.watch(Other.size)  # type: ignore[arg-type]
         shop.part(lambda it: it.missing)  # type: ignore[attr-defined]
         orders = shop.part(lambda it: it.orders)
@@ -90,7 +90,7 @@ def with_threads() -> None:
         assert_type(shop.do(Shop.sell, 1), int)
         shop.do(Other.size)  # type: ignore[arg-type]
         shop.read(Other.size)  # type: ignore[arg-type]
-        shop.look(Other.size)  # type: ignore[arg-type]
+        shop.read_stale(Other.size)  # type: ignore[arg-type]
         shop.watch(Other.size)  # type: ignore[arg-type]
         shop.part(lambda it: it.missing)  # type: ignore[attr-defined]
         orders = shop.part(lambda it: it.orders)

@@ -14,9 +14,9 @@ from quorum._cli.app import main
 from quorum._trio.backup_file import open_backup
 from quorum._trio.digest_taker import DigestTaker
 from quorum._trio.machine_host import MachineHost
-from quorum._trio.server import handing_over, loop_of, simulate_crash
+from quorum._trio.server import loop_of, simulate_crash, transfer_leadership_on_exit
 from quorum.batteries import Counter
-from quorum.errors import MachineFailed, StateDiffers
+from quorum.errors import MachineFailed, StateDiverged
 from quorum.health import NOT_COMPARED, check
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage, Replicated, open_replica
 from quorum.metrics import ServerCollector
@@ -117,7 +117,7 @@ class HandingOver(Servers):
 
     @asynccontextmanager
     async def _open(self, name):
-        async with super()._open(name) as server, handing_over(server):
+        async with super()._open(name) as server, transfer_leadership_on_exit(server):
             yield server
 
 
@@ -181,17 +181,19 @@ async def test_a_stopped_leader_runs_no_edited_command_that_a_follower_has_appli
         async with loop_of(leader).applier.paused():
             with trio.move_on_after(0.3):
                 await servers.add(leader.id, "dan")
-            assert [*NAMES, "dan"] == await servers.replicas[follower].look(lambda it: it.names)
+            assert [*NAMES, "dan"] == await servers.replicas[follower].read_stale(
+                lambda it: it.names
+            )
             await servers.end(leader.id, kill=False)
         await servers.run(SUFFIXED, leader.id)
         with pytest.raises(trio.TooSlowError), trio.fail_after(0.001):
-            await servers.replicas[leader.id].look(lambda it: it.names)
+            await servers.replicas[leader.id].read_stale(lambda it: it.names)
         assert await servers.is_ready_soon(leader.id)
         assert [*NAMES, "dan"] == await servers.names(leader.id)
 
 
 async def test_a_rollout_of_an_input_check_keeps_the_data(autojump_clock):
-    """Otherwise the first two servers would drop two names, and then outvote the third."""
+    """Otherwise the first two servers would drop two names, and then overrule the third."""
     async with written("abc") as servers:
         await trio.sleep(0.1)
         for name in "abc":
@@ -201,7 +203,7 @@ async def test_a_rollout_of_an_input_check_keeps_the_data(autojump_clock):
         assert [NAMES] * 3 == [await servers.names(name) for name in "abc"]
 
 
-async def test_a_server_that_missed_commands_gets_their_effect_and_not_them(autojump_clock):
+async def test_a_lagging_server_gets_a_snapshot_instead_of_old_commands(autojump_clock):
     """The others have no log before their snapshots."""
     async with written("abc", []) as servers:
         await servers.end("a", kill=False)
@@ -213,7 +215,7 @@ async def test_a_server_that_missed_commands_gets_their_effect_and_not_them(auto
 
 @pytest.mark.parametrize("kill", [False, True])
 async def test_a_server_that_joins_after_an_edit_runs_no_old_command(autojump_clock, kill):
-    """Otherwise two new servers would outvote the first one."""
+    """Otherwise two new servers would overrule the first one."""
     async with written("a") as servers:
         await servers.servers["a"].take_snapshot()  # it keeps a tail of the log
         await servers.end(kill=kill)
@@ -223,7 +225,7 @@ async def test_a_server_that_joins_after_an_edit_runs_no_old_command(autojump_cl
         assert NAMES == await servers.names("b")
 
 
-async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
+async def test_a_cancelled_leader_transfers_leadership_before_it_stops(autojump_clock):
     """So the others have a leader when its block has ended."""
     async with trio.open_nursery() as nursery:
         servers = HandingOver(nursery, OLD, Members(voters=tuple("abc")))
@@ -236,7 +238,7 @@ async def test_a_cancelled_leader_hands_over_before_it_stops(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_state_that_cannot_be_saved_says_how_to_go_on(autojump_clock, caplog):
+async def test_a_state_that_cannot_be_saved_says_how_to_continue(autojump_clock, caplog):
     """A command has stored a value of an unsupported type, so another one deletes it."""
 
     def add(self, name: str) -> None:
@@ -275,7 +277,7 @@ async def test_the_only_server_refuses_an_edit_after_a_crash(autojump_clock, siz
         assert NAMES == await servers.names("a")
 
 
-async def test_a_change_outside_the_code_is_noticed(autojump_clock, size, monkeypatch):
+async def test_a_change_outside_the_code_is_detected(autojump_clock, size, monkeypatch):
     """The digest of the state shows it, or else the results do."""
     async with written("a") as servers:
         await servers.end(kill=True)
@@ -304,7 +306,7 @@ async def test_answers_wait_for_digests_only_while_they_are_quick(monkeypatch):
     assert digests.take_if_quick() is None
 
 
-async def test_a_large_state_gets_its_digest_when_it_is_quiet(autojump_clock, large):
+async def test_a_large_state_gets_its_digest_when_it_is_idle(autojump_clock, large):
     """That includes a server that has nobody to compare it with."""
     async with written("a") as servers:
         await trio.sleep(2)
@@ -314,20 +316,22 @@ async def test_a_large_state_gets_its_digest_when_it_is_quiet(autojump_clock, la
 
 
 @pytest.mark.parametrize("edit", [CHECKED, SUFFIXED], ids=["check", "suffix"])
-async def test_a_server_whose_replay_differs_takes_the_leaders_state(autojump_clock, size, edit):
-    """Until then it shows nothing. The repair outlasts another crash."""
+async def test_a_server_whose_replay_diverges_installs_the_leaders_state(
+    autojump_clock, size, edit
+):
+    """Until then it serves no reads. The repair survives another crash."""
     async with written("abc") as servers:
         await trio.sleep(0.1)
         await servers.end("a", kill=True)
         await servers.run(edit, "a")
         replica = servers.replicas["a"]
         with pytest.raises(trio.TooSlowError), trio.fail_after(0.001):
-            await replica.look(lambda it: it.names)
+            await replica.read_stale(lambda it: it.names)
         assert NAMES == await anext(replica.watch(lambda it: it.names))
         assert await servers.is_ready_soon("a")
         await servers.end(kill=True)
         await servers.run(edit, "a")
-        assert NAMES == await servers.replicas["a"].look(lambda it: it.names)
+        assert NAMES == await servers.replicas["a"].read_stale(lambda it: it.names)
 
 
 @pytest.mark.long
@@ -348,7 +352,7 @@ async def test_servers_that_were_all_killed_and_edited_stop(
 
 
 @pytest.mark.parametrize(("users", "pause"), [(NAMES, 0), (NAMES[:1], 0.01)], ids=["burst", "one"])
-async def test_a_changed_setting_is_noticed_after_all_servers_were_killed(
+async def test_a_changed_setting_is_detected_after_all_servers_were_killed(
     autojump_clock, as_in_production, monkeypatch, users, pause
 ):
     """The code and the results are the same, so only the digests can show it."""
@@ -395,7 +399,9 @@ async def test_one_server_with_the_old_code_repairs_the_others(autojump_clock):
         assert [NAMES] * 3 == [await servers.names(name) for name in "abc"]
 
 
-async def test_a_server_at_rest_starts_with_an_edit_after_a_power_cut(autojump_clock, monkeypatch):
+async def test_an_idle_server_starts_with_an_edit_after_a_power_failure(
+    autojump_clock, monkeypatch
+):
     """Only what was synced is left. Calls of the library's parts need no proof, and no sync."""
     synced = []
 
@@ -415,7 +421,7 @@ async def test_a_server_at_rest_starts_with_an_edit_after_a_power_cut(autojump_c
         assert NAMES == await servers.names("a")
 
 
-async def test_one_command_accepts_one_replay(tmp_path):
+async def test_the_accept_command_permits_only_one_replay_with_edited_code(tmp_path):
     """The error names it. It does not cover the next edit."""
     async with written("a", directory=tmp_path) as servers:
         await servers.end(kill=True)
@@ -442,10 +448,10 @@ async def test_a_restarted_server_shows_its_state_without_a_leader(autojump_cloc
         await servers.names("a")
         await servers.end(kill=kill)
         await servers.run(OLD, "a")
-        assert NAMES == await servers.replicas["a"].look(lambda it: it.names)
+        assert NAMES == await servers.replicas["a"].read_stale(lambda it: it.names)
 
 
-async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_clock):
+async def test_a_restarted_server_is_ready_only_after_a_replica_comparison(autojump_clock):
     """It says what it waits for."""
     async with written("abc") as servers:
         await servers.end("a", kill=False)
@@ -461,7 +467,7 @@ async def test_a_restarted_server_is_ready_only_after_a_comparison(autojump_cloc
 
 @pytest.mark.long
 @pytest.mark.parametrize("was_leader", [False, True])
-async def test_a_rollout_stops_at_the_first_server_that_differs(autojump_clock, was_leader):
+async def test_a_rollout_stops_at_the_first_server_that_diverges(autojump_clock, was_leader):
     """The new code refuses a write that the others accepted meanwhile. A rollback repairs it."""
     async with written("abc", ["eva"]) as servers:
         await (await servers.leader()).transfer_leadership("a" if was_leader else "b")
@@ -499,7 +505,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(autojump
             assert [*acknowledged, "unanswered!"] == await servers.names(name)
 
 
-async def test_the_reported_range_spares_what_was_compared_before_the_restart(autojump_clock):
+async def test_the_divergence_range_excludes_entries_compared_before_the_restart(autojump_clock):
     """Otherwise each rollout would cast doubt on all answers since the first entry."""
     async with written("abc") as servers:
         await (await servers.leader()).transfer_leadership("b")
@@ -513,7 +519,7 @@ async def test_the_reported_range_spares_what_was_compared_before_the_restart(au
         await servers.run(SUFFIXED, "a")
         assert not await servers.is_ready_soon("a")
         statistics = servers.servers["a"].statistics()
-        assert 0 < compared < statistics.difference.first
+        assert 0 < compared < statistics.divergence.first
         assert "undo or complete a rollout" in check(statistics).why
 
 
@@ -546,10 +552,10 @@ async def test_an_operator_chooses_a_state_when_the_right_one_is_lost(tmp_path, 
             await servers.end(name, kill=False)
             await servers.run(SUFFIXED, name)
             await servers.add("c", f"for {name}")
-            await until(lambda name=name: name in servers.servers["c"].statistics().outvoted)
+            await until(lambda name=name: name in servers.servers["c"].statistics().diverged)
         await servers.end("c", kill=True)
         await until(lambda: "finds no server with the right state" in caplog.text)
-        with pytest.raises(StateDiffers, match="quorum accept"):
+        with pytest.raises(StateDiverged, match="quorum accept"):
             await servers.names("a")
 
         assert 0 == main(["accept", str(tmp_path / "b")])
@@ -563,7 +569,7 @@ async def test_an_operator_chooses_a_state_when_the_right_one_is_lost(tmp_path, 
         assert metrics["quorum_difference_last_index"][0].value > len(NAMES)
 
 
-async def test_a_command_of_a_class_that_was_defined_again_says_so(autojump_clock):
+async def test_a_command_of_a_redefined_class_gets_a_clear_error(autojump_clock):
     """This happens when a notebook's cell runs twice. The advice is followed."""
     async with written(("ann",)) as cluster:
         again = release()

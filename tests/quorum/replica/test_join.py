@@ -33,36 +33,36 @@ async def start(site, name, **settings):
 async def grow(site):
     for name in reversed(NAMES):
         await start(site, name)
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
 
 
 @pytest.mark.long
-async def test_two_servers_join_at_once_and_found_nothing_before(site, caplog):
+async def test_two_servers_join_at_once_without_bootstrapping_a_cluster(site, caplog):
     """They are a majority of `members`, and their first seed never answers."""
     seeds = [site.free.pop(), site.members["n1"]]
-    founders = {name: site.members[name] for name in ("n2", "n3")}
-    await site.start("n2", "n3", members=founders, join=seeds)
+    initial_voters = {name: site.members[name] for name in ("n2", "n3")}
+    await site.start("n2", "n3", members=initial_voters, join=seeds)
     await wait_until(lambda: "n3 cannot join through" in caplog.text)
     assert () == site.running["n2"].server.statistics().members.voters
     await start(site, "n1")
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
     assert NAMES == site.running["n1"].server.statistics().members.voters
 
 
 @pytest.mark.long
-async def test_the_same_start_is_harmless_also_with_an_empty_disk_or_a_new_address(site):
+async def test_joining_is_idempotent_even_with_an_empty_disk_or_a_new_address(site):
     """A service manager repeats the command, whatever has happened to the machine."""
     await grow(site)
     for disk, address in [("n3", None), ("empty", None), ("moved", site.free.pop())]:
         await site.stop("n3")
         site.members["n3"] = address or site.members["n3"]
         await start(site, "n3", disk=disk)
-        await site.wait_whole(site.members)
+        await site.wait_converged(site.members)
 
 
 @pytest.mark.long
-async def test_the_founder_becomes_a_joiner_too(site, caplog):
-    """With `join`, it founds no second cluster after losing its disk."""
+async def test_the_first_server_can_rejoin_after_disk_loss(site, caplog):
+    """With `join`, it bootstraps no second cluster after losing its disk."""
     await grow(site)
     await site.stop("n1")
     await start(site, "n1")
@@ -70,7 +70,7 @@ async def test_the_founder_becomes_a_joiner_too(site, caplog):
     for disk in ("n1", "empty"):
         await site.stop("n1")
         await start(site, "n1", disk=disk, members=None, join=site.members["n2"])
-        await site.wait_whole(site.members)
+        await site.wait_converged(site.members)
 
 
 @pytest.mark.long
@@ -89,25 +89,25 @@ async def test_a_removed_server_stays_out(site, monkeypatch):
     await site.stop("n3")
     async with quorum.connect(site.members["n1"]) as operator:
         await operator.remove_member("n3")
-        ask, has_asked = joining.Joiner._ask, trio.Event()
+        ask, has_asked = joining.Joiner._join_through, trio.Event()
 
         async def ask_and_tell(joiner, seed):
             await ask(joiner, seed)
             if joiner._server.id == "n3":
                 has_asked.set()
 
-        monkeypatch.setattr(joining.Joiner, "_ask", ask_and_tell)
+        monkeypatch.setattr(joining.Joiner, "_join_through", ask_and_tell)
         await start(site, "n3")
         await wait_until(has_asked.is_set)
         assert ("n1", "n2") == (await operator.status()).members.everyone
-    await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
+    await site.wait_converged({name: site.members[name] for name in ("n1", "n2")})
 
 
-async def test_a_server_that_listens_everywhere_joins_with_the_address_that_it_calls_from(site):
+async def test_a_server_on_a_wildcard_address_joins_with_its_source_address(site):
     """Nobody could dial 0.0.0.0."""
     await start(site, "n1")
     await start(site, "n2", listen=site.members["n2"].replace("127.0.0.1", "0.0.0.0"))
-    await site.wait_whole({name: site.members[name] for name in ("n1", "n2")})
+    await site.wait_converged({name: site.members[name] for name in ("n1", "n2")})
 
 
 async def test_a_server_of_another_application_is_not_added(site):
@@ -120,11 +120,11 @@ async def test_a_server_of_another_application_is_not_added(site):
             Counter(), directory=site.home / "n2", cluster="other", **addresses
         ):
             await wait_until(lambda: False)
-    await site.wait_whole({"n1": site.members["n1"]})
+    await site.wait_converged({"n1": site.members["n1"]})
 
 
 @pytest.mark.long
-async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
+async def test_an_unnamed_server_stays_named_after_its_first_address(site):
     """Its directory has that name."""
     await start(site, "n1")
     first, moved = site.members["n2"], site.free.pop()
@@ -133,11 +133,11 @@ async def test_a_server_without_a_name_keeps_that_of_its_first_address(site):
         load_settings(listen="0.0.0.0:7000", **settings)
     for address in (first, moved):
         async with quorum.serve(Counter(), listen=address, **settings) as replica:
-            await site.wait_whole({"n1": site.members["n1"], first: address})
+            await site.wait_converged({"n1": site.members["n1"], first: address})
             await replica.do(Counter.add, 1)
 
 
-async def test_changes_of_the_members_wait_for_each_other(cluster, autojump_clock):
+async def test_concurrent_membership_changes_are_serialized(cluster, autojump_clock):
     """All are asked for at the same moment, so they expect the same configuration."""
     await cluster.start()
     leader = await cluster.leader()
@@ -152,15 +152,15 @@ async def test_changes_of_the_members_wait_for_each_other(cluster, autojump_cloc
     assert "10.0.0.2:7000" == dict(members.addresses)[moving.id]
 
 
-def test_an_unset_variable_as_seed_founds_no_cluster():
+def test_an_unset_variable_as_seed_bootstraps_no_cluster():
     """An empty `join` is not the same as none."""
     with pytest.raises(quorum.ConfigError, match="join is empty"):
         load_settings(directory="data", cluster="shop", listen="127.0.0.1:7000", join="")
 
 
 @pytest.mark.long
-async def test_the_advice_for_a_server_at_a_members_address_is_not_buried(site, caplog):
-    """The others keep dialling that member, and hang up when another server answers."""
+async def test_the_advice_on_an_address_conflict_is_not_buried_in_the_log(site, caplog):
+    """The others keep dialing that member, and hang up when another server answers."""
     caplog.set_level(logging.DEBUG, logger="quorum")
     await grow(site)
     await site.stop("n3")

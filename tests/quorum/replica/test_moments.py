@@ -4,7 +4,7 @@ import trio
 from attrs import define, field
 
 from quorum import NOW, Moment, command, migration
-from quorum._calls.releases import encode_at_once
+from quorum._calls.releases import encode_nowait
 from quorum._core.messages import Entries, Kind
 from quorum._objects.batch_format import join_calls
 from quorum._objects.commands import command_of, encode
@@ -67,12 +67,12 @@ async def test_calls_through_a_helper_share_entries_and_get_their_own_moments(au
     assert 0.0 not in times.values()
 
 
-def test_numbers_grow_through_the_upgrade_a_snapshot_and_a_recovery():
+def test_moment_numbers_increase_through_the_upgrade_a_snapshot_and_a_recovery():
     """Before the numbering they are log indexes, so no call may share its entry."""
     machine, restored, buy = Replicated(Shop()), Replicated(Shop()), encode(Shop.buy)
     apply(machine, 6, machine.encode_schema())
     apply(machine, 7, buy)
-    assert encode_at_once(machine, Write((), command_of(Shop.buy), (), {})) is None
+    assert encode_nowait(machine, Write((), command_of(Shop.buy), (), {})) is None
     apply(machine, 8, machine.encode_numbering())
     apply(machine, 9, join_calls([buy] * 4))
     restored.restore(machine.snapshot())

@@ -137,7 +137,7 @@ async def test_type_checkers_find_wrong_arguments(replicas: list[Replica[Counter
         await replicas[0].read(Counter.add, 5)
 
 
-async def test_a_method_that_raises_raises_here(replicas, autojump_clock):
+async def test_an_exception_in_a_command_is_raised_at_the_caller(replicas, autojump_clock):
     """The error is the same as with `Server.propose`."""
     with pytest.raises(CommandFailed, match="ValueError: only upwards"):
         await replicas[1].do(Counter.add, -1)
@@ -152,7 +152,7 @@ async def test_a_command_whose_result_cannot_arrive_was_applied(replicas, autoju
 
 
 @pytest.mark.long
-async def test_an_answer_that_is_lost_after_a_long_idle_time_leaves_no_doubt(
+async def test_an_answer_that_is_lost_after_a_long_idle_time_is_not_indeterminate(
     nursery, autojump_clock
 ):
     """The old session may have ended meanwhile, so the command gets a new one."""
@@ -176,7 +176,7 @@ async def test_reads_return_copies(replicas, autojump_clock):
     await replicas[0].do(Counter.add, 5)
     numbers = await replicas[0].read(lambda counter: counter.numbers)
     numbers.append(6)
-    assert [5] == await replicas[0].look(lambda counter: counter.numbers)
+    assert [5] == await replicas[0].read_stale(lambda counter: counter.numbers)
 
 
 async def test_time_and_index_come_from_the_log(replicas, autojump_clock):
@@ -220,7 +220,7 @@ async def test_a_command_is_applied_once_when_leaders_fail(nursery, autojump_clo
     assert sorted(done) == [*range(1, 61)]
 
 
-async def test_everything_ends_when_the_server_has_stopped(nursery, autojump_clock):
+async def test_all_calls_fail_once_the_server_has_stopped(nursery, autojump_clock):
     """No caller waits for a server that has stopped."""
     cluster = Cluster(nursery)
     replica = await cluster.start("ann")  # alone: nothing is committed
@@ -241,7 +241,7 @@ async def test_everything_ends_when_the_server_has_stopped(nursery, autojump_clo
 
 
 @pytest.mark.long
-async def test_a_session_that_ended_is_replaced(nursery, autojump_clock):
+async def test_an_expired_session_is_replaced(nursery, autojump_clock):
     """An hour of silence costs a caller nothing."""
     slow = Config(heartbeat=5, election_timeout=50, disk_grace=50)
     cluster = Cluster(nursery, config=slow)
@@ -275,7 +275,7 @@ async def test_watch_yields_each_changed_value(replicas, autojump_clock):
     assert [0, 5, 6] == seen
 
 
-async def test_a_watcher_may_change_its_answers(replicas, autojump_clock):
+async def test_a_watcher_may_mutate_its_results(replicas, autojump_clock):
     """It does not miss a value that equals what it has made of the last one."""
     watch = replicas[0].watch(lambda counter: [counter.total])
     (await anext(watch))[0] = 5
@@ -284,7 +284,7 @@ async def test_a_watcher_may_change_its_answers(replicas, autojump_clock):
         assert [5] == await anext(watch)
 
 
-async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
+async def test_a_rolling_upgrade_keeps_the_cluster_working(nursery, autojump_clock):
     """Both understand each other all the time, and what is new works after the upgrade."""
     cluster = Cluster(nursery)
     replicas = {name: await cluster.start(name) for name in NAMES}
@@ -303,7 +303,7 @@ async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
     assert 56 == await new.do(NewCounter.count, 1, times=5)
 
 
-async def test_parts_are_used_like_the_whole(nursery, autojump_clock):
+async def test_parts_have_the_same_interface_as_their_parent(nursery, autojump_clock):
     """Several objects share one log."""
     cluster = Cluster(nursery, Pair)
     pairs: list[Replica[Pair]] = [await cluster.start(name) for name in NAMES]  # type: ignore[misc]
@@ -325,7 +325,7 @@ async def test_a_command_of_another_class_is_not_written(nursery, autojump_clock
     assert 0 == await pair.read(lambda pair: pair.left.total)  # type: ignore[attr-defined]
 
 
-async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
+async def test_a_call_without_a_majority_times_out(nursery, autojump_clock):
     """It says what became of the command; after a read nothing is in doubt."""
     cluster = Cluster(nursery)
     replica = await cluster.start("ann")
@@ -336,7 +336,7 @@ async def test_a_call_without_a_majority_ends(nursery, autojump_clock):
 
 @pytest.mark.long
 async def test_a_watch_says_when_its_server_is_behind(nursery, autojump_clock):
-    """It does not hide that it may miss changes, and goes on by itself."""
+    """It does not hide that it may miss changes, and continues by itself."""
     cluster = Cluster(nursery)
     replicas = {name: await cluster.start(name) for name in NAMES}
     lonely, *others = NAMES

@@ -57,8 +57,8 @@ async def wait_blames_secret(caplog, server, event):
 
 @pytest.mark.long
 @pytest.mark.parametrize("mismatch", MISMATCHES)
-async def test_a_stranger_is_refused_and_both_ends_say_why(site, caplog, mismatch):
-    """It comes as a client with each kind of request, as a joiner, and as a fellow founder."""
+async def test_a_peer_without_the_secret_is_refused_and_both_ends_say_why(site, caplog, mismatch):
+    """It connects as a client with each kind of request, as a joiner, and as an initial voter."""
     ours, theirs = MISMATCHES[mismatch]
     address = await start_alone(site, ours)
 
@@ -88,7 +88,7 @@ async def test_a_stranger_is_refused_and_both_ends_say_why(site, caplog, mismatc
 
 
 @pytest.mark.parametrize("secret", [None, OLD], ids=["no certificate", "another secret"])
-async def test_a_stranger_that_trusts_any_server_gets_no_answer(site, secret):
+async def test_a_foreign_peer_that_trusts_any_server_gets_no_answer(site, secret):
     """The server checks its caller, whatever the caller checks."""
     address = await start_alone(site, NEW)
     context = SecretTls(secret).client_context() if secret else ssl.create_default_context()
@@ -123,23 +123,23 @@ async def test_broken_and_stalled_handshakes_end_and_the_cluster_serves(site, mo
 
 
 @pytest.mark.long
-async def test_the_secret_is_replaced_without_an_outage(site):
+async def test_the_secret_is_rotated_without_an_outage(site):
     """After three rolling restarts, the old one is refused."""
     await site.start(*NAMES, secret=OLD)
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
     for secret in (f"{OLD}\n{NEW}", f"{NEW}\n{OLD}", NEW):
         for name in NAMES:
             await site.stop(name)
-            await site.wait_whole(site.members)
+            await site.wait_converged(site.members)
             await site.start(name, secret=secret)
-            await site.wait_whole(site.members)
+            await site.wait_converged(site.members)
     async with quorum.connect(site.members.values(), secret=OLD, timeout=1) as client:
         with pytest.raises(quorum.Unavailable, match="another secret"):
             await client.read(Counter.get)
 
 
 @pytest.mark.long
-async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site):
+async def test_a_watch_survives_an_outage_but_not_a_retired_secret_or_a_closed_client(site):
     """It raises only when waiting cannot help."""
     members = {"n1": site.members["n1"]}
     await site.start("n1", members=members, secret=OLD)
@@ -156,7 +156,7 @@ async def test_a_watch_outlasts_an_outage_but_not_its_secret_or_its_client(site)
         await anext(watch)
 
 
-async def test_the_commands_take_the_secret_and_nothing_shows_it(
+async def test_the_cli_accepts_the_secret_and_never_reveals_it(
     site, capsys, caplog, tmp_path_factory
 ):
     """Logs and backups get into more hands than the secret should."""
@@ -176,7 +176,7 @@ async def test_the_commands_take_the_secret_and_nothing_shows_it(
     assert not any(digits.encode() in path.read_bytes() for path in files)
 
 
-def test_either_form_of_the_secret_replaces_the_other_from_a_weaker_source(tmp_path, monkeypatch):
+def test_secret_and_secret_file_override_each_other_by_source_precedence(tmp_path, monkeypatch):
     """An argument wins over a variable, and that over the file of settings."""
     (tmp_path / "shop.toml").write_text('secret_file = "site.key"')
     monkeypatch.setenv("QUORUM_SECRET", OLD)
@@ -200,21 +200,21 @@ async def test_each_start_outside_loopback_needs_protection(tmp_path, monkeypatc
         await serve(**protection)
 
 
-async def test_a_server_of_an_open_cluster_must_say_so_after_losing_its_disk(site):
+async def test_an_insecure_cluster_needs_the_explicit_setting_after_disk_loss(site):
     """It does not guess that from the answers of the others."""
     everywhere = site.members["n3"].replace("127.0.0.1", "0.0.0.0")
-    await site.found()
+    await site.bootstrap()
     await site.stop("n3")
     with pytest.raises(quorum.ConfigError, match="outside loopback"):
         await site.start("n3", disk="empty", listen=everywhere)
     await site.start("n3", disk="empty", listen=everywhere, insecure=True)
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="its files have no modes")
 @pytest.mark.parametrize(("before", "after"), [(0o644, 0o600), (0o640, 0o640)])
 def test_the_file_of_a_secret_is_private(tmp_path, caplog, before, after):
-    """A group that was chosen keeps its right. A copy that everybody can read gets a warning."""
+    """A group that was chosen keeps its access. A copy that everybody can read gets a warning."""
     path = tmp_path / "site.key"
     with path.open("w") as file, redirect_stdout(file):
         path.chmod(before)

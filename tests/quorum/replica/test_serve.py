@@ -1,4 +1,4 @@
-"""`serve`: one call starts a server, in trio, asyncio and threads, and founds one cluster only."""
+"""`serve`: starts a server in trio, asyncio and threads, and bootstraps one cluster only."""
 
 import asyncio
 import errno
@@ -70,10 +70,10 @@ def test_a_first_start_with_wrong_members_can_be_corrected(environment, tmp_path
         blocking.serve(Counter(), members="ann=127.0.0.1:0,bob=127.0.0.1:1").open()
 
 
-def test_a_recovered_founder_starts_with_the_settings_of_its_grown_cluster(
+def test_a_recovered_initial_voter_starts_with_the_settings_of_its_grown_cluster(
     environment, tmp_path, caplog
 ):
-    """It is alone again, as it was founded, but its settings now list the servers that are lost."""
+    """It is the only voter again, but its settings still list the lost servers."""
     with blocking.serve(Counter()) as counter:
         counter.do(Counter.add, 1)
     assert 0 == main(["recover", str(tmp_path / "ann"), "--members", "ann", "--yes"])
@@ -94,7 +94,7 @@ def test_a_missing_setting_is_named_with_its_variable(environment, monkeypatch, 
 
 
 @pytest.mark.long
-async def test_a_wiped_majority_founds_no_second_cluster_while_the_survivor_is_down(tmp_path):
+async def test_a_wiped_majority_bootstraps_no_second_cluster_while_the_survivor_is_down(tmp_path):
     """It says for whom it waits, and learns of the first cluster when the survivor returns."""
     members = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
 

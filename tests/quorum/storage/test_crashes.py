@@ -20,7 +20,7 @@ from quorum._core.events import Recovered
 from quorum._core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.errors import CorruptJournal, DiskFull, StorageError
 from quorum.storage._journal_files import JournalFiles, Layout
-from quorum.storage._replay import Outline, Replay
+from quorum.storage._replay import LogMetadata, Replay
 from quorum.testing._storages import entries, write
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 
@@ -54,7 +54,7 @@ STEPS: list[Step] = [
 
 def expectations() -> list[Recovered]:
     """Return the expected recovered state after each number of steps."""
-    replay = Replay(Outline(mark=BOOT))
+    replay = Replay(LogMetadata(mark=BOOT))
     found = [replay.recovered()]
     for step in STEPS:
         if isinstance(step, Trim):
@@ -71,7 +71,7 @@ EXPECTED = expectations()
 
 
 def opened(disk: FaultyDisk) -> tuple[JournalFiles, Recovered]:
-    files = JournalFiles(LAYOUT, Outline(mark=BOOT), disk)
+    files = JournalFiles(LAYOUT, LogMetadata(mark=BOOT), disk)
     recovered, _ = files.load()
     return files, recovered
 
@@ -93,7 +93,7 @@ def do(files: JournalFiles, step: Step) -> None:
         files.persist([order for order in step if isinstance(order, Persist)])
 
 
-def lived(disk: FaultyDisk, *, restart_before: int = -1) -> int:
+def run_until_failure(disk: FaultyDisk, *, restart_before: int = -1) -> int:
     """Do the steps until something fails; return how many were done."""
     done = 0
     try:
@@ -132,7 +132,7 @@ def failed_at(operation: int, error: BaseException) -> Callable[[str, int], None
 
 def faults(restart_before: int) -> range:
     disk = FaultyDisk()
-    assert lived(disk, restart_before=restart_before) == len(STEPS)
+    assert run_until_failure(disk, restart_before=restart_before) == len(STEPS)
     return range(1, disk.operations + 1)
 
 
@@ -155,7 +155,7 @@ def journal() -> dict[str, bytes]:
     return contents(disk)
 
 
-def test_all_steps_are_found_again() -> None:
+def test_a_restart_recovers_every_completed_operation() -> None:
     """Without faults, a restart after each step finds just what was done."""
     for number in range(len(STEPS) + 1):
         disk = FaultyDisk()
@@ -168,11 +168,11 @@ def test_all_steps_are_found_again() -> None:
 
 
 @pytest.mark.parametrize("restart_before", [pytest.param(-1, marks=pytest.mark.long), 3])
-def test_a_power_cut_anywhere_loses_nothing_acknowledged(restart_before: int) -> None:
-    """Whatever a power cut leaves, a restart finds all steps that returned, and no half step."""
+def test_a_power_failure_anywhere_loses_nothing_acknowledged(restart_before: int) -> None:
+    """A restart recovers every completed operation, and no partial one."""
     for operation in faults(restart_before):
         disk = FaultyDisk(cut_at(operation))
-        done = lived(disk, restart_before=restart_before)
+        done = run_until_failure(disk, restart_before=restart_before)
         for survivor in disk.survivors():
             found = reopened(survivor)
 
@@ -185,7 +185,7 @@ def test_a_power_cut_anywhere_loses_nothing_acknowledged(restart_before: int) ->
     [OSError(errno.EIO, "broken"), OSError(errno.ENOSPC, "full"), KeyboardInterrupt()],
     ids=["broken", "full", "killed"],
 )
-def test_a_restart_makes_durable_what_it_found(error: BaseException) -> None:
+def test_a_restart_makes_durable_what_it_recovered(error: BaseException) -> None:
     """An operation fails, or the process is killed there; it restarts, and power fails later.
 
     The system still has data in memory that no sync has written, and after a failed sync no later
@@ -193,7 +193,7 @@ def test_a_restart_makes_durable_what_it_found(error: BaseException) -> None:
     """
     for operation in faults(-1):
         disk = FaultyDisk(failed_at(operation, error))
-        done = lived(disk)
+        done = run_until_failure(disk)
         if done == len(STEPS):
             continue  # a snapshot is not saved, or a segment not begun, and nothing else happens
         files, found = opened(disk)
@@ -223,7 +223,7 @@ def test_a_full_disk_does_not_prevent_a_restart() -> None:
         assert noop.last == reopened(disk).entries.last, number
 
 
-def test_commands_leave_room_for_votes() -> None:
+def test_commands_leave_free_space_for_votes() -> None:
     """When the disk is full, commands are refused at a time when votes can still be stored."""
     disk = FaultyDisk()
     files, found = opened(disk)
@@ -246,10 +246,10 @@ def test_commands_leave_room_for_votes() -> None:
 
 @pytest.mark.long
 def test_recovery_can_be_interrupted_and_repeated() -> None:
-    """A power cut during the recovery from a power cut changes nothing of what is found."""
+    """A power failure during the recovery from a power failure changes nothing of what is found."""
     for operation in faults(-1):
         disk = FaultyDisk(cut_at(operation))
-        lived(disk)
+        run_until_failure(disk)
         survivors = list(disk.survivors())
         kept = contents(survivors[operation % len(survivors)])
         expected = reopened(restored(kept))
@@ -263,10 +263,10 @@ def test_recovery_can_be_interrupted_and_repeated() -> None:
                     assert expected == reopened(survivor), (operation, interruption)
 
 
-def test_a_restart_leaves_no_file() -> None:
+def test_a_restart_leaks_no_file() -> None:
     """However often a server starts, its directory has the same files."""
     disk = FaultyDisk()
-    lived(disk)
+    run_until_failure(disk)
     before = contents(disk)
     for _ in range(3):
         assert EXPECTED[-1] == reopened(disk)
@@ -285,7 +285,7 @@ def segments(journal: dict[str, bytes]) -> list[str]:
 
 
 @pytest.mark.long
-def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
+def test_every_flipped_bit_is_detected(journal: dict[str, bytes]) -> None:
     """A flipped bit in any record, the last one included, is refused and changes nothing."""
     assert len(segments(journal)) >= 2
     for name in reversed(segments(journal)):
@@ -302,8 +302,8 @@ def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
 
 
 @pytest.mark.long
-def test_a_flipped_bit_behind_the_records_loses_nothing(journal: dict[str, bytes]) -> None:
-    """Space that was filled and not used holds nothing to be lost."""
+def test_a_flipped_bit_in_preallocated_space_loses_nothing(journal: dict[str, bytes]) -> None:
+    """Unused preallocated space holds no data."""
     name = segments(journal)[-1]
     expected = reopened(restored(journal))
     written = len(journal[name].rstrip(b"\0"))
@@ -317,7 +317,7 @@ def test_a_flipped_bit_behind_the_records_loses_nothing(journal: dict[str, bytes
 
 
 @pytest.mark.long
-def test_every_cut_file_is_noticed(journal: dict[str, bytes]) -> None:
+def test_every_truncated_file_is_detected(journal: dict[str, bytes]) -> None:
     """No crash makes a file shorter than it was; one that is, is refused."""
     for name in segments(journal):
         for size in range(len(journal[name])):
@@ -325,14 +325,14 @@ def test_every_cut_file_is_noticed(journal: dict[str, bytes]) -> None:
                 reopened(restored({**journal, name: journal[name][:size]}))
 
 
-def test_every_missing_file_is_noticed(journal: dict[str, bytes]) -> None:
+def test_every_missing_file_is_detected(journal: dict[str, bytes]) -> None:
     """A segment that is missing is refused, be it the first, the last or one between."""
     for name in segments(journal)[1:]:
         with pytest.raises(CorruptJournal):
             reopened(restored({key: journal[key] for key in journal if key != name}))
 
 
-def test_a_lost_rewrite_is_noticed() -> None:
+def test_a_lost_rewrite_is_detected() -> None:
     """A record that changed no term and no index is missed too, when it is cut off."""
     disk = FaultyDisk()
     files, _ = opened(disk)
@@ -347,17 +347,17 @@ def test_a_lost_rewrite_is_noticed() -> None:
         reopened(disk)
 
 
-def test_a_journal_without_segments_is_noticed(journal: dict[str, bytes]) -> None:
-    """Snapshots without a journal are not taken for a new server."""
+def test_a_journal_without_segments_is_detected(journal: dict[str, bytes]) -> None:
+    """Snapshots without a journal are not mistaken for a new server."""
     snapshots = {name: journal[name] for name in journal if name.startswith("snapshot")}
     with pytest.raises(CorruptJournal, match="is missing"):
         reopened(restored(snapshots))
 
 
-def test_zeroed_sectors_are_noticed() -> None:
+def test_zeroed_sectors_are_detected() -> None:
     """A sector of zeros before the last record is damage, not the end of the journal."""
     disk = FaultyDisk()
-    files = JournalFiles(evolve(LAYOUT, segment_bytes=1 << 20), Outline(mark=BOOT), disk)
+    files = JournalFiles(evolve(LAYOUT, segment_bytes=1 << 20), LogMetadata(mark=BOOT), disk)
     files.load()
     for first in (1, 41, 81):
         files.persist([write(entries(first, *[1] * 40))])
@@ -376,13 +376,13 @@ def test_zeroed_sectors_are_noticed() -> None:
 def test_the_active_snapshot_must_be_there() -> None:
     """A journal whose snapshot is gone is refused before the server starts."""
     disk = FaultyDisk()
-    lived(disk)
+    run_until_failure(disk)
     disk.remove(PLACE / "snapshot-00000000000000000015-00000000000000000006")
     with pytest.raises(CorruptJournal, match="active snapshot is missing"):
         reopened(disk)
 
 
-def test_every_flipped_bit_of_a_snapshot_is_noticed() -> None:
+def test_every_flipped_bit_of_a_snapshot_is_detected() -> None:
     """A damaged snapshot is never handed out."""
     disk = FaultyDisk()
     files, _ = opened(disk)
@@ -403,7 +403,7 @@ def test_every_flipped_bit_of_a_snapshot_is_noticed() -> None:
             files.open_snapshot(SECOND)
 
 
-def test_a_misplaced_snapshot_is_noticed() -> None:
+def test_a_misplaced_snapshot_is_detected() -> None:
     """A snapshot under another's name is never handed out."""
     disk = FaultyDisk()
     files, _ = opened(disk)
@@ -437,7 +437,7 @@ def test_trim_deletes_unneeded_files() -> None:
     assert (found.mark, found.entries) == (mark, entries(391, *[1] * 10))
 
 
-def test_a_reset_needs_its_snapshot() -> None:
+def test_a_log_reset_needs_its_snapshot() -> None:
     """A snapshot that was not saved does not become active: the log before it would be lost."""
     disk = FaultyDisk()
     files, _ = opened(disk)

@@ -12,7 +12,7 @@ from quorum.errors import CorruptJournal
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import JournalFiles, Layout
 from quorum.storage._record_format import read_record
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 from quorum.testing._storages import entries, write
 
 MARK = SnapshotMark(2, 1, 10)
@@ -20,7 +20,7 @@ MARK = SnapshotMark(2, 1, 10)
 
 def open_files(directory: Path) -> JournalFiles:
     layout = Layout(directory, "n1", "blue", segment_bytes=400)
-    return JournalFiles(layout, Outline(), RealDisk())
+    return JournalFiles(layout, LogMetadata(), RealDisk())
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def journals(directory: Path) -> list[Path]:
     return sorted(path for path in directory.iterdir() if path.name.startswith("journal"))
 
 
-def test_the_error_names_the_place_the_damage_and_the_remedy(directory: Path) -> None:
+def test_a_corruption_error_names_the_location_the_cause_and_the_remedy(directory: Path) -> None:
     """These facts are in its text, and in its attributes for programs."""
     damaged = journals(directory)[-2]
     flip(damaged)

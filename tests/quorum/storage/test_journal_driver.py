@@ -12,7 +12,7 @@ from quorum.lowlevel import JournalStorage, MemoryNetwork, open_server
 
 @pytest.mark.long
 @pytest.mark.parametrize("in_thread", [True, False])
-async def test_servers_come_back_from_their_journals(real_cluster, tmp_path, in_thread):
+async def test_servers_recover_from_their_journals(real_cluster, tmp_path, in_thread):
     """Stop all, start all: what was acknowledged is there, from log and from snapshots."""
     cluster = real_cluster
     cluster.config = tuned(cluster.config, snapshot_entries=20, tail_entries=5)
@@ -25,11 +25,11 @@ async def test_servers_come_back_from_their_journals(real_cluster, tmp_path, in_
     )
     expected = []
     with trio.fail_after(30):
-        for life in range(3):
+        for incarnation in range(3):
             await cluster.start()
             leader = await cluster.leader()
             for number in range(15):
-                command = b"%d of life %d" % (number, life)
+                command = b"%d of incarnation %d" % (number, incarnation)
                 await leader.propose(command)
                 expected.append(command)
             assert expected == await cluster.agree()
@@ -38,7 +38,7 @@ async def test_servers_come_back_from_their_journals(real_cluster, tmp_path, in_
 
 
 async def test_a_directory_in_use_stops_the_second_server_only(real_cluster, machine, tmp_path):
-    """Its error comes out of `open_server`; the first server goes on."""
+    """Its error comes out of `open_server`; the first server continues."""
     cluster = real_cluster
     cluster.make_storage = lambda _: JournalStorage(
         tmp_path, node="ann", cluster="test", members=cluster.members

@@ -37,23 +37,23 @@ def journal(place: Path, *, disk: FaultyDisk | None = None, node: str = "n1") ->
     return JournalStorage(place, node=node, cluster="test", disk=disk, in_thread=False)
 
 
-FOUNDING = Members(("n1", "n2"), addresses=(("n1", "here:1"),))
+INITIAL_MEMBERS = Members(("n1", "n2"), addresses=(("n1", "here:1"),))
 
 
-def founded(place: Path, members: Members | None) -> JournalStorage:
+def bootstrapped(place: Path, members: Members | None) -> JournalStorage:
     return JournalStorage(place, node="n1", cluster="test", members=members)
 
 
-async def test_a_cluster_is_founded_once(tmp_path: Path) -> None:
+async def test_a_cluster_is_bootstrapped_once(tmp_path: Path) -> None:
     """A restart may give the same members, with any addresses, or none. Others are refused."""
-    for members in (FOUNDING, FOUNDING, None, Members(("n2", "n1"))):
-        storage = founded(tmp_path, members)
+    for members in (INITIAL_MEMBERS, INITIAL_MEMBERS, None, Members(("n2", "n1"))):
+        storage = bootstrapped(tmp_path, members)
         found = await storage.load()
         await storage.close()
-        assert found.mark == SnapshotMark(members=FOUNDING)
+        assert found.mark == SnapshotMark(members=INITIAL_MEMBERS)
     before = RealDisk().names(tmp_path)
     for members in (Members(("n1",)), Members(("n1", "n2"), learners=("n3",)), Members()):
-        storage = founded(tmp_path, members)
+        storage = bootstrapped(tmp_path, members)
         with pytest.raises(AlreadyFounded, match="was founded with voters n1, n2; one that"):
             await storage.load()
         await storage.close()
@@ -63,7 +63,7 @@ async def test_a_cluster_is_founded_once(tmp_path: Path) -> None:
 async def test_bootstrap_members_are_ignored_after_a_change(tmp_path: Path, caplog) -> None:
     """The bootstrap members survive snapshots with other members, and many segments."""
     storage = JournalStorage(
-        tmp_path, node="n1", cluster="test", members=FOUNDING, segment_bytes=1000, sync=False
+        tmp_path, node="n1", cluster="test", members=INITIAL_MEMBERS, segment_bytes=1000, sync=False
     )
     await storage.load()
     mark = SnapshotMark(50, 1, 10, Members(("n7", "n8")), 9)
@@ -72,28 +72,28 @@ async def test_bootstrap_members_are_ignored_after_a_change(tmp_path: Path, capl
     await storage.save_snapshot(mark, b"state")
     await storage.trim(Trim(mark, 51, 1))
     await storage.close()
-    storage = founded(tmp_path, Members(("n1", "n8")))
+    storage = bootstrapped(tmp_path, Members(("n1", "n8")))
     await storage.load()
     await storage.close()
     assert "bootstrap members n1, n8, because it has data. The members are n7, n8" in caplog.text
-    storage = founded(tmp_path, FOUNDING)
+    storage = bootstrapped(tmp_path, INITIAL_MEMBERS)
     assert mark == (await storage.load()).mark
     await storage.close()
 
 
 async def test_an_added_server_does_not_bootstrap(tmp_path: Path) -> None:
     """Its directory began without members; it is part of a cluster already."""
-    storage = founded(tmp_path, None)
+    storage = bootstrapped(tmp_path, None)
     await storage.load()
     await storage.close()
     with pytest.raises(AlreadyFounded, match="this server was added to later; one that was"):
-        await founded(tmp_path, FOUNDING).load()
+        await bootstrapped(tmp_path, INITIAL_MEMBERS).load()
 
 
 def test_members_without_the_server_itself_are_a_mistake(tmp_path: Path) -> None:
     """Nothing is begun with them."""
     with pytest.raises(ConfigError, match="without this server, n1"):
-        founded(tmp_path, Members(("n8", "n9")))
+        bootstrapped(tmp_path, Members(("n8", "n9")))
 
 
 @pytest.mark.parametrize(("node", "cluster"), [("n2", "test"), ("n1", "other")])
@@ -103,17 +103,17 @@ async def test_a_foreign_directory_is_refused(tmp_path: Path, node: str, cluster
     await storage.load()
     await storage.close()
     before = RealDisk().names(tmp_path)
-    stranger = JournalStorage(tmp_path, node=node, cluster=cluster)
+    foreign = JournalStorage(tmp_path, node=node, cluster=cluster)
     with pytest.raises(WrongDirectory, match="belongs to server 'n1' of cluster 'test'") as raised:
-        await stranger.load()
-    await stranger.close()
+        await foreign.load()
+    await foreign.close()
 
     is_renamed = node == "n1"
     assert is_renamed == ("`cluster='test'`" in str(raised.value))
     assert before == RealDisk().names(tmp_path)
 
 
-async def test_a_directory_is_open_once(tmp_path: Path) -> None:
+async def test_a_data_directory_is_locked_while_open(tmp_path: Path) -> None:
     """While one storage has the directory, another is refused; afterwards it is not."""
     first, second, third = (journal(tmp_path) for _ in range(3))
     await first.load()
@@ -126,7 +126,7 @@ async def test_a_directory_is_open_once(tmp_path: Path) -> None:
     await third.close()
 
 
-async def test_nothing_is_done_before_load_and_after_close(tmp_path: Path) -> None:
+async def test_storage_refuses_calls_before_load_and_after_close(tmp_path: Path) -> None:
     """A storage that is not open says so."""
     storage = journal(tmp_path / "deep" / "er")
     with pytest.raises(StorageError, match="load it first"):
@@ -152,7 +152,7 @@ def failing(name: str, at: int, code: int) -> Callable[[str, int], None]:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-async def test_a_failure_is_final(operation: str) -> None:
+async def test_a_write_failure_is_permanent(operation: str) -> None:
     """After one failed write or sync nothing is acknowledged any more, though the disk works."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
@@ -174,7 +174,7 @@ async def test_a_failure_is_final(operation: str) -> None:
     await again.close()
 
 
-async def test_a_full_disk_says_so() -> None:
+async def test_a_full_disk_is_reported() -> None:
     """Without space the error says what to do, and what was acknowledged is safe."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
@@ -189,8 +189,8 @@ async def test_a_full_disk_says_so() -> None:
 @pytest.mark.parametrize(
     ("operation", "at"), [("create", 1), ("write", 1), ("write", 2), ("sync", 1), ("rename", 1)]
 )
-async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: str, at: int) -> None:
-    """Its space is free again, the older one is active, and the journal goes on."""
+async def test_a_failed_snapshot_save_loses_nothing_else(operation: str, at: int) -> None:
+    """Its space is free again, the older one is active, and the journal continues."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
     await storage.load()
@@ -218,7 +218,7 @@ async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: st
 
 
 @pytest.mark.parametrize("operation", ["create", "write", "sync"])
-async def test_a_snapshot_that_comes_in_may_fail_and_leaves_nothing(operation: str) -> None:
+async def test_a_failed_incoming_snapshot_leaves_no_files(operation: str) -> None:
     """Each step reports the failure, and the journal continues."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
@@ -337,7 +337,9 @@ async def test_a_torn_write_is_reported(caplog) -> None:
     assert (1, 1) in reports
 
 
-async def test_the_loop_waits_for_a_fast_disk_only(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_event_loop_blocks_on_a_sync_only_if_the_disk_is_fast(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It waits while syncs take less than a task switch, and notices when the disk changes."""
     now = duration = 0.0
     short = 100.0  # so that a busy machine is no slow disk
@@ -377,7 +379,7 @@ def stallable() -> tuple[FaultyDisk, threading.Event]:
 
 
 async def test_a_stalled_disk_does_not_block_the_loop() -> None:
-    """A sync takes for ever on a disk that was fast; the loop goes on, and the write with it."""
+    """A sync takes forever on a disk that was fast; the loop continues, and the write with it."""
     disk, works = stallable()
     storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
     await storage.load()
@@ -399,7 +401,7 @@ async def test_a_stalled_disk_does_not_block_the_loop() -> None:
     assert index + 2 == (await storage.load()).entries.last
 
 
-async def test_closing_does_not_wait_for_ever(
+async def test_closing_does_not_wait_forever(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A server can stop although its disk does not answer; the directory stays locked."""
@@ -526,7 +528,7 @@ async def test_a_worker_returns_and_raises_what_its_job_does() -> None:
     worker.close()
 
 
-def test_a_write_in_pieces_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write less than it was asked to; the file has all of it."""
     whole = system.write_at
     monkeypatch.setattr(system, "write_at", lambda fd, data, offset: whole(fd, data[:3], offset))

@@ -10,28 +10,28 @@ from quorum._core.effects import Persist, Trim
 from quorum._core.messages import Entries, Members, SnapshotMark
 from quorum.storage._record_bodies import (
     NAME_BYTES_MAX,
-    Opening,
+    SegmentHeader,
     Write,
-    pack_opening,
+    pack_segment_header,
     pack_trim,
     pack_write,
     unpack_body,
 )
-from quorum.storage._replay import Outline
+from quorum.storage._replay import LogMetadata
 
 RUN = Entries(8, (3, 3), (5, 5), b"\x00\x01", (b"x", b""))
 MARK = SnapshotMark(7, 2, 99, Members(("a", "b")), 4)
 
 
 @pytest.mark.parametrize("vote", [None, "a", "ünïcode"])
-def test_an_opening_comes_back(vote: str | None) -> None:
-    """A segment's opening holds its owner and where the storage stood."""
-    opening = Opening("n1", "blue", Outline(5, vote, MARK, 8, 2, 19))
+def test_a_segment_header_round_trips(vote: str | None) -> None:
+    """It holds the segment's owner and the state of the storage."""
+    opening = SegmentHeader("n1", "blue", LogMetadata(5, vote, MARK, 8, 2, 19))
 
-    assert opening == unpack_body(pack_opening(opening))
+    assert opening == unpack_body(pack_segment_header(opening))
 
 
-def test_a_write_comes_back_in_order() -> None:
+def test_a_write_round_trips_in_order() -> None:
     """A batch is read as the same operations in the same order, under its newest hard state."""
     batch = [Persist(1, 3, "a", RUN), Persist(2, 4, None), Persist(3, 4, "b", RUN, MARK)]
     expected = Write(
@@ -46,7 +46,7 @@ def test_a_write_comes_back_in_order() -> None:
     assert expected == unpack_body(b"".join(pack_write(batch)))
 
 
-def test_a_trim_comes_back() -> None:
+def test_a_trim_record_round_trips() -> None:
     """A trim keeps the hard state that was active."""
     trim = Trim(MARK, 6, 1)
 
@@ -65,7 +65,10 @@ def test_arbitrary_bytes_raise_value_error_only(data: bytes) -> None:
 @pytest.mark.parametrize(
     "body",
     [
-        pytest.param(pack_opening(Opening("n1", "blue", Outline(5, "a", MARK, 8, 2, 19))), id="o"),
+        pytest.param(
+            pack_segment_header(SegmentHeader("n1", "blue", LogMetadata(5, "a", MARK, 8, 2, 19))),
+            id="o",
+        ),
         pytest.param(b"".join(pack_write([Persist(1, 3, "a", RUN, MARK)])), id="w"),
         pytest.param(pack_trim(Trim(MARK, 6, 1), term=4, vote=None), id="t"),
     ],
@@ -81,10 +84,10 @@ def test_every_truncation_is_refused_or_shorter(body: bytes) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "x" * (NAME_BYTES_MAX + 1)])
-def test_a_name_has_bounds(name: str) -> None:
+def test_the_length_of_a_name_is_limited(name: str) -> None:
     """A name that could not be read back is not written."""
     with pytest.raises(ValueError, match="name"):
-        pack_opening(Opening(name, "blue", Outline()))
+        pack_segment_header(SegmentHeader(name, "blue", LogMetadata()))
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from quorum.storage._record_format import (
     SECTOR,
     ChainEnd,
     Tail,
-    judge_tail,
+    classify_tail,
     pack_record,
     read_record,
 )
@@ -45,12 +45,12 @@ def test_a_record_round_trips(body: bytes, sequence: int, checksum: int) -> None
 
 @given(st.binary(max_size=200), st.integers(0, 10))
 def test_arbitrary_bytes_are_no_record(data: bytes, start: int) -> None:
-    """Random bytes are not taken for a record, and `judge_tail` does not fail on them."""
+    """Random bytes are not mistaken for a record, and `classify_tail` does not fail on them."""
     assert read_record(data, start) is None
-    assert judge_tail(data, min(start, len(data)), ChainEnd()) in Tail
+    assert classify_tail(data, min(start, len(data)), ChainEnd()) in Tail
 
 
-def test_another_chain_does_not_continue() -> None:
+def test_a_record_from_another_checksum_chain_is_not_a_continuation() -> None:
     """A whole record that follows something else is recognized by its chain_end."""
     record, _ = pack_record([b"body"], ChainEnd(4, 123), file_size=0)
     found = read_record(record, 0)
@@ -60,12 +60,12 @@ def test_another_chain_does_not_continue() -> None:
     assert not found.continues(ChainEnd(3, 123))
 
 
-def test_zeros_are_a_clean_end() -> None:
-    """Space that was filled and not used, or no space at all, is the end."""
+def test_trailing_zeros_are_a_clean_end_of_the_journal() -> None:
+    """Unused preallocated space, or no space at all, is the end."""
     data, chain_end, _ = chain(b"one", b"two")
 
-    assert judge_tail(data, len(data), chain_end) is Tail.CLEAN
-    assert judge_tail(data + ZEROS, len(data), chain_end) is Tail.CLEAN
+    assert classify_tail(data, len(data), chain_end) is Tail.CLEAN
+    assert classify_tail(data + ZEROS, len(data), chain_end) is Tail.CLEAN
 
 
 @pytest.mark.parametrize("size", [5, 300, 1500])
@@ -75,7 +75,9 @@ def test_a_write_cut_at_any_byte_is_torn(size: int) -> None:
     record, _ = pack_record([b"\x55" * size], chain_end, file_size=0)
     for cut in range(1, len(record)):
         for behind in (b"", bytes(len(record) - cut), ZEROS):
-            assert judge_tail(data + record[:cut] + behind, len(data), chain_end) is Tail.TORN, cut
+            assert classify_tail(data + record[:cut] + behind, len(data), chain_end) is Tail.TORN, (
+                cut
+            )
 
 
 @pytest.mark.parametrize("lead", [0, 100, 480, 505])
@@ -88,10 +90,10 @@ def test_a_write_without_any_one_sector_is_torn(lead: int) -> None:
         lost = bytearray(data)
         lost[max(lead, low) : low + SECTOR] = bytes(len(lost[max(lead, low) : low + SECTOR]))
 
-        assert judge_tail(bytes(lost) + ZEROS, lead, chain_end) is Tail.TORN, low
+        assert classify_tail(bytes(lost) + ZEROS, lead, chain_end) is Tail.TORN, low
 
 
-def test_every_flipped_bit_of_the_last_record_is_damage() -> None:
+def test_every_flipped_bit_of_the_last_record_is_corruption() -> None:
     """A flipped bit does not make an acknowledged record look torn."""
     data, chain_end, _ = chain(b"first")
     record, _ = pack_record([b"last, but acknowledged"], chain_end, file_size=0)
@@ -99,10 +101,12 @@ def test_every_flipped_bit_of_the_last_record_is_damage() -> None:
         flipped = bytearray(record)
         flipped[bit // 8] ^= 1 << bit % 8
 
-        assert judge_tail(data + bytes(flipped) + ZEROS, len(data), chain_end) is Tail.DAMAGED, bit
+        assert classify_tail(data + bytes(flipped) + ZEROS, len(data), chain_end) is Tail.DAMAGED, (
+            bit
+        )
 
 
-def test_every_flipped_bit_before_the_last_record_is_damage() -> None:
+def test_every_flipped_bit_before_the_last_record_is_corruption() -> None:
     """A record of the chain further on proves that what is before it was acknowledged."""
     data, _, starts = chain(b"first", bytes(1000), b"third")
     start, chain_end = (
@@ -113,12 +117,12 @@ def test_every_flipped_bit_before_the_last_record_is_damage() -> None:
         flipped = bytearray(data)
         flipped[bit // 8] ^= 1 << bit % 8
 
-        assert judge_tail(bytes(flipped) + ZEROS, start, chain_end) is Tail.DAMAGED, bit
+        assert classify_tail(bytes(flipped) + ZEROS, start, chain_end) is Tail.DAMAGED, bit
 
 
 @pytest.mark.parametrize("length", [1, 4, HEADER_SIZE])
-def test_every_zeroed_stretch_before_the_last_record_is_damage(length: int) -> None:
-    """Zeros in a record do not make it look torn when the chain goes on behind it."""
+def test_every_zeroed_stretch_before_the_last_record_is_corruption(length: int) -> None:
+    """Zeros in a record do not make it look torn when the chain continues behind it."""
     data, _, starts = chain(b"first", b"\x55" * 300, b"third")
     start, chain_end = (
         starts[1],
@@ -128,20 +132,20 @@ def test_every_zeroed_stretch_before_the_last_record_is_damage(length: int) -> N
         zeroed = bytearray(data)
         zeroed[place : place + length] = bytes(length)
         if bytes(zeroed) != data:
-            assert judge_tail(bytes(zeroed) + ZEROS, start, chain_end) is Tail.DAMAGED, place
+            assert classify_tail(bytes(zeroed) + ZEROS, start, chain_end) is Tail.DAMAGED, place
 
 
-def test_a_record_of_another_chain_is_damage() -> None:
+def test_a_record_of_another_checksum_chain_is_corruption() -> None:
     """A whole record that does not continue the chain is not dropped as torn."""
     data, chain_end, _ = chain(b"one")
     stray, _ = pack_record(
         [b"stray"], ChainEnd(chain_end.sequence, chain_end.checksum ^ 1), file_size=0
     )
 
-    assert judge_tail(data + stray, len(data), chain_end) is Tail.DAMAGED
+    assert classify_tail(data + stray, len(data), chain_end) is Tail.DAMAGED
 
 
-def test_a_body_has_a_limit() -> None:
+def test_the_size_of_a_record_body_is_limited() -> None:
     """A length beyond the limit is not believed, and not written."""
 
     class Huge(bytes):

@@ -13,7 +13,7 @@ from quorum._core.effects import Persist, Trim
 from quorum._core.events import Recovered
 from quorum._core.messages import Entry, SnapshotMark
 from quorum.storage._journal_files import JournalFiles, Layout
-from quorum.storage._replay import Outline, Replay
+from quorum.storage._replay import LogMetadata, Replay
 from quorum.testing._storages import entries, write
 from tests.quorum.storage.faulty_disk import FaultyDisk
 
@@ -55,11 +55,11 @@ def same(model: Model, found: Recovered) -> bool:
 @pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(st.data())
-def test_any_history_is_found_again(data: st.DataObject) -> None:
-    """After any appends, truncations, resets, trims and restarts all three tell the same."""
+def test_replay_recovers_any_history_of_operations(data: st.DataObject) -> None:
+    """After any appends, truncations, resets, trims and restarts all three agree."""
     disk, model, replay = FaultyDisk(), Model(), Replay()
     layout = Layout(PLACE, "n1", "test", segment_bytes=500, fill_bytes=256)
-    files = JournalFiles(layout, Outline(), disk)
+    files = JournalFiles(layout, LogMetadata(), disk)
     files.load()
     for term in range(1, data.draw(st.integers(1, 12)) + 1):
         match data.draw(st.sampled_from(["append", "append", "reset", "trim", "restart"])):
@@ -91,12 +91,12 @@ def test_any_history_is_found_again(data: st.DataObject) -> None:
                 files.trim(trim)
             case _:
                 files.close()
-                files = JournalFiles(layout, Outline(), disk)
+                files = JournalFiles(layout, LogMetadata(), disk)
                 assert same(model, files.load()[0])
     files.close()
 
     assert same(model, replay.recovered())
-    assert same(model, JournalFiles(layout, Outline(), disk).load()[0])
+    assert same(model, JournalFiles(layout, LogMetadata(), disk).load()[0])
 
 
 def test_a_gap_is_refused_and_changes_nothing() -> None:
@@ -106,13 +106,13 @@ def test_a_gap_is_refused_and_changes_nothing() -> None:
     with pytest.raises(ValueError, match="do not fit"):
         replay.persist(write(entries(3, 9), term=9))
 
-    assert (replay.outline.term, replay.outline.last) == (1, 1)
+    assert (replay.metadata.term, replay.metadata.last) == (1, 1)
 
 
-def test_a_gap_in_what_was_read_is_noticed() -> None:
+def test_a_gap_in_what_was_read_is_detected() -> None:
     """Runs that do not join up, or do not reach the outline's bounds, are not a log."""
     for runs in ([entries(2, 1)], [entries(1, 1), entries(3, 1)], [entries(1, 1, 1)]):
         with pytest.raises(ValueError, match=r"missing|does not join"):
-            Replay(Outline(last=3), runs).recovered()
+            Replay(LogMetadata(last=3), runs).recovered()
     with pytest.raises(ValueError, match="does not join"):
-        Replay(Outline(first=5, last=4)).recovered()
+        Replay(LogMetadata(first=5, last=4)).recovered()

@@ -38,7 +38,9 @@ def factory(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
 
 
 @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)
-async def test_storage(check: StorageCheck, factory: StorageFactory) -> None:
+async def test_each_storage_passes_the_conformance_suite(
+    check: StorageCheck, factory: StorageFactory
+) -> None:
     """Every check holds for every storage."""
     await check(factory)
 
@@ -60,7 +62,7 @@ class WithoutNotes(MemoryStorage):
 
 class NoteReplacesRecord(MemoryStorage):
     def note_applied(self, beginning):
-        self._applied = bytearray(beginning)
+        self._applied_record = bytearray(beginning)
 
 
 class WithoutIdsInMark(MemoryStorage):
@@ -79,7 +81,7 @@ class WithoutIdsInMark(MemoryStorage):
         (WithoutIdsInMark, storages.keeps_the_whole_mark),
     ],
 )
-async def test_a_poor_storage_does_not_pass(kind, check):
+async def test_a_faulty_storage_fails_the_conformance_suite(kind, check):
     """A server would run on each of these, and silently lose a guarantee."""
     storage = kind()
     with pytest.raises(AssertionError):

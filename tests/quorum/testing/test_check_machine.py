@@ -65,7 +65,7 @@ class Shared(StateMachine):
         Shared.total = 0
 
 
-def test_the_first_command_that_differs_is_named():
+def test_the_first_command_that_diverges_is_named():
     """The command that depends on set order is named, not earlier ones that only use sets."""
     commands = [*HONEST, encode(Suspect.order), encode(Suspect.clock)]
     with pytest.raises(MachineFailed, match=r"after .*order.* two replicas differ"):

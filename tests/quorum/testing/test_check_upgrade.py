@@ -107,7 +107,7 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
         release(more={"clear": migration(2)(lambda self: setattr(self, "total", 0))}),
     ],
 )
-def test_documented_changes_pass(new):
+def test_documented_class_changes_pass_the_upgrade_check(new):
     """They are those of the table in `docs/raft/changing-your-class.md`."""
     check_upgrade(Old, new, CALLS)
 
@@ -129,7 +129,7 @@ def test_documented_changes_pass(new):
         ),
     ],
 )
-def test_other_changes_are_named(new, words):
+def test_incompatible_class_changes_are_reported(new, words):
     """Each error says what to do."""
     with pytest.raises(MachineFailed, match=words):
         check_upgrade(Old, new, CALLS)

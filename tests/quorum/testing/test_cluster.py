@@ -11,7 +11,7 @@ from quorum.testing import open_cluster
 from tests.quorum.conftest import Journal
 
 
-async def test_a_cluster_survives_what_is_done_to_it(autojump_clock):
+async def test_a_test_cluster_survives_injected_faults(autojump_clock):
     """The faults are a lossy network, an isolated leader and a restarted leader."""
     network = MemoryNetwork(delay=0.005, loss=0.2)
     async with open_cluster(Journal, network=network) as cluster:

@@ -48,11 +48,11 @@ class Site:
             await stopped.wait()
             del self.running[name]
 
-    async def found(self):
+    async def bootstrap(self):
         await self.start(*NAMES)
-        await self.wait_whole(self.members)
+        await self.wait_converged(self.members)
 
-    async def wait_whole(self, addresses):
+    async def wait_converged(self, addresses):
         """Wait until the members are ready and store these addresses, then replicate a write."""
         replicas = [self.running[name] for name in addresses if name in self.running]
 
@@ -67,9 +67,9 @@ class Site:
     async def lose_each_in_turn(self, addresses):
         for name, address in addresses.items():
             await self.stop(name)
-            await self.wait_whole(addresses)
+            await self.wait_converged(addresses)
             await self.start(name, listen=address)
-            await self.wait_whole(addresses)
+            await self.wait_converged(addresses)
 
     async def proxy(self, address, target):
         async def pump(source, sink):

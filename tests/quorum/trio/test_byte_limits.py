@@ -50,7 +50,10 @@ class Echo(CommandMachine):
 
 
 def test_cached_results_are_limited(monkeypatch):
-    """A result without room reaches its caller, but is not kept. The command is not repeated."""
+    """A result that does not fit reaches its caller, but is not kept.
+
+    The command is not repeated.
+    """
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
     machine, large = Sessions(Echo()), bytes(1000)
     commands = [command_request(1, number, 1, large) for number in (1, 2, 3)]

@@ -35,7 +35,9 @@ async def snapshots_to_catch_up(cluster, name):
 @pytest.mark.parametrize(
     ("commands", "snapshot_seconds", "snapshots"), [(2, 0, 0), (30, 0, 1), (30, 5, 0), (90, 5, 1)]
 )
-async def test_the_cheaper_one_is_sent(autojump_clock, commands, snapshot_seconds, snapshots):
+async def test_catch_up_uses_the_cheaper_of_log_and_snapshot(
+    autojump_clock, commands, snapshot_seconds, snapshots
+):
     """Each command takes 0.1 s, and all of them would fit into `tail_entries`."""
     async with open_cluster(Slow) as cluster:
         cluster.machines[(await cluster.leader()).id].snapshot_seconds = snapshot_seconds
@@ -80,7 +82,9 @@ async def test_a_follower_catches_up_under_constant_load(autojump_clock, monkeyp
 
 @pytest.mark.long
 @pytest.mark.parametrize(("size", "snapshots"), [(0, 1), (1 << 20, 0)])
-async def test_the_files_of_a_state_on_disk_count(nursery, tmp_path, monkeypatch, size, snapshots):
+async def test_on_disk_state_counts_towards_the_cost_of_a_snapshot(
+    nursery, tmp_path, monkeypatch, size, snapshots
+):
     """Its checkpoint is always cheap, but a follower would receive all its data."""
     monkeypatch.setattr(snapshot_schedule, "ENTRY_SECONDS", 20.0)
     monkeypatch.setattr(snapshot_schedule, "INSTALL_BYTES_PER_SECOND", 1000)

@@ -1,4 +1,4 @@
-"""Servers compare their states by default: a difference is reported, and repaired."""
+"""Servers compare their states by default: a divergence is reported, and repaired."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from quorum._objects.replicated_object import INLINE_VALUES_MAX
 from quorum._remote.protocol import pack_error
 from quorum._trio.server import loop_of, simulate_crash
 from quorum.batteries import LeaseLost, Leases, Lock, hold
-from quorum.errors import StateDiffers
+from quorum.errors import StateDiverged
 from quorum.health import check
 from quorum.lowlevel import CommandMachine, Members, Replicated, Sessions, open_replica
 from quorum.testing import Cluster
@@ -175,12 +175,12 @@ async def write(cluster, name, seconds):
 
 @pytest.fixture
 def unrepaired(monkeypatch):
-    """Keep an outvoted server as it is, like one that has other code than the leader."""
-    monkeypatch.setattr("quorum._core.extensions.repair.ask_if_due", lambda *_: None)
+    """Keep a diverged server as it is, like one that has other code than the leader."""
+    monkeypatch.setattr("quorum._core.extensions.repair.request_if_due", lambda *_: None)
 
 
-def differences(cluster):
-    found = {name: server.statistics().difference for name, server in cluster.servers.items()}
+def divergences(cluster):
+    found = {name: server.statistics().divergence for name, server in cluster.servers.items()}
     return {name: each for name, each in found.items() if each}
 
 
@@ -190,7 +190,7 @@ def warnings(caplog):
 
 @pytest.mark.parametrize("busy", [True, False])
 @pytest.mark.usefixtures("unrepaired")
-async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, caplog, busy):
+async def test_a_diverged_server_reports_it_and_serves_no_reads(autojump_clock, caplog, busy):
     """It names a range that has the entry. The others go on, and it still votes."""
     async with running() as (cluster, leader, (victim, other)):
         await write(cluster, leader, 3)
@@ -199,20 +199,20 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         await write(cluster, leader, 3 if busy else 0.1)
         await trio.sleep(0 if busy else 2)
 
-        assert [victim] == list(differences(cluster))
-        found = differences(cluster)[victim]
+        assert [victim] == list(divergences(cluster))
+        found = divergences(cluster)[victim]
         assert 1 < found.first <= index + 1 <= found.last
         readiness = check(cluster.servers[victim].statistics())
         assert not readiness.ready
         assert f"entries {found.first} to {found.last}" in readiness.why
         assert {"state_differs", "peer_differs"} == warnings(caplog)
-        with pytest.raises(StateDiffers):
+        with pytest.raises(StateDiverged):
             await cluster.replicas[victim].read(lambda ledger: ledger.total)
-        with pytest.raises(StateDiffers):
-            await cluster.replicas[victim].look(lambda ledger: ledger.total)
-        with pytest.raises(StateDiffers):
+        with pytest.raises(StateDiverged):
+            await cluster.replicas[victim].read_stale(lambda ledger: ledger.total)
+        with pytest.raises(StateDiverged):
             await anext(cluster.replicas[victim].watch(lambda ledger: ledger.total))
-        with pytest.raises(StateDiffers, match="Nothing was written") as refusal:
+        with pytest.raises(StateDiverged, match="Nothing was written") as refusal:
             await cluster.replicas[victim].do(Ledger.add)
         assert b"Unavailable" in pack_error(1, refusal.value), "so a client asks another server"
         await cluster.stop(other)
@@ -220,7 +220,7 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
 
 
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_waiting_watch_fails_when_its_server_is_outvoted(autojump_clock):
+async def test_a_waiting_watch_fails_when_its_server_has_diverged(autojump_clock):
     """The cluster is idle, so no entry wakes the watch."""
     async with running() as (cluster, leader, (victim, _)):
         await write(cluster, leader, 1)
@@ -228,12 +228,12 @@ async def test_a_waiting_watch_fails_when_its_server_is_outvoted(autojump_clock)
         watch = cluster.replicas[victim].watch(lambda ledger: ledger.total)
         await anext(watch)
         cluster.machines[victim].total += 1000
-        with trio.fail_after(120), pytest.raises(StateDiffers):
+        with trio.fail_after(120), pytest.raises(StateDiverged):
             await anext(watch)
 
 
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_clock):
+async def test_divergence_without_a_command_is_detected_in_an_idle_cluster(autojump_clock):
     """The comparison writes nothing to the log."""
     async with running() as (cluster, leader, (victim, _)):
         await trio.sleep(2)
@@ -241,30 +241,32 @@ async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_c
         cluster.machines[victim].total += 1
         await trio.sleep(7)
 
-        assert [victim] == list(differences(cluster))
+        assert [victim] == list(divergences(cluster))
         assert index == cluster.servers[leader].statistics().last_index
 
 
 @pytest.mark.usefixtures("unrepaired")
-async def test_an_outvoted_leader_hands_over(autojump_clock):
+async def test_a_diverged_leader_transfers_leadership(autojump_clock):
     """The majority decides, not the leader."""
     async with running() as (cluster, leader, (other, _)):
         cluster.machines[leader].total += 1000
         await write(cluster, other, 4)
 
-        assert [leader] == list(differences(cluster))
+        assert [leader] == list(divergences(cluster))
         assert leader != (await cluster.leader()).id
 
 
-async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, monkeypatch):
+async def test_a_diverged_leader_that_cannot_step_down_does_not_spread_its_state(
+    autojump_clock, monkeypatch
+):
     """It answers no read under its lease, and sends no snapshot."""
-    monkeypatch.setattr("quorum._core.extensions.comparison._hand_over", lambda _: None)
+    monkeypatch.setattr("quorum._core.extensions.comparison._transfer_leadership", lambda _: None)
     async with running(tail_entries=0, read_lease=60.0) as (cluster, leader, (other, wiped)):
         await trio.sleep(1)
         await cluster.servers[leader].read_barrier(lease=True)
         cluster.machines[leader].total += 1000
         await write(cluster, other, 3)
-        with pytest.raises(StateDiffers):
+        with pytest.raises(StateDiverged):
             await cluster.servers[leader].read_barrier(lease=True)
         await cluster.stop(wiped)
         await write(cluster, other, 1)
@@ -277,7 +279,7 @@ async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, mo
 
 @pytest.mark.long
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
-async def test_a_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, names):
+async def test_a_digest_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, names):
     """Nothing else shows which state is right. Meanwhile the servers serve only stale reads."""
     async with running(names=names) as (cluster, _, (chosen, *_)):
         before = {name: at if len(names) % 2 else at % 2 for at, name in enumerate(names)}
@@ -285,14 +287,14 @@ async def test_a_tie_replaces_nothing_until_an_operator_chooses(autojump_clock, 
             cluster.machines[name].total = total
         await trio.sleep(12)
         for name, replica in cluster.replicas.items():
-            assert before[name] == await replica.look(lambda ledger: ledger.total)
+            assert before[name] == await replica.read_stale(lambda ledger: ledger.total)
             assert "quorum accept" in check(replica.server.statistics()).why
-            with pytest.raises(StateDiffers, match='"Replicas differ" in the runbook'):
+            with pytest.raises(StateDiverged, match='"Replicas diverge" in the runbook'):
                 await replica.read(lambda ledger: ledger.total)
 
         loop_of(cluster.servers[chosen]).inbox.put(StateAccepted())
         await trio.sleep(12)
-        await expect_whole(cluster, before[chosen])
+        await expect_converged(cluster, before[chosen])
 
 
 async def totals(cluster):
@@ -302,7 +304,7 @@ async def totals(cluster):
     }
 
 
-async def expect_whole(cluster, total):
+async def expect_converged(cluster, total):
     assert dict.fromkeys(cluster.members.voters, total) == await totals(cluster)
     for server in cluster.servers.values():
         assert "" == check(server.statistics()).why
@@ -310,19 +312,21 @@ async def expect_whole(cluster, total):
 
 @pytest.mark.long
 @pytest.mark.parametrize("damaged", ["leader", "follower"])
-async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump_clock, damaged):
+async def test_two_diverging_servers_report_it_and_the_third_breaks_the_tie(
+    autojump_clock, damaged
+):
     """The third server is down at first. The range of entries is still known after the repair."""
     async with running() as (cluster, leader, (follower, absent)):
         victim = leader if damaged == "leader" else follower
         await cluster.stop(absent)
         cluster.machines[victim].total += 1000
         await write(cluster, leader, 8)
-        assert [False, False] == [each.outvoted for each in differences(cluster).values()]
+        assert [False, False] == [each.is_decided for each in divergences(cluster).values()]
 
         await cluster.start(absent)
         await trio.sleep(10)
-        await expect_whole(cluster, 80)
-        assert cluster.servers[victim].statistics().last_difference.outvoted
+        await expect_converged(cluster, 80)
+        assert cluster.servers[victim].statistics().last_divergence.is_decided
 
 
 async def test_the_third_server_decides_a_tie_after_the_others_have_restarted(autojump_clock):
@@ -336,7 +340,7 @@ async def test_the_third_server_decides_a_tie_after_the_others_have_restarted(au
             await cluster.stop(name)
         await cluster.start()
         await trio.sleep(15)
-        await expect_whole(cluster, 80)
+        await expect_converged(cluster, 80)
 
 
 @pytest.mark.long
@@ -361,10 +365,10 @@ async def test_a_copy_of_the_leaders_state_does_not_decide_a_tie(autojump_clock,
             await cluster.start(right)
         loop_of(cluster.servers[right]).inbox.put(StateAccepted())
         await trio.sleep(20)
-        await expect_whole(cluster, 80)
+        await expect_converged(cluster, 80)
 
 
-async def test_a_server_is_repaired_once_in_a_term(autojump_clock):
+async def test_a_diverged_server_is_repaired_at_most_once_per_term(autojump_clock):
     """A command that is not deterministic must not cause one snapshot after another."""
     async with running(ComparedTotal) as (cluster, leader, (victim, other)):
         for expected in (0, 5):
@@ -373,24 +377,24 @@ async def test_a_server_is_repaired_once_in_a_term(autojump_clock):
             assert expected == cluster.machines[victim].total
         await cluster.servers[leader].transfer_leadership(other)
         await trio.sleep(5)
-        assert (0, {}) == (cluster.machines[victim].total, differences(cluster))
+        assert (0, {}) == (cluster.machines[victim].total, divergences(cluster))
 
 
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_machine_of_bytes_remembers_that_it_is_outvoted(autojump_clock):
+async def test_a_raw_state_machine_remembers_that_it_has_diverged(autojump_clock):
     """It has no other use for the record."""
     async with running(ComparedTotal) as (cluster, _, (victim, _)):
         cluster.machines[victim].total = 5
         await trio.sleep(3)
-        found = differences(cluster)[victim]
+        found = divergences(cluster)[victim]
         await cluster.stop(victim)
         await cluster.start(victim)
-        assert found == differences(cluster)[victim]
+        assert found == divergences(cluster)[victim]
 
 
 @pytest.mark.parametrize("pause", [0, 10])
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, pause):
+async def test_a_restart_does_not_let_a_diverged_server_answer(autojump_clock, pause):
     """It has recorded the finding."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1000
@@ -401,15 +405,15 @@ async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, 
             await cluster.stop(victim)
             await trio.sleep(pause)
             await cluster.start(victim)
-            with pytest.raises(StateDiffers):
+            with pytest.raises(StateDiverged):
                 await call(cluster.replicas[victim])
 
 
 @pytest.mark.parametrize("kill", [False, True])
-async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(
+async def test_a_restarted_diverged_server_is_ready_only_if_repaired(
     autojump_clock, monkeypatch, unrepaired, kill
 ):
-    """It takes the leader's state, although its own snapshot has the difference."""
+    """It takes the leader's state, although its own snapshot has the divergence."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1000
         await write(cluster, leader, 3)
@@ -422,11 +426,11 @@ async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(
         with trio.fail_after(10):
             while not await cluster.replicas[victim].is_ready():  # noqa: ASYNC110 - as a probe does
                 await trio.sleep(0.01)
-        assert 30 == await cluster.replicas[victim].look(lambda ledger: ledger.total)
+        assert 30 == await cluster.replicas[victim].read_stale(lambda ledger: ledger.total)
 
 
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_lock_at_an_outvoted_server_is_lost_and_waits_without_spinning(autojump_clock):
+async def test_a_lock_at_a_diverged_server_is_lost_and_waits_without_spinning(autojump_clock):
     """The virtual clock advances only while all tasks sleep."""
     async with running(Lock, names="abcde") as (cluster, _, (victim, without_session, *_)):
         cluster.machines[without_session].recovered_at = 1.0
@@ -437,23 +441,23 @@ async def test_a_lock_at_an_outvoted_server_is_lost_and_waits_without_spinning(a
         for name in (victim, without_session):
             with trio.move_on_after(2):
                 async with hold(cluster.replicas[name]):
-                    pytest.fail("an outvoted server has granted the lock")
+                    pytest.fail("a diverged server has granted the lock")
 
 
 @pytest.mark.usefixtures("unrepaired")
 async def test_a_server_whose_state_agrees_again_serves_again(autojump_clock):
-    """A later command has overwritten the difference."""
+    """A later command has overwritten the divergence."""
     async with running() as (cluster, leader, (victim, _)):
         cluster.machines[victim].total += 1
         await trio.sleep(3)
-        assert differences(cluster)
+        assert divergences(cluster)
         await cluster.replicas[leader].do(Ledger.reset)
         await trio.sleep(3)
         assert 1 == await cluster.replicas[victim].do(Ledger.add)
 
 
 @pytest.mark.long
-async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
+async def test_restarts_and_snapshots_cause_no_false_divergence(autojump_clock, caplog):
     """Each server restarts from its own snapshot, or from the leader's."""
     async with running(snapshot_entries=12, tail_entries=0) as (cluster, _, _):
         for name, writer in zip("abc", "bca", strict=True):
@@ -472,8 +476,8 @@ async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
 @pytest.mark.parametrize("releases", [(Old, Old, New), (Old, New, New)])
 @pytest.mark.parametrize("writer", "ac")
 @pytest.mark.usefixtures("unrepaired")
-async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, writer):
-    """Either may write. A real difference is still found."""
+async def test_two_releases_cause_no_false_divergence(autojump_clock, caplog, releases, writer):
+    """Either may write. A real divergence is still found."""
     machines = (release() for release in releases)
     async with running(machines.__next__) as (cluster, _, _):
         await cluster.replicas["a"].do(Old.add)  # so the older release is active
@@ -485,23 +489,23 @@ async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, wri
 
         cluster.machines["b"].total += 1
         await trio.sleep(10)
-        assert "b" in differences(cluster)
-        assert writer == "c" or differences(cluster)["b"].outvoted
+        assert "b" in divergences(cluster)
+        assert writer == "c" or divergences(cluster)["b"].is_decided
 
 
-async def test_two_releases_of_the_values_in_a_battery_raise_no_alarm(autojump_clock):
+async def test_two_releases_of_leased_values_cause_no_false_divergence(autojump_clock):
     """`Leases` stores the size of its history."""
     machines = iter((Leases[Item](), Leases[Item](), Leases[NewItem]()))
     async with running(machines.__next__) as (cluster, _, _):
         await cluster.replicas["a"].do(Leases.put, "key", Item("tea"))
         await trio.sleep(5)
 
-        assert {} == differences(cluster)
+        assert {} == divergences(cluster)
 
 
 @pytest.mark.parametrize("culprit", [Ledger.guess, Ledger.gamble])
 async def test_different_results_are_logged(autojump_clock, caplog, culprit):
-    """The states are equal, so all servers go on. This works after a restart, too."""
+    """The states are equal, so all servers continue. This works after a restart, too."""
     async with running(names="ab") as (cluster, leader, (other,)):
         await write(cluster, leader, 1)
         await cluster.servers[other].take_snapshot()
@@ -514,7 +518,7 @@ async def test_different_results_are_logged(autojump_clock, caplog, culprit):
         await trio.sleep(3)
 
         assert "results_differ" in warnings(caplog)
-        assert {} == differences(cluster)
+        assert {} == divergences(cluster)
 
 
 async def test_different_results_in_a_batch_are_logged(autojump_clock, caplog, monkeypatch):
@@ -549,7 +553,7 @@ async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatc
     assert all("time zone 1" in line and "Python" not in line for line in lines)
 
 
-def test_warnings_that_a_call_has_made_errors_are_among_the_settings(monkeypatch):
+def test_warning_filters_are_among_the_compared_interpreter_settings(monkeypatch):
     """They make a command raise on one server only, just as `-W error` does."""
     monkeypatch.setattr("warnings.filters", [])
     outside = Context()  # without the GIL, pytest's context has filters of its own
@@ -563,12 +567,12 @@ def test_warnings_that_a_call_has_made_errors_are_among_the_settings(monkeypatch
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
 @pytest.mark.parametrize("kind", [Total, ComparedTotal])
 @pytest.mark.usefixtures("unrepaired")
-async def test_a_machine_of_bytes_is_compared_if_it_asks(autojump_clock, kind, wrap):
+async def test_a_raw_state_machine_is_compared_if_it_opts_in(autojump_clock, kind, wrap):
     """Its snapshots may differ for equal states."""
     async with running(lambda: wrap(kind())) as (cluster, _, (victim, _)):
         getattr(cluster.machines[victim], "machine", cluster.machines[victim]).total = 5
         await trio.sleep(3)
-        assert (kind is ComparedTotal) == (victim in differences(cluster))
+        assert (kind is ComparedTotal) == (victim in divergences(cluster))
 
 
 async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
@@ -582,7 +586,7 @@ async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
 @pytest.mark.long
 @pytest.mark.usefixtures("unrepaired")
 async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock, monkeypatch):
-    """Here each seems to take 0.1 s, and a difference is still found."""
+    """Here each seems to take 0.1 s, and a divergence is still found."""
     ticks, times = count(), {}
     monkeypatch.setattr("quorum._trio.digest_taker.thread_time", lambda: next(ticks) / 10)
 
@@ -595,7 +599,7 @@ async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock,
         await write(cluster, leader, 5)
         cluster.machines[victim].total += 1
         await write(cluster, leader, 15)
-        assert [victim] == list(differences(cluster))
+        assert [victim] == list(divergences(cluster))
     for each in times.values():
         known_to_be_slow = each[2:]  # one slow digest may be chance, so a server measures two
         assert min(later - earlier for earlier, later in pairwise(known_to_be_slow)) >= 2

@@ -53,10 +53,10 @@ def alone(disk, machine, **options):
 
 @pytest.mark.parametrize("segment_bytes", [70_000, 10 * SPACE])
 @pytest.mark.parametrize("command_bytes", [2_000, 50_000])
-async def test_a_server_goes_on_when_its_log_has_filled_the_disk(
+async def test_a_server_continues_when_its_log_has_filled_the_disk(
     autojump_clock, caplog, segment_bytes, command_bytes
 ):
-    """It does so again and again, with one segment or many, and loses nothing."""
+    """It does so repeatedly, with one segment or many, and loses nothing."""
     disk, count = FaultyDisk(space=SPACE), 3 * SPACE // command_bytes
     async with alone(disk, Counter(), segment_bytes=segment_bytes) as server:
         await server.wait_leader()
@@ -68,8 +68,8 @@ async def test_a_server_goes_on_when_its_log_has_filled_the_disk(
         assert count + 1 == await server.propose(b"")
 
 
-async def test_the_snapshot_that_makes_room_may_take_long(autojump_clock, monkeypatch):
-    """The write that waits for it makes the disk count as stalled, but the server goes on."""
+async def test_the_snapshot_that_frees_space_may_take_long(autojump_clock, monkeypatch):
+    """The write that waits for it makes the disk count as stalled, but the server continues."""
     save = JournalStorage.save_snapshot
 
     async def save_slowly(*arguments):
@@ -116,10 +116,10 @@ class CounterWithFiles(Counter):
         return super().snapshot()
 
 
-async def test_a_machine_on_disk_gets_the_reserve_before_the_log_can_take_it(
+async def test_an_on_disk_machine_gets_the_reserved_space_before_the_log(
     autojump_clock, monkeypatch
 ):
-    """So it can sync, and the log is compacted again and again."""
+    """So it can sync, and the log is compacted repeatedly."""
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=SPACE))
     disk = FaultyDisk(space=SPACE)
     async with alone(disk, CounterWithFiles(disk)) as server:
@@ -128,7 +128,9 @@ async def test_a_machine_on_disk_gets_the_reserve_before_the_log_can_take_it(
             await server.propose(bytes(5_000))
 
 
-async def test_a_machine_on_disk_gets_the_reserve_at_a_start_without_space(tmp_path, monkeypatch):
+async def test_an_on_disk_machine_gets_the_reserved_space_when_starting_on_a_full_disk(
+    tmp_path, monkeypatch
+):
     """It may have stopped at a command. The log is compacted before it takes another one."""
 
     async def add(name):
@@ -148,7 +150,7 @@ async def test_a_machine_on_disk_gets_the_reserve_at_a_start_without_space(tmp_p
     assert (tmp_path / "reserve").stat().st_size
 
 
-async def test_the_reserve_grows_with_the_state(autojump_clock):
+async def test_the_reserved_disk_space_grows_with_the_state(autojump_clock):
     """A snapshot that is larger than the first reserve fits, once one like it was taken."""
     async with alone(FaultyDisk(space=SPACE), Counter(100_000)) as server:
         await server.wait_leader()
@@ -210,7 +212,7 @@ async def test_commands_are_accepted_soon_after_space_is_freed(autojump_clock, m
         assert count + 1 == await server.propose(b"")
 
 
-async def test_a_write_that_does_not_fit_at_all_waits_for_room(autojump_clock):
+async def test_a_write_that_does_not_fit_at_all_waits_for_free_space(autojump_clock):
     """Meanwhile the server counts as stalled, so that its clients go elsewhere."""
     disk, machine = FaultyDisk(space=SPACE), Counter()
     async with alone(disk, machine) as server:
@@ -225,8 +227,8 @@ async def test_a_write_that_does_not_fit_at_all_waits_for_room(autojump_clock):
 
 @pytest.mark.long
 @pytest.mark.parametrize("are_all_full", [False, True])
-async def test_a_leader_without_room_lets_another_server_try(autojump_clock, are_all_full):
-    """If none has room, all of them serve reads."""
+async def test_a_leader_with_a_full_disk_transfers_leadership(autojump_clock, are_all_full):
+    """If all disks are full, all servers still serve reads."""
     names, network = ("ann", "bob", "cem"), MemoryNetwork()
     disks, machines = {n: FaultyDisk() for n in names}, {n: Counter(SPACE) for n in names}
     async with AsyncExitStack() as stack:
@@ -255,8 +257,8 @@ async def test_a_leader_without_room_lets_another_server_try(autojump_clock, are
     assert [count + 1] * 3 == [machine.total for machine in machines.values()]
 
 
-async def test_a_machine_on_disk_may_put_off_its_sync(tmp_path):
-    """Its server keeps the log, and goes on."""
+async def test_an_on_disk_machine_may_defer_its_sync(tmp_path):
+    """Its server keeps the log, and continues."""
 
     class WithoutRoom(FileJournal):
         is_full = True
@@ -278,8 +280,10 @@ async def test_a_machine_on_disk_may_put_off_its_sync(tmp_path):
         assert await ann.take_snapshot()
 
 
-async def test_requested_snapshots_that_fail_are_logged_once_in_a_pause(autojump_clock, caplog):
-    """They do not lengthen the pause either, so the time that the log names is true."""
+async def test_requested_snapshots_that_fail_are_logged_once_per_backoff_interval(
+    autojump_clock, caplog
+):
+    """They do not lengthen the backoff either, so the time that the log names is true."""
 
     class Unsaved(Counter):
         def snapshot(self):
@@ -297,7 +301,7 @@ async def test_requested_snapshots_that_fail_are_logged_once_in_a_pause(autojump
     assert [pause.split()[0] for pause in pauses if pause] == ["10", "20"]
 
 
-async def test_leaders_and_followers_go_on(autojump_clock):
+async def test_leaders_and_followers_recover_from_full_disks(autojump_clock):
     """Their disks are full at different times."""
     names, network, machines = ("ann", "bob", "cem"), MemoryNetwork(), []
     async with AsyncExitStack() as stack:

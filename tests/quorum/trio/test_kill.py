@@ -45,7 +45,7 @@ KILLS = 12
 SUCCESSES_MAX = 100
 """Requests that succeed between two kills, at most."""
 CLIENTS = 4
-KEY_LIFE = 30
+OPERATIONS_PER_KEY = 30
 """Appends to one list before clients move on to the next."""
 
 
@@ -177,7 +177,7 @@ class Run:
         while not self.stop:
             name = self.leader if self.random.random() < 0.8 else self.random.choice(NAMES)
             append = self.random.random() < 0.6
-            await self.call(name, f"k{self.appends // KEY_LIFE}", append=append)
+            await self.call(name, f"k{self.appends // OPERATIONS_PER_KEY}", append=append)
             await trio.sleep(0.005)
 
     async def call(self, name: str, key: str, *, append: bool) -> dict[str, Any]:

@@ -48,7 +48,7 @@ async def test_a_lease_read_sees_the_newest_write_without_suspending(leader, aut
 
 
 async def test_a_suspended_leader_does_not_trust_its_expired_lease(leader, autojump_clock):
-    """Each read looks at the clock, also if the core has not taken a step since."""
+    """Each read looks at the clock, even if the core has not taken a step since."""
     await leader.propose(b"x")
     autojump_clock.jump(leader.statistics().lease_end - trio.current_time() + 0.001)
 
@@ -78,7 +78,7 @@ async def test_a_stopped_server_answers_no_lease_read(autojump_clock):
         await server.read_barrier(lease=True)
 
 
-async def test_the_published_lease_is_withdrawn_before_a_message_leaves(
+async def test_the_published_lease_is_withdrawn_before_a_message_is_sent(
     servers, leader, autojump_clock, monkeypatch
 ):
     """No server acknowledges an entry, or tells of its commit, while its readers would miss it."""

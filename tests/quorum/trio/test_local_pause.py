@@ -10,7 +10,7 @@ from quorum.testing import open_cluster
 
 
 @pytest.mark.parametrize("seconds", [0.6, 1.2, 7.0, 3600.0])
-async def test_a_shared_pause_deposes_no_leader(autojump_clock, seconds):
+async def test_a_pause_of_all_processes_deposes_no_leader(autojump_clock, seconds):
     """That happens on a throttled host, and during the snapshot of a virtual machine."""
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()
@@ -24,7 +24,7 @@ async def test_a_shared_pause_deposes_no_leader(autojump_clock, seconds):
         assert term == leader.statistics().term
 
 
-async def test_waiting_for_a_silent_leader_is_no_pause(autojump_clock):
+async def test_waiting_for_a_silent_leader_is_not_a_local_pause(autojump_clock):
     """The followers have nothing to do meanwhile, but their time counts."""
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()

@@ -15,7 +15,7 @@ from quorum.lowlevel import Members, MemoryStorage, TcpLinks
 from quorumkit import free_ports
 
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
-FOUNDER = Members(voters=("ann",))
+INITIAL_MEMBERS = Members(voters=("ann",))
 
 
 async def wipe(cluster, name, members=None):
@@ -31,7 +31,7 @@ async def ready(cluster, name):
 
 
 async def grow(cluster):
-    await cluster.start("ann", members=FOUNDER)
+    await cluster.start("ann", members=INITIAL_MEMBERS)
     await (await cluster.leader()).propose(b"x")
     for name in ("bob", "cem"):
         await cluster.start(name, members=Members())
@@ -74,13 +74,13 @@ async def test_the_loss_of_most_disks_is_named_with_its_remedy(cluster, autojump
 
 
 async def test_the_first_server_waits_for_its_cluster_behind_a_partition(cluster, autojump_clock):
-    """Its settings still name it as the only founding member."""
+    """Its settings still name it as the only initial voter."""
     await grow(cluster)
     await cluster.servers["ann"].transfer_leadership("bob")
     await trio.sleep(1)
 
     cluster.network.isolate("ann")
-    await wipe(cluster, "ann", FOUNDER)
+    await wipe(cluster, "ann", INITIAL_MEMBERS)
     await trio.sleep(30)
     assert cluster.servers["ann"].leader is None
     cluster.network.heal()
@@ -95,7 +95,7 @@ async def test_the_first_server_waits_when_all_restart_together(cluster, autojum
         for name in cluster.members.voters:
             await cluster.stop(name)
         del cluster.storages["ann"]
-        await cluster.start("ann", members=FOUNDER)
+        await cluster.start("ann", members=INITIAL_MEMBERS)
         await trio.sleep(1.2)
         await cluster.start("bob", "cem")
         await ready(cluster, "ann")
@@ -112,11 +112,13 @@ async def over_tcp(name, port, members, **options):
         yield it.server
 
 
-async def test_the_first_server_asks_the_addresses_that_it_knows():
-    """Here the living cluster never calls it."""
+async def test_the_first_server_probes_known_addresses_before_bootstrapping():
+    """Here the running cluster never connects to it."""
     async with over_tcp("bob", port := free_ports(1)[0], Members(voters=("bob",))) as bob:
         await bob.wait_leader()
-        async with over_tcp("ann", 0, FOUNDER, addresses={"bob": f"127.0.0.1:{port}"}) as ann:
+        async with over_tcp(
+            "ann", 0, INITIAL_MEMBERS, addresses={"bob": f"127.0.0.1:{port}"}
+        ) as ann:
             await trio.sleep(5 * QUICK.election_timeout)
             assert bob.statistics().cluster_id == ann.statistics().awaited_cluster
             assert ann.leader is None
@@ -127,7 +129,7 @@ async def test_the_first_server_waits_for_a_peer_that_does_not_answer(monkeypatc
     monkeypatch.setattr("quorum.net._tcp.HANDSHAKE_TIMEOUT", 0.1)
     (silent,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = f"127.0.0.1:{silent.socket.getsockname()[1]}"
-    async with silent, over_tcp("ann", 0, FOUNDER, addresses={"bob": address}) as ann:
+    async with silent, over_tcp("ann", 0, INITIAL_MEMBERS, addresses={"bob": address}) as ann:
         await trio.sleep(5 * QUICK.election_timeout)
         assert ann.leader is None
         await silent.aclose()
@@ -140,7 +142,7 @@ async def test_the_first_server_waits_a_while_for_a_peer_behind_a_broken_proxy(m
     monkeypatch.setattr("quorum.net._tcp.SEARCH_SECONDS", 2.0)
     (proxy,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = f"127.0.0.1:{proxy.socket.getsockname()[1]}"
-    async with proxy, over_tcp("ann", 0, FOUNDER, addresses={"bob": address}) as ann:
+    async with proxy, over_tcp("ann", 0, INITIAL_MEMBERS, addresses={"bob": address}) as ann:
         attempts = 0
         with trio.fail_after(10):
             while ann.leader is None:
@@ -150,19 +152,19 @@ async def test_the_first_server_waits_a_while_for_a_peer_behind_a_broken_proxy(m
     assert attempts > 1
 
 
-async def test_the_first_server_gives_unknown_peers_time_to_call():
+async def test_the_first_server_gives_unknown_peers_time_to_connect():
     """Its settings name no other address, and the only other server has no leader."""
     first, second = free_ports(2)
-    founder = Members(voters=("ann",), addresses=[("ann", f"127.0.0.1:{first}")])
+    initial_members = Members(voters=("ann",), addresses=[("ann", f"127.0.0.1:{first}")])
     with trio.fail_after(20):
         async with over_tcp("bob", second, None) as bob:
-            async with over_tcp("ann", first, founder) as ann:
+            async with over_tcp("ann", first, initial_members) as ann:
                 await ann.wait_leader()
                 await ann.add_member("bob", f"127.0.0.1:{second}")
                 while not check(bob.statistics()).ready:  # noqa: ASYNC110
                     await trio.sleep(0.01)
             await trio.sleep(1)
-            async with over_tcp("ann", first, founder) as ann:
+            async with over_tcp("ann", first, initial_members) as ann:
                 while not (ann.leader or ann.statistics().awaited_cluster):  # noqa: ASYNC110
                     await trio.sleep(0.01)
                 assert ann.leader is None

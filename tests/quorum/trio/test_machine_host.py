@@ -65,7 +65,7 @@ async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_
     machine.running.set()
     assert list(range(1, 11)) == [await each.wait() for each in accepted]
     await leader.take_snapshot()
-    assert 10 == await leader.look(lambda: len(machine.commands))
+    assert 10 == await leader.read_stale(lambda: len(machine.commands))
     assert {term} == {server.term for server in cluster.servers.values()}
     await cluster.stop(leader.id)
     await cluster.start(leader.id)
@@ -73,9 +73,7 @@ async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_
     assert {"state machine"} == machine.threads == cluster.machines[leader.id].threads
 
 
-async def test_commands_stay_in_order_behind_one_that_the_loop_stopped_waiting_for(
-    nursery, tmp_path
-):
+async def test_commands_stay_in_order_behind_a_slow_threaded_apply(nursery, tmp_path):
     """Each caller gets its own result, although the first run was begun within a step."""
     cluster = await start_cluster(nursery, tmp_path, SlowJournal, names=("ann",))
     ann, machine = await cluster.leader(), cluster.machines["ann"]
@@ -94,7 +92,7 @@ async def test_commands_stay_in_order_behind_one_that_the_loop_stopped_waiting_f
 
 
 @pytest.mark.parametrize("reason", ["read", "watch", "full slice"])
-async def test_a_follower_collects_entries_until_somebody_needs_them(
+async def test_a_follower_defers_applying_entries_until_they_are_needed(
     nursery, tmp_path, monkeypatch, reason
 ):
     """Its thread is called rarely, but no reader waits for the end of the collection."""
@@ -104,7 +102,7 @@ async def test_a_follower_collects_entries_until_somebody_needs_them(
     follower = cluster.followers(leader)[0]
     await follower.read_barrier()
     await trio.testing.wait_all_tasks_blocked()
-    monkeypatch.setattr(applier, "GATHER_SECONDS", 3600)
+    monkeypatch.setattr(applier, "BATCHING_SECONDS", 3600)
     for each in COMMANDS[:3]:
         await leader.propose(each)
     index = leader.applied_index
@@ -122,7 +120,7 @@ async def test_a_follower_collects_entries_until_somebody_needs_them(
     assert COMMANDS[:3] == cluster.machines[follower.id].commands[:3]
 
 
-async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
+async def test_a_threaded_object_is_read_only_in_its_thread(nursery, tmp_path):
     """A query in the event loop would race with the commands."""
 
     @define
@@ -140,7 +138,7 @@ async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
     assert not await ann.do(Counter.add, 2)
     assert (2, False) == await ann.read(lambda it: (it.total, trio.lowlevel.in_trio_run()))
     assert 2 == await anext(ann.watch(lambda it: it.total))
-    assert not await ann.look(lambda _: trio.lowlevel.in_trio_run())
+    assert not await ann.read_stale(lambda _: trio.lowlevel.in_trio_run())
 
 
 async def test_a_watch_that_is_cancelled_during_its_query_misses_nothing(nursery, tmp_path):
@@ -172,7 +170,7 @@ async def test_a_watch_that_is_cancelled_during_its_query_misses_nothing(nursery
 
 
 @pytest.mark.long
-async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nursery, tmp_path):
+async def test_an_on_disk_machine_is_exported_only_for_a_server_that_needs_it(nursery, tmp_path):
     """A restart applies only what followed the last sync, and a failed transfer is repeated."""
     cluster = await start_cluster(nursery, tmp_path, FileJournal)
     leader = await cluster.leader()
@@ -201,7 +199,7 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     assert 1 == sum(each.exports for each in cluster.machines.values())
 
 
-async def test_a_machine_on_disk_can_stream_its_export(nursery, tmp_path):
+async def test_an_on_disk_machine_can_stream_its_export(nursery, tmp_path):
     """A backup and a new server read the file object, which is then closed."""
     exports: list[BytesIO] = []
 
@@ -223,7 +221,7 @@ async def test_a_machine_on_disk_can_stream_its_export(nursery, tmp_path):
     await until(lambda: all(each.closed for each in exports))
 
 
-async def test_a_machine_on_disk_gets_a_snapshot_only_after_the_log_has_adopted_it(
+async def test_an_on_disk_machine_gets_a_snapshot_only_after_the_log_has_adopted_it(
     nursery, tmp_path
 ):
     """Otherwise a crash could leave it ahead of its log."""
@@ -260,7 +258,7 @@ async def test_a_failed_sync_stops_the_server_and_keeps_the_log(nursery, tmp_pat
     await until(lambda: [b"kept"] == cluster.machines["ann"].commands)
 
 
-async def test_sessions_in_memory_refuse_a_machine_on_disk():
+async def test_sessions_in_memory_refuse_an_on_disk_machine():
     """They would be lost at a restart, and commands would be applied twice."""
     parts: dict[str, Any] = {
         "storage": MemoryStorage(),

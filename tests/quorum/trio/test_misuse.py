@@ -97,7 +97,7 @@ async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
             pass
 
 
-def test_on_disk_as_a_base_class_gives_no_empty_sync():
+def test_subclassing_on_disk_provides_no_default_sync():
     """Otherwise the log would be compacted although the machine has stored nothing."""
 
     class Unsynced(Journal, OnDisk):
@@ -108,7 +108,7 @@ def test_on_disk_as_a_base_class_gives_no_empty_sync():
         Unsynced()  # type: ignore[abstract]
 
 
-def test_a_digest_that_is_set_on_the_object_counts():
+def test_a_digest_set_as_an_instance_attribute_is_used():
     """Otherwise replicas would not be compared, and nobody would know."""
 
     class Plain(Journal):
@@ -128,7 +128,7 @@ def test_a_digest_that_is_set_on_the_object_counts():
         ("ann", "ann", "ship", "names of different clusters, 'shop' and 'ship'"),
     ],
 )
-async def test_parts_of_another_server_or_cluster_start_nothing(
+async def test_a_storage_or_link_of_another_server_or_cluster_is_refused(
     tmp_path, machine, node, name, cluster, words
 ):
     """The server, the storage and the link each get these names separately."""
@@ -220,7 +220,7 @@ async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump
 
 
 async def test_an_older_release_skips_no_unknown_command(autojump_clock, caplog):
-    """A founder that comes too late takes the leader's state, and says why."""
+    """An initial voter that comes too late takes the leader's state, and says why."""
     network, names = MemoryNetwork(), ("ann", "bob", "cem")
 
     def opened(name, state):
@@ -251,7 +251,7 @@ class Dice:
         """Do nothing."""
 
 
-async def test_a_test_cluster_names_the_entry_at_which_replicas_differ(autojump_clock):
+async def test_a_test_cluster_names_the_entry_at_which_replicas_diverge(autojump_clock):
     """It compares the states after each command."""
 
     async def play():

@@ -82,7 +82,7 @@ async def snapshot_during_a_command(config):
 
 @pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
-async def test_a_snapshot_has_no_later_command(forks, monkeypatch, fork):
+async def test_a_snapshot_excludes_later_commands(forks, monkeypatch, fork):
     """A child has its own copy, and for a thread the commands wait."""
     take = Replicated.snapshot
 
@@ -106,7 +106,7 @@ async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks
 
     monkeypatch.setattr("quorum.testing._cluster.open_replica", open_as_in_production)
     monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 10_000)
-    monkeypatch.setattr("quorum._trio.digest_taker.REST_COSTS", 0)
+    monkeypatch.setattr("quorum._trio.digest_taker.PAUSE_COST_FACTOR", 0)
     async with open_cluster(Numbers) as cluster:
         leader = (await cluster.leader()).id
         await cluster.replicas[leader].do(Numbers.add)
@@ -144,7 +144,7 @@ async def test_heartbeats_continue_without_a_fork(monkeypatch):
 
 
 @pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
-def test_a_large_set_is_sorted_in_runs(monkeypatch, count):
+def test_a_large_set_is_sorted_in_slices(monkeypatch, count):
     """So the event loop runs between them. The order is that of one call of `sorted`."""
     monkeypatch.setattr("quorum._values.cattrs_types._RUN_ITEMS", 4)
     words = {str(number) for number in range(count)}
@@ -174,7 +174,7 @@ async def test_a_thread_takes_over_when_the_child_fails(forks, monkeypatch, capl
 @pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
 async def test_an_error_of_the_state_reaches_the_caller(forks, fork):
-    """It names the field, and is not taken for a failure of the fork."""
+    """It names the field, and is not mistaken for a failure of the fork."""
     async with open_cluster(Numbers, names=["a"], config=quick(fork=fork)) as cluster:
         await cluster.replicas["a"].do(Numbers.spoil)
         with pytest.raises(SnapshotFailed, match="field `items"):
@@ -252,7 +252,7 @@ def set_limit(request, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("group", ["", "pod", "pod/container"])
-def test_a_child_must_fit_into_the_limit_of_each_ancestor(set_limit, group):
+def test_a_fork_must_fit_the_memory_limit_of_each_ancestor_cgroup(set_limit, group):
     """Other processes count against the limit, and the page cache does not."""
     set_limit(None, group="pod/container")
     assert 0 == memory_limit.missing_bytes(children=1)
@@ -262,7 +262,7 @@ def test_a_child_must_fit_into_the_limit_of_each_ancestor(set_limit, group):
     assert 0 == memory_limit.missing_bytes(children=1)
 
 
-async def test_a_server_forks_only_while_its_memory_limit_leaves_room(forks, set_limit, caplog):
+async def test_a_server_forks_only_while_its_memory_limit_allows(forks, set_limit, caplog):
     """Otherwise a thread takes its snapshots, and the log says so once."""
     set_limit(140)
     async with open_cluster(Numbers, names=["a"], config=quick()) as cluster:

@@ -61,7 +61,7 @@ async def test_all_servers_name_the_same_leader(autojump_clock, cluster):
 
 
 async def test_every_caller_gets_its_own_result(autojump_clock, cluster):
-    """Proposals of one turn travel together; their results must not be mixed up."""
+    """Proposals of one loop iteration are batched; their results must not be mixed up."""
     await cluster.start()
     leader = await cluster.leader()
     results = {}
@@ -77,7 +77,7 @@ async def test_every_caller_gets_its_own_result(autojump_clock, cluster):
     assert {number: commands.index(b"%d" % number) + 1 for number in range(300)} == results
 
 
-async def test_proposals_of_one_turn_share_a_round(autojump_clock, cluster):
+async def test_concurrent_proposals_share_a_replication_round(autojump_clock, cluster):
     """300 callers cost a few rounds, not 300: batching is a consequence of the inbox."""
     await cluster.start()
     leader = await cluster.leader()
@@ -104,7 +104,7 @@ async def test_propose_many_returns_results_in_order(autojump_clock, cluster):
     assert [] == await leader.propose_many([])
 
 
-async def test_a_long_run_is_applied_in_slices(autojump_clock, cluster):
+async def test_a_large_batch_is_applied_in_slices(autojump_clock, cluster):
     """More than SLICE_ENTRIES_MAX entries go through the applier's own task, in order."""
     await cluster.start()
     leader = await cluster.leader()
@@ -133,7 +133,7 @@ async def test_few_big_entries_are_applied_at_a_time(autojump_clock, cluster):
     assert all(sum(run) <= 128 * 1024 for run in runs if len(run) > 1)
 
 
-async def test_a_follower_says_who_leads(autojump_clock, cluster):
+async def test_a_follower_rejects_a_proposal_with_a_leader_hint(autojump_clock, cluster):
     """Nothing was written, and the caller can retry at the leader."""
     await cluster.start()
     leader = await cluster.leader()
@@ -142,7 +142,7 @@ async def test_a_follower_says_who_leads(autojump_clock, cluster):
     assert leader.id == refusal.value.leader
 
 
-async def test_a_follower_passes_proposals_on_if_it_may(autojump_clock, cluster):
+async def test_a_follower_forwards_proposals_if_configured(autojump_clock, cluster):
     """`Config.forward`: any server will do, and the result is its own machine's."""
     cluster.config = Config(forward=True)
     await cluster.start()
@@ -188,7 +188,7 @@ async def test_a_command_that_is_too_large_is_the_callers_error(autojump_clock, 
     assert last == leader.statistics().last_index
 
 
-async def test_a_new_leader_goes_on_when_the_old_one_is_gone(autojump_clock, cluster):
+async def test_a_new_leader_takes_over_when_the_old_one_fails(autojump_clock, cluster):
     """Leader Completeness: what was acknowledged is still there."""
     await cluster.start()
     leader = await cluster.leader()
@@ -199,7 +199,7 @@ async def test_a_new_leader_goes_on_when_the_old_one_is_gone(autojump_clock, clu
     assert [b"before", b"after"] == await cluster.agree()
 
 
-async def test_servers_come_back_with_what_they_stored(autojump_clock, cluster):
+async def test_servers_recover_their_stored_state(autojump_clock, cluster):
     """After a restart of all, the log brings fresh machines up to date."""
     await cluster.start()
     leader = await cluster.leader()
@@ -212,7 +212,7 @@ async def test_servers_come_back_with_what_they_stored(autojump_clock, cluster):
     assert [b"a", b"b", b"c"] == await cluster.agree()
 
 
-async def test_a_cancelled_proposal_leaves_no_trace_here(autojump_clock, cluster):
+async def test_a_cancelled_proposal_does_not_affect_later_results(autojump_clock, cluster):
     """Its caller is gone; the command may happen, the next results are still right."""
     await cluster.start()
     leader = await cluster.leader()
@@ -266,7 +266,7 @@ async def test_too_many_uncommitted_bytes_are_refused(autojump_clock, cluster):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_server_that_stops_settles_all_requests(autojump_clock, cluster):
+async def test_a_server_that_stops_resolves_all_requests(autojump_clock, cluster):
     """Appended requests raise `Indeterminate`, and later ones raise `Stopped`."""
     await cluster.start()
     leader = await cluster.leader()
@@ -290,7 +290,7 @@ async def test_a_server_that_stops_settles_all_requests(autojump_clock, cluster)
     assert Stopped is type(await outcome_of(leader.wait_applied, 1))
 
 
-async def test_a_proposal_that_another_leader_overruled_is_superseded(autojump_clock, cluster):
+async def test_a_proposal_that_another_leader_overwrote_is_superseded(autojump_clock, cluster):
     """The entry applied at its index has another term: it never happens, and the caller knows."""
     await cluster.start()
     leader = await cluster.leader()
@@ -307,7 +307,7 @@ async def test_a_proposal_that_another_leader_overruled_is_superseded(autojump_c
     assert b"lost" not in await cluster.agree()
 
 
-async def test_a_proposal_survives_its_leaders_fall_when_it_was_replicated(autojump_clock, cluster):
+async def test_a_replicated_proposal_survives_a_leader_change(autojump_clock, cluster):
     """The same index and term is applied here under another leader: it happened after all."""
     cluster.network.delay = 0.01
     await cluster.start()
@@ -341,8 +341,10 @@ async def test_a_proposal_that_a_snapshot_covers_is_indeterminate(autojump_clock
     assert 20 == len(await cluster.agree())
 
 
-async def test_a_leader_cut_off_for_long_gives_up_on_its_proposals(autojump_clock, cluster):
-    """After `DOUBT_TIMEOUTS` election timeouts its callers get `Indeterminate`."""
+async def test_a_long_partitioned_leader_fails_its_proposals_as_indeterminate(
+    autojump_clock, cluster
+):
+    """After `LEADER_LOST_TIMEOUTS` election timeouts its callers get `Indeterminate`."""
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
@@ -380,7 +382,7 @@ async def test_a_read_under_a_lease_costs_no_message(autojump_clock, cluster):
         await leader.read_barrier(max_age=-1.0)
 
 
-async def test_a_read_of_bounded_age_needs_no_message(autojump_clock, cluster):
+async def test_a_read_of_bounded_staleness_needs_no_message(autojump_clock, cluster):
     """A recent confirmed read serves the next one without a message."""
     await cluster.start()
     leader = await cluster.leader()
@@ -404,7 +406,7 @@ async def test_a_deposed_leader_answers_no_read(autojump_clock, cluster):
     assert NotLeader is type(outcome)
 
 
-async def test_wait_applied_returns_when_the_machine_is_there(autojump_clock, cluster):
+async def test_wait_applied_returns_when_the_index_is_applied(autojump_clock, cluster):
     """At-least-index reads: a follower shows what its caller has written elsewhere."""
     cluster.network.delay = 0.005
     await cluster.start()
@@ -425,7 +427,7 @@ async def test_a_cancelled_wait_for_an_index_leaves_nothing_behind(autojump_cloc
         for _ in range(10):
             with trio.move_on_after(0.01):
                 await leader.wait_applied(1000)
-        assert 1 == len(leader._loop.applier._watchers)
+        assert 1 == len(leader._loop.applier._index_waiters)
         await leader.propose_many([b"x", b"y"])
     assert [None] == waited
 
@@ -491,7 +493,7 @@ async def test_a_leader_can_remove_itself(autojump_clock, cluster):
     assert not leader.is_leader
 
 
-async def test_a_change_from_a_stale_view_is_refused(autojump_clock, cluster):
+async def test_a_membership_change_from_a_stale_configuration_is_refused(autojump_clock, cluster):
     """`expected` is compare and set on the configuration's index."""
     await cluster.start()
     leader = await cluster.leader()
@@ -499,7 +501,7 @@ async def test_a_change_from_a_stale_view_is_refused(autojump_clock, cluster):
         await leader.change_members(Members(voters=("ann",)), expected=77)
 
 
-async def test_members_come_and_go_by_name(autojump_clock, cluster):
+async def test_members_are_added_and_removed_by_name(autojump_clock, cluster):
     """A new server is promoted when it has caught up; invalid requests change nothing."""
     await cluster.start()
     leader = await cluster.leader()
@@ -530,8 +532,8 @@ async def test_the_only_voter_is_not_removed(autojump_clock, cluster):
     assert leader.is_leader
 
 
-async def test_the_best_successor_is_found_by_itself(autojump_clock, cluster):
-    """It has most of the log, and among equals it answered last: a dead one is not asked."""
+async def test_leadership_transfer_picks_the_best_target(autojump_clock, cluster):
+    """It has the longest log, and among equals it answered last, so a dead one is not chosen."""
     await cluster.start()
     leader = await cluster.leader()
     dead, alive = (server.id for server in cluster.followers(leader))
@@ -541,7 +543,7 @@ async def test_the_best_successor_is_found_by_itself(autojump_clock, cluster):
     assert alive == (await cluster.leader(among=(alive,))).id
 
 
-async def test_leadership_can_be_handed_over(autojump_clock, cluster):
+async def test_leadership_can_be_transferred(autojump_clock, cluster):
     """The successor leads without waiting for an election timeout."""
     await cluster.start()
     leader = await cluster.leader()
@@ -554,7 +556,7 @@ async def test_leadership_can_be_handed_over(autojump_clock, cluster):
         await leader.transfer_leadership(successor.id)
 
 
-async def test_snapshots_bring_a_laggard_up_to_date(autojump_clock, cluster):
+async def test_snapshots_bring_a_lagging_follower_up_to_date(autojump_clock, cluster):
     """A server that missed more than the kept tail gets the state instead of the log."""
     cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=2)
     await cluster.start()
@@ -779,15 +781,13 @@ async def test_callers_of_a_server_that_was_removed_get_an_answer(autojump_clock
     assert 3 == await leader.propose(b"after")
 
 
-async def test_a_leader_that_is_elected_again_is_a_new_one_to_those_who_wait(
-    autojump_clock, machine
-):
-    """In its new term it may lack what a follower passed on in the old one."""
+async def test_waiters_see_a_reelected_leader_as_a_new_leader(autojump_clock, machine):
+    """In its new term it may lack what a follower forwarded in the old one."""
     core = Raft("ann", Recovered(), Config(), now=0.0, random=Random(1))
     links, storage = MemoryNetwork().link("ann"), MemoryStorage()
     loop = Loop(core, MachineHost(machine), storage=storage, links=links, config=Config())
     for term, doubtful in ((3, False), (3, False), (5, True)):
-        loop._announce(Announce(Role.FOLLOWER, term, "bob"))
+        loop._on_role_change(Announce(Role.FOLLOWER, term, "bob"))
         assert doubtful == (loop.pending.deadline < inf)
         if not doubtful:
             loop.pending.propose(b"x")
@@ -795,7 +795,7 @@ async def test_a_leader_that_is_elected_again_is_a_new_one_to_those_who_wait(
             loop.pending.admit(event.tag, 10 + event.tag, term)
 
 
-async def test_writes_gather_while_a_slow_disk_works(autojump_clock, cluster):
+async def test_writes_are_batched_during_a_slow_disk_write(autojump_clock, cluster):
     """Group commit: what comes in during a write is written together."""
     batches = []
 
@@ -826,7 +826,7 @@ async def test_writes_gather_while_a_slow_disk_works(autojump_clock, cluster):
     assert 200 == len(await cluster.agree())
 
 
-async def test_the_blocks_own_error_comes_out_as_it_is(autojump_clock, machine):
+async def test_an_error_in_the_with_block_propagates_unwrapped(autojump_clock, machine):
     """The error is not wrapped in the exception groups of internal nurseries."""
     with pytest.raises(LookupError, match="mine"):
         async with open_server(
@@ -889,7 +889,7 @@ async def test_requests_at_an_isolated_leader_end_even_if_it_does_not_step_down(
     assert leader.is_leader
 
 
-async def test_a_cancelled_wait_does_not_look_at_all_others(autojump_clock, cluster):
+async def test_cancelling_a_wait_does_not_scan_all_waiters(autojump_clock, cluster):
     """The polls of thousands of watches end together; that blocked the server for seconds."""
     await cluster.start()
     leader, comparisons = await cluster.leader(), []

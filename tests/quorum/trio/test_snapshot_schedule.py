@@ -103,8 +103,8 @@ async def test_expensive_snapshots_are_rare(autojump_clock):
         assert [2] == await apply(0.2)
 
 
-async def test_a_snapshot_that_fails_keeps_its_pause(autojump_clock):
-    """Then it is repeated, also without a further entry, and the schedule continues."""
+async def test_a_failed_snapshot_is_retried_after_a_backoff(autojump_clock):
+    """The retry needs no further entry, and the schedule continues."""
     async with running() as (apply, (machine,)):
         machine.fails = True
         assert [1] == await apply(1.1)
@@ -150,10 +150,10 @@ async def test_entries_during_a_snapshot_cause_the_next_one(autojump_clock):
     requests.put.assert_called_once()
 
 
-async def test_the_servers_take_turns(autojump_clock, monkeypatch):
+async def test_servers_stagger_their_snapshots(autojump_clock, monkeypatch):
     """The snapshot is due on all of them at the same entry."""
     monkeypatch.setattr(snapshot_schedule, "ENTRY_SECONDS", 0.01)
-    monkeypatch.setattr(snapshot_schedule, "TURN_SECONDS_MIN", 2.0)
+    monkeypatch.setattr(snapshot_schedule, "STAGGER_SECONDS_MIN", 2.0)
     async with running("abc") as (apply, machines):
         assert [1, 1, 1] == await apply(*[0] * 120)
 

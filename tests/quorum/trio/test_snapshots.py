@@ -97,7 +97,7 @@ def make_storage(request, tmp_path) -> Callable[[], Storage]:
 
 
 @pytest.mark.parametrize("sessions", [False, True])
-async def test_writes_are_acknowledged_while_a_slow_snapshot_is_under_way(make_storage, sessions):
+async def test_writes_are_acknowledged_while_a_slow_snapshot_is_in_progress(make_storage, sessions):
     """It has what was applied before it began; what came meanwhile is still in the log."""
     machine = Chunked()
     async with opened(Sessions(machine) if sessions else machine, make_storage()) as server:
@@ -176,7 +176,9 @@ def nothing(_: tuple[bytes, ...]) -> Any:
         (nothing, "not iterable"),
     ],
 )
-async def test_a_state_without_a_snapshot_stops_nothing(make_storage, lines, complaint, caplog):
+async def test_a_failure_to_take_a_snapshot_does_not_stop_the_server(
+    make_storage, lines, complaint, caplog
+):
     """The machine fails to make one: the log keeps everything, for this run and the next one."""
     machine = Chunked()
     machine.lines = lines
@@ -223,9 +225,9 @@ async def test_a_damaged_snapshot_is_replaced(tmp_path, autojump_clock):
     members, network = Members(voters=("ann",)), MemoryNetwork()
 
     def storage(name: str) -> Storage:
-        founding = members if name == "ann" else None
+        initial_members = members if name == "ann" else None
         return JournalStorage(
-            tmp_path / name, node=name, cluster="test", members=founding, in_thread=False
+            tmp_path / name, node=name, cluster="test", members=initial_members, in_thread=False
         )
 
     machine, config = Chunked(), Config(tail_entries=0)
@@ -347,7 +349,7 @@ async def test_a_snapshot_that_is_replaced_before_it_is_restored_is_skipped(
     assert 2 == cluster.servers[name].counters().snapshots_received
 
 
-async def test_a_leader_that_steps_down_ends_its_transfers(cluster, autojump_clock):
+async def test_a_leader_that_steps_down_aborts_its_snapshot_transfers(cluster, autojump_clock):
     """Otherwise the follower would receive the snapshots of two leaders at once."""
     cluster.config = CONFIG
     await cluster.start()

@@ -69,7 +69,7 @@ async def counters(make_link=None, **options):
 
 @pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
 async def test_a_stalled_server_refuses_requests_until_its_disk_answers(autojump_clock, sick):
-    """The others go on. A command that was in flight there is applied once."""
+    """The others continue. A command that was in flight there is applied once."""
     async with counters() as (replicas, disks), trio.open_nursery() as nursery:
         server = replicas[sick].server
         disks[sick].hangs = True
@@ -102,7 +102,9 @@ async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
             await replicas[sick].read(Counter.get)
 
 
-async def test_calls_behind_a_command_without_a_timeout_end_at_theirs(autojump_clock, monkeypatch):
+async def test_calls_queued_behind_a_command_without_a_timeout_still_time_out(
+    autojump_clock, monkeypatch
+):
     """That command keeps the session's window from moving."""
     monkeypatch.setattr("quorum._replica.replica.WINDOW_MAX", 2)
 
@@ -129,7 +131,7 @@ async def test_a_session_gives_up_an_attempt_that_never_ends(autojump_clock):
             await session.propose(b"")
 
 
-async def test_an_impatient_client_moves_on_from_a_stalled_server():
+async def test_a_client_with_short_deadlines_fails_over_from_a_stalled_server():
     """Its caller cancels each call long before the client's own timeout."""
     ports = dict(zip(NAMES, free_ports(3), strict=True))
     at = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
@@ -152,7 +154,7 @@ async def test_an_impatient_client_moves_on_from_a_stalled_server():
             disks[-1].hangs = False  # or the stop would wait a minute of real time for this disk
 
 
-async def test_a_stop_gives_up_a_disk_that_has_just_begun_to_hang(autojump_clock, caplog):
+async def test_shutdown_abandons_a_disk_that_has_just_begun_to_hang(autojump_clock, caplog):
     """The disk does not count as stalled yet, so the server tries to save its state."""
     disk = Volume(members=Members(voters=["ann"]))
     links = MemoryNetwork().link("ann")
@@ -164,7 +166,7 @@ async def test_a_stop_gives_up_a_disk_that_has_just_begun_to_hang(autojump_clock
 
 
 @pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
-async def test_a_snapshot_under_way_ends_when_the_disk_stalls(autojump_clock, sick):
+async def test_a_snapshot_in_progress_fails_when_the_disk_stalls(autojump_clock, sick):
     """Its caller has no timeout. The next snapshot succeeds once the disk answers."""
     async with counters() as (replicas, disks), trio.open_nursery() as nursery:
         server = replicas[sick].server
@@ -178,7 +180,7 @@ async def test_a_snapshot_under_way_ends_when_the_disk_stalls(autojump_clock, si
 
 
 @pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
-async def test_a_snapshot_ends_when_only_its_own_write_hangs(autojump_clock, sick, tmp_path):
+async def test_a_snapshot_fails_when_only_its_own_write_hangs(autojump_clock, sick, tmp_path):
     """The server is idle. The second caller waits behind the first one's snapshot."""
     async with counters() as (replicas, disks):
         server = replicas[sick].server
@@ -192,7 +194,7 @@ async def test_a_snapshot_ends_when_only_its_own_write_hangs(autojump_clock, sic
         assert server.applied_index == await server.take_snapshot()
 
 
-async def test_a_snapshot_gets_time_for_its_size_and_for_its_machine(autojump_clock):
+async def test_the_snapshot_timeout_allows_for_size_and_serialization_time(autojump_clock):
     """Here the machine needs 20 s for a chunk, and the disk 20 s for 16 MiB."""
 
     class Slow(MemoryStorage):

@@ -31,8 +31,8 @@ class RecoveredSite(Site):
                 raise  # it has not started
             self.refusals[name] = str(error)
 
-    async def found(self):
-        await super().found()
+    async def bootstrap(self):
+        await super().bootstrap()
         await self.running["n1"].server.backup(self.home / "backup")
 
     async def recover(self):
@@ -56,12 +56,12 @@ async def site(nursery, tmp_path):
 
 
 @pytest.mark.parametrize(("how", "has_tls"), [("recover", True), ("restore", False)])
-async def test_old_servers_that_boot_stop_and_can_join_again(site, how, has_tls):
+async def test_servers_from_before_a_recovery_stop_at_boot_and_can_rejoin(site, how, has_tls):
     """They rejoin with empty disks, and the cluster is whole again."""
     if has_tls:
         issuer = Issuer(site.home)
         site.tls = {name: issuer.issue(name) for name in NAMES}
-    await site.found()
+    await site.bootstrap()
     await site.stop(*NAMES)
     await getattr(site, how)()
     await site.start("n3", disk="new")
@@ -73,12 +73,12 @@ async def test_old_servers_that_boot_stop_and_can_join_again(site, how, has_tls)
     for name in ("n1", "n2"):
         await site.start(name, disk=f"empty-{name}")
         await site.running["n3"].server.add_member(name, site.members[name])
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
 
 
-async def test_a_stopped_server_stays_out_while_the_survivor_is_down(site):
+async def test_a_superseded_server_stays_stopped_while_the_survivor_is_down(site):
     """The old majority has even run through the recovery, as behind a partition."""
-    await site.found()
+    await site.bootstrap()
     await site.stop("n3")
     await site.recover()
     await site.start("n3", disk="new")
@@ -88,12 +88,12 @@ async def test_a_stopped_server_stays_out_while_the_survivor_is_down(site):
         with pytest.raises(WrongCluster, match=r"a mistake.*delete .*superseded"):
             await site.start(name)
         (site.home / name / "superseded").unlink()
-    await site.found()
+    await site.bootstrap()
 
 
-async def test_a_copy_at_the_address_of_a_member_stops_no_running_server(site, caplog):
+async def test_a_recovered_copy_at_the_address_of_a_member_stops_no_running_server(site, caplog):
     """The original member can return afterwards."""
-    await site.found()
+    await site.bootstrap()
     await site.stop("n3")
     await site.restore()
     await site.start("n3", disk="new")
@@ -102,22 +102,22 @@ async def test_a_copy_at_the_address_of_a_member_stops_no_running_server(site, c
     await site.stop("n3")
     assert {} == site.refusals
     await site.start("n3")
-    await site.wait_whole(site.members)
+    await site.wait_converged(site.members)
 
 
-async def test_a_copy_that_calls_stops_no_server(site, caplog):
+async def test_a_recovered_copy_that_connects_stops_no_server(site, caplog):
     """It has a member's name and files, and the original servers have restarted since."""
-    await site.found()
+    await site.bootstrap()
     await site.stop(*NAMES)
     await site.recover()
-    await site.found()
+    await site.bootstrap()
     place = {"directory": site.home / "new", "listen": site.free.pop()}
     async with quorum.serve(Counter(), name="n3", **place) as staging:
         await staging.do(Counter.add, 100)
         for name in ("n1", "n2"):
             await staging.server.add_member(name, site.members[name])
             await wait_refused(caplog, "connection_closed", name)
-        await site.wait_whole(site.members)
+        await site.wait_converged(site.members)
     assert {} == site.refusals
 
 

@@ -92,7 +92,9 @@ async def test_three_servers_are_upgraded_one_by_one(autojump_clock, cluster, re
     assert {2} == {machine.rules for machine in cluster.machines.values()}
 
 
-async def test_a_server_that_is_too_old_stops_at_the_switch(autojump_clock, cluster, release):
+async def test_a_server_that_is_too_old_stops_at_the_version_switch(
+    autojump_clock, cluster, release
+):
     """It applies nothing by wrong rules, says what to do, and comes back with the new release."""
     cluster.make_machine = release(2)
     await cluster.start()
@@ -164,7 +166,7 @@ class Broken(CommandMachine):
 
 
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
-async def test_a_machine_that_cannot_switch_stops_its_server(autojump_clock, wrap):
+async def test_a_machine_that_cannot_switch_versions_stops_its_server(autojump_clock, wrap):
     """This holds with `Sessions` too, which reports the wrapped machine's version."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
     links = MemoryNetwork().link("ann")

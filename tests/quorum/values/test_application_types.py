@@ -29,7 +29,7 @@ from pydantic import (
 
 from quorum import ConfigError, command, register_type
 from quorum._core.messages import Entries
-from quorum._machine.state_machine import succeeded
+from quorum._machine.state_machine import result_or_raise
 from quorum._objects.commands import NotUpgraded, command_of
 from quorum._values.cattrs_types import CONVERTER
 from quorum._values.conversion import needs_no_type
@@ -145,7 +145,7 @@ def call(machine, value):
 
 def apply(machine, payload):
     (result,) = machine.apply(Entries(1, (1,), (0,), b"\x00", (payload,)))
-    return command_of(type(machine.state).keep).decode_result(succeeded(result))
+    return command_of(type(machine.state).keep).decode_result(result_or_raise(result))
 
 
 def restored(kind, machine):
@@ -193,7 +193,7 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
         (dict[str, Money | None], {"a": Money(5)}),
     ],
 )
-def test_a_value_arrives_exactly(kind, value):
+def test_a_value_round_trips_exactly(kind, value):
     """That holds for the argument, the result and the snapshot, in any context of `decimal`."""
     machine = Replicated(keeper(kind)())
     with localcontext(prec=3):
@@ -247,7 +247,7 @@ def secretive():
         (Money, Money(1, note="not stored")),
     ],
 )
-def test_a_value_that_would_arrive_changed_is_refused(kind, value):
+def test_a_value_that_does_not_round_trip_is_refused(kind, value):
     """Nothing is written."""
     with pytest.raises(TypeError, match=r"annotation|serialized"):
         call(Replicated(keeper(kind)()), value)
@@ -261,7 +261,7 @@ def returning(kind, value):
     machine = Replicated(make_dataclass("Giver", [], namespace={"give": command(give)})())
     payloads = machine.encode_numbering(), encode(give)
     _, result = machine.apply(Entries(1, (1, 1), (0, 0), bytes(2), payloads))
-    return command_of(give).decode_result(succeeded(result))
+    return command_of(give).decode_result(result_or_raise(result))
 
 
 @pytest.mark.parametrize(
@@ -293,7 +293,7 @@ def test_a_result_arrives_unchanged_if_its_annotation_names_another_type(kind, v
 @pytest.mark.parametrize(
     ("kind", "value"), [(Any, Deposit(1)), (str, object()), (list, [range(3)])]
 )
-def test_a_result_that_would_arrive_changed_is_an_error(kind, value):
+def test_a_result_that_does_not_round_trip_is_an_error(kind, value):
     """The caller cannot know these classes. The error says that the command was applied."""
     with pytest.raises(AppliedWithoutResult, match=r"annotation.*was applied"):
         returning(kind, value)
@@ -403,7 +403,7 @@ def test_a_union_gains_a_member_with_equal_fields_in_a_rolling_upgrade():
 
 
 @pytest.mark.parametrize("before", [Withdraw | Close, Withdraw])
-def test_the_first_twin_of_a_class_cannot_be_added_later(before):
+def test_a_union_cannot_later_gain_its_first_class_with_identical_fields(before):
     """Stored values do not name their class. `check_upgrade` reports it, and nobody guesses."""
     old = Replicated(keeper(before)())
     payload = call(old, Withdraw(1))
@@ -414,7 +414,7 @@ def test_the_first_twin_of_a_class_cannot_be_added_later(before):
         apply(Replicated(keeper(before | Fee)()), payload)
 
 
-def test_a_class_with_a_tag_cannot_be_renamed():
+def test_a_tagged_union_member_cannot_be_renamed():
     """`check_upgrade` says so."""
     with pytest.raises(MachineFailed, match="not safe"):
         check_upgrade(keeper(Deposit | Withdraw), keeper(Deposit | Fee))

@@ -27,7 +27,7 @@ from quorum._values.column_format import plain_of
 from quorum._values.columns import LEVELS_MAX, Columns
 from quorum._values.conversion import Form
 from quorum._values.object_graph import BLOCK, DEPTH_MAX, differ, difference
-from quorum._values.shared_objects import may_have_shared, shared_places
+from quorum._values.shared_objects import may_have_shared, shared_paths
 from quorum.errors import MachineTooOld
 
 T = TypeVar("T")
@@ -155,7 +155,7 @@ COLUMNS = Columns(Jobs)
 
 @pytest.mark.long
 @given(states)
-def test_values_come_back_exactly_and_nothing_mutable_is_shared(state):
+def test_values_round_trip_through_columns_and_share_nothing_mutable(state):
     """The copy has the same columns, so replicas do not differ by having restored a snapshot."""
     copy = through(COLUMNS, state)
 
@@ -164,7 +164,7 @@ def test_values_come_back_exactly_and_nothing_mutable_is_shared(state):
         [job.model.model_fields_set for job in one.jobs.values()] for one in (state, copy)
     ]
     assert given_fields[0] == given_fields[1]
-    assert [] == shared_places(copy)
+    assert [] == shared_paths(copy)
     assert not may_have_shared(copy)
     assert not differ([state], [copy], DEPTH_MAX)
     assert cbor2.dumps(COLUMNS.pack(state)) == cbor2.dumps(COLUMNS.pack(copy))
@@ -181,7 +181,7 @@ def test_columns_are_read_as_rows_without_their_type(state):
 
 @pytest.mark.long
 @given(states, values, st.sampled_from(list(attrs.fields_dict(Values))))
-def test_the_comparison_by_columns_finds_what_that_by_rows_finds(state, other, name):
+def test_columnar_and_row_comparison_find_the_same_changes(state, other, name):
     """One field of one record gets another value, which may be an equal one."""
     copy = through(COLUMNS, state)
     job = list(copy.jobs.values())[-1]
@@ -294,8 +294,8 @@ def test_a_constructor_changes_no_stored_list_in_place():
     assert [2, 1] == Form(Sorted).typed({"sizes": [2, 1]}).sizes
 
 
-def test_a_class_that_runs_its_own_code_is_read_back():
-    """A look at the classes of its fields would find nothing."""
+def test_a_class_with_custom_code_is_verified_by_decoding():
+    """Checking the types of its fields would find nothing."""
     columns = Columns(list[WithProperty])
 
     assert [WithProperty(0)] == through(columns, [WithProperty(0)])
@@ -303,7 +303,7 @@ def test_a_class_that_runs_its_own_code_is_read_back():
         columns.pack([WithProperty(1)])
 
 
-def test_a_simple_class_is_not_read_back(monkeypatch):
+def test_a_simple_class_needs_no_verification_by_decoding(monkeypatch):
     """That is most of the time that columns save."""
     monkeypatch.setattr("quorum._values.layouts.differ", None)
 
@@ -325,14 +325,14 @@ def test_an_object_in_two_blocks_stays_one_object():
 
 
 @pytest.mark.parametrize("size", [0, BLOCK - 1, BLOCK, BLOCK + 1])
-def test_containers_end_anywhere_in_a_block(size):
+def test_containers_may_span_column_blocks(size):
     """Blocks have a fixed size, whatever the containers are to which their items belong."""
     value = [{at: [at % 3] * 2 for at in range(size)}, {}, {0: []}]
 
     assert value == through(Columns(list[dict[int, list[int]]]), value)
 
 
-def test_a_type_that_refers_to_itself_ends_in_rows():
+def test_a_recursive_type_falls_back_to_row_encoding():
     """The limit of nesting counts the levels of both."""
     job = many_jobs().jobs["0"]
     for _ in range(LEVELS_MAX):
@@ -466,7 +466,7 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
         (Scaled, Scaled(4)),
     ],
 )
-def test_what_columns_hold_survives_an_upgrade(kind, key):
+def test_columnar_data_survives_an_upgrade(kind, key):
     """A snapshot is verified as columns, but digests and other releases use rows."""
     old, new = two_releases(kind, [key])
 
@@ -514,7 +514,7 @@ def test_a_class_that_needs_more_than_its_fields_is_refused_at_the_start():
         two_releases(kind, [])
 
 
-def test_keys_that_would_become_one_in_an_upgrade_are_refused():
+def test_keys_that_would_collide_in_an_upgrade_are_refused():
     """No item is dropped. A release that only adds a field reads no rows, and so keeps both."""
     old, new = two_releases(Worker, [Worker("a"), Worker("a")])
     new.restore(old.snapshot())
@@ -526,7 +526,7 @@ def test_keys_that_would_become_one_in_an_upgrade_are_refused():
         new.restore(old.snapshot())
 
 
-def test_a_reader_with_other_classes_reads_rows():
+def test_a_reader_with_other_classes_falls_back_to_row_decoding():
     """What is shared in an immutable type must not be shared in a mutable one."""
     column = Columns(tuple[tuple[int, ...], ...]).pack(((1,), (1,)))
     records = Columns(list[Box[int]]).pack([box([1], 2)])

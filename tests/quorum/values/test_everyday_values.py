@@ -13,7 +13,7 @@ import pytest
 from attrs import Factory, define
 
 from quorum import command
-from quorum._machine.state_machine import succeeded
+from quorum._machine.state_machine import result_or_raise
 from quorum._objects.commands import command_of
 from quorum.batteries import Dict
 from quorum.lowlevel import Replicated
@@ -69,7 +69,7 @@ def behaviour(value: Any) -> Any:
 
 
 @values
-def test_a_value_is_an_argument_a_result_and_a_field(kind, value):
+def test_a_value_round_trips_as_argument_result_and_field(kind, value):
     """It behaves alike at the caller, and after a snapshot."""
 
     @define
@@ -84,11 +84,11 @@ def test_a_value_is_an_argument_a_result_and_a_field(kind, value):
     machine, keep = Replicated(Keeper()), command_of(Keeper.keep)
     (result,) = machine.apply(log(machine.encode_call((), keep, [value], {})))
     machine.restore(machine.snapshot())
-    assert behaviour(value) == behaviour(keep.client_result(succeeded(result)))
+    assert behaviour(value) == behaviour(keep.client_result(result_or_raise(result)))
     assert behaviour(value) == behaviour(machine.state.kept[0])
 
 
-async def test_a_member_of_an_enum_stands_for_its_text_or_number(autojump_clock):
+async def test_an_enum_member_is_accepted_as_its_string_or_number(autojump_clock):
     """It arrives as the plain value, which equals it."""
     async with open_cluster(Dict[str, int], names=["a"]) as cluster:
         await cluster.replicas["a"].do(Dict.put, Job.REPORTS, Size.SMALL)

@@ -58,9 +58,9 @@ async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monke
         await client.read(Book.page)  # the first run of a query is in a thread
         first = await client.read(Book.page)
         encoded.clear()
-        assert await client.read(Book.page) is await client.look(Book.page) is first
+        assert await client.read(Book.page) is await client.read_stale(Book.page) is first
         assert encoded == []
-        assert (await replica.read(Book.page)).lines is (await replica.look(Book.page)).lines
+        assert (await replica.read(Book.page)).lines is (await replica.read_stale(Book.page)).lines
         await client.do(Book.write, Page(("one",), 2))
         assert (await client.read(Book.page)).number == 2
         await client.do(Book.close)
@@ -68,7 +68,7 @@ async def test_an_unchanged_result_is_converted_once_and_checked_each_time(monke
             await client.read(Book.page)
 
 
-def test_only_the_very_same_fields_have_the_same_answer():
+def test_only_identical_fields_share_a_cached_encoding():
     """An equal value of another type does not count."""
     answers, lines = LastAnswers(), ("one",)
     answers.keep([b"call"], Page(lines, 1), b"answer")
@@ -78,7 +78,7 @@ def test_only_the_very_same_fields_have_the_same_answer():
         assert answers.answer_for([b"call"], other) is None
 
 
-def test_a_shared_key_gives_a_caller_only_its_own_result():
+def test_a_shared_cache_key_gives_a_caller_only_its_own_result():
     """The lines are the same objects, in another tuple."""
     answers, lines = LastAnswers(), ["one", "two"]
     answers.keep([b"eva", b"all"], Page(tuple(lines)), b"both")
@@ -92,10 +92,10 @@ def test_a_result_that_can_change_is_never_shared():
     assert answers.decode([b"call"], list, b"12") is not answers.decode([b"call"], list, b"12")
 
 
-def test_the_oldest_answers_are_forgotten():
+def test_the_oldest_cached_answers_are_evicted():
     """An answer above the limit is not kept at all."""
     answers, page = LastAnswers(), Page(())
-    answer = bytes(immutable.KEPT_BYTES_MAX // 3)
+    answer = bytes(immutable.CACHE_BYTES_MAX // 3)
     for call in (b"a", b"b", b"b", b"b", b"c"):
         answers.keep([call], page, answer)
     answers.keep([b"d"], page, answer * 3)
@@ -118,7 +118,7 @@ async def test_readers_of_a_large_result_share_its_encodings_while_it_changes(mo
         return data
 
     async def read():
-        written = (await replica.look(Book.page)).number
+        written = (await replica.read_stale(Book.page)).number
         assert (await client.read(Book.page)).number >= written
 
     monkeypatch.setattr("quorum._objects.large_results.INLINE_VALUES_MAX", 10)

@@ -30,11 +30,11 @@ from quorum._values.column_digest import digest_of
 from quorum._values.column_format import column_of, plain_of
 from quorum._values.columns import ATOMS, Columns
 from quorum._values.conversion import Form
-from quorum._values.layouts import Unproven
+from quorum._values.layouts import NeedsRoundTrip
 from quorum._values.object_graph import BLOCK, DEPTH_MAX, difference
 from quorum._values.pydantic_models import values_only
 from quorum._values.schema import Schema
-from quorum._values.shared_objects import shared_places
+from quorum._values.shared_objects import shared_paths
 from quorum._values.tuples import dumps_with_tuples
 from quorum.lowlevel import Replicated
 
@@ -89,12 +89,14 @@ LEAVES = KEYS | {
     Options: st.fixed_dictionaries({"size": st.integers()}),
     Any: st.floats() | st.lists(TEXTS, max_size=2) | st.dictionaries(TEXTS, TEXTS, max_size=2),
 }
-STRANGERS = st.sampled_from([None, True, 1, 0.5, "open", Status.OPEN, NOON, Decimal(1), (1,), []])
+MISTYPED_VALUES = st.sampled_from(
+    [None, True, 1, 0.5, "open", Status.OPEN, NOON, Decimal(1), (1,), []]
+)
 """Values that Python lets a command store under any annotation. The list is always the same one."""
 
 
 def mostly(values):
-    return st.integers(0, 15).flatmap(lambda dice: STRANGERS if dice == 7 else values)
+    return st.integers(0, 15).flatmap(lambda dice: MISTYPED_VALUES if dice == 7 else values)
 
 
 def containers(key, kind, values):
@@ -164,11 +166,11 @@ def check_both_paths(kind, value):
     form, columns, schema = Form(kind), Columns(kind), Schema.of_type(kind)
     arrives = unless_refused(lambda: not difference(value, form.arrives(value), DEPTH_MAX))
     seen: list[int] = []
-    with suppress(Unproven):
+    with suppress(NeedsRoundTrip):
         row = columns.row(value, seen)
         assert arrives
         assert cbor2.dumps(row) == dumps_with_tuples(form.plain(value))
-        assert (len(set(seen)) < len(seen)) == bool(shared_places(value))
+        assert (len(set(seen)) < len(seen)) == bool(shared_paths(value))
     column = unless_refused(lambda: decoded(columns.pack(value)))
     if column is not None:
         assert difference(value, columns.unpack(column), DEPTH_MAX) is None
@@ -181,7 +183,7 @@ def check_both_paths(kind, value):
             assert digest == digest_of(columns.pack(value), schema)
 
 
-def test_each_class_of_the_table_is_tried():
+def test_each_class_with_a_layout_has_a_test_strategy():
     """A class cannot get a layout without a strategy for its values."""
     assert ATOMS.keys() <= LEAVES.keys()
 
@@ -190,8 +192,8 @@ def test_each_class_of_the_table_is_tried():
 @pytest.mark.parametrize("kind", LEAVES, ids=str)
 @settings(max_examples=30)
 @given(data=st.data())
-def test_both_paths_agree_for_values_without_parts(kind, data):
-    """What is proven also arrives, and columns have the values and the digest of rows."""
+def test_fast_and_generic_encoding_agree_for_scalars(kind, data):
+    """Values on the fast path round-trip, and columns have the same values and digest as rows."""
     values = data.draw(st.lists(mostly(LEAVES[kind]), min_size=1, max_size=3))
     check_both_paths(GenericAlias(list, kind), values)
 
@@ -199,7 +201,7 @@ def test_both_paths_agree_for_values_without_parts(kind, data):
 @pytest.mark.long
 @settings(max_examples=300, suppress_health_check=list(HealthCheck))
 @given(st.data())
-def test_both_paths_agree_for_any_type(data):
+def test_fast_and_generic_encoding_agree_for_any_type(data):
     """Containers, unions and records are nested up to three levels deep."""
     kind, values = data.draw(types())
     check_both_paths(GenericAlias(list, kind), data.draw(st.lists(values, min_size=1, max_size=3)))
@@ -279,7 +281,7 @@ def machine_of(kind):
     [order, lambda: order(OrderModel), lambda: Service("a", ("b",), {"c": "d"}, Level.LOW)],
     ids=["dataclass", "model", "frozen"],
 )
-def test_everyday_records_are_never_compared_with_a_copy(make, count, monkeypatch):
+def test_common_records_skip_the_round_trip_check(make, count, monkeypatch):
     """That holds for snapshots, digests, arguments and results."""
     values = [make() for _ in range(count)]
     method, machine = method_of(type(values[0])), machine_of(type(values[0]))
@@ -313,8 +315,8 @@ def test_a_cached_property_keeps_a_state_on_the_fast_path(monkeypatch):
     assert one == columns.unpack(decoded(columns.pack(one)))
 
 
-def test_an_argument_with_an_attribute_that_is_no_field_is_refused():
-    """The classes of its fields alone would prove it."""
+def test_an_argument_with_an_attribute_that_is_not_a_field_is_refused():
+    """Its field types alone would qualify it for the fast path."""
     one = order()
     one.discount = 5
     with pytest.raises(TypeError, match="discount` would be lost"):

@@ -163,7 +163,7 @@ def assert_arrives(model):
 @pytest.mark.parametrize(
     ("kind", "values"), FIELDS, ids=[f"{at} {kind!s:.50}" for at, (kind, _) in enumerate(FIELDS)]
 )
-def test_a_field_arrives_exactly(kind, values):
+def test_a_field_round_trips_exactly(kind, values):
     """That holds for the argument, the result and the snapshot."""
     request = p.create_model("Request", field=(type(None) if kind is None else kind, ...))
     for value in values:
@@ -183,7 +183,7 @@ def test_a_field_arrives_exactly(kind, values):
     ],
     ids=str,
 )
-def test_a_model_arrives_in_each_configuration(config):
+def test_a_model_round_trips_under_each_pydantic_config(config):
     """With `use_enum_values` a field holds the value, unless it has its default."""
 
     class Order(p.BaseModel):
@@ -202,7 +202,7 @@ def test_a_model_arrives_in_each_configuration(config):
     assert_arrives(Order.model_validate(given))
 
 
-def test_a_default_arrives_although_it_does_not_match_the_annotation():
+def test_a_default_round_trips_although_it_does_not_match_the_annotation():
     """Pydantic does not validate defaults, and many models rely on that."""
     request = p.create_model(
         "Request",
@@ -217,7 +217,7 @@ def test_a_default_arrives_although_it_does_not_match_the_annotation():
     assert_arrives(request(name="a", price="1.5", path="b", size="large"))
 
 
-def test_extra_values_arrive_with_their_annotated_type():
+def test_extra_values_round_trip_with_their_annotated_type():
     """Without the annotation they must be plain."""
 
     class Holidays(p.BaseModel, extra="allow"):

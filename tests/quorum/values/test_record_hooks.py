@@ -40,11 +40,11 @@ def generated_classes(monkeypatch, *kinds):
     return [call.args[0] for call in generate.call_args_list]
 
 
-def test_a_class_is_generated_once_for_all_that_contain_it(monkeypatch):
+def test_the_hooks_of_a_nested_class_are_generated_once(monkeypatch):
     """The registry has hundreds of such places."""
     assert [Parcel] == generated_classes(monkeypatch, Address, Parcel)
 
 
-def test_a_class_in_a_cycle_does_not_depend_on_what_came_before(monkeypatch):
-    """Servers meet their classes in different orders."""
+def test_the_hooks_of_a_recursive_class_do_not_depend_on_generation_order(monkeypatch):
+    """Servers encounter their classes in different orders."""
     assert Person in generated_classes(monkeypatch, Team, Person)

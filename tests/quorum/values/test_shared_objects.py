@@ -15,7 +15,7 @@ from attrs import define, field, frozen
 from quorum import batteries, command
 from quorum._machine.state_machine import snapshot_bytes
 from quorum._objects.commands import encode
-from quorum._values.shared_objects import share, shared_places
+from quorum._values.shared_objects import restore_sharing, shared_paths
 from quorum.lowlevel import Entries, Replicated
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -134,14 +134,14 @@ def test_objects_are_shared_within_shared_objects():
     assert first["one"] is first["two"]
 
 
-def test_a_place_that_a_release_lacks_is_skipped():
+def test_a_shared_reference_in_a_field_that_a_release_lacks_is_skipped():
     """The remaining places still get one object."""
     job, copy = Job(), {"a": Job(), "c": Job()}
-    share(copy, shared_places({"a": job, "b": job, "c": job, "d": job}))
+    restore_sharing(copy, shared_paths({"a": job, "b": job, "c": job, "d": job}))
     assert copy["a"] is copy["c"]
 
 
-def test_an_object_that_contains_itself_is_refused_with_both_places():
+def test_an_object_that_contains_itself_is_refused_with_both_paths():
     """This holds for snapshots and for arguments."""
     tree: dict[Any, Any] = {}
     tree[5] = [tree]
@@ -151,7 +151,7 @@ def test_an_object_that_contains_itself_is_refused_with_both_places():
         encode(Jobs.take, anything=tree)
 
 
-def test_sharing_that_a_restore_would_lose_is_refused_with_both_places(monkeypatch):
+def test_sharing_that_a_restore_would_lose_is_refused_with_both_paths(monkeypatch):
     """The snapshot is read back, and its shared objects are compared."""
     monkeypatch.setattr("quorum._objects.object_snapshot.share", lambda *_: None)
     job = Job()
@@ -169,7 +169,7 @@ def test_an_object_in_several_arguments_arrives_as_one():
     assert first is not second
 
 
-def test_an_attribute_that_is_no_field_must_come_back():
+def test_an_attribute_that_is_not_a_field_must_survive_a_restore():
     """One that `__post_init__` computes does, and a cached property need not."""
     loose = Loose([1])
     assert [1] == loose.first

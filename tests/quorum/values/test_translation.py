@@ -140,7 +140,7 @@ def test_a_value_that_the_old_release_does_not_know_is_refused(new, value, old, 
 
 
 def test_a_reader_of_results_skips_all_unknown_fields():
-    """An old client goes on working after the upgrade."""
+    """An old client continues working after the upgrade."""
     plain = Form(list[NewJob | Pause]).plain([NewJob("a", 5), Pause(1)])
     known = Translator(None, Schema.of_type(list[Job | Pause])).translate(plain)
     assert [Job("a"), Pause(1)] == Form(list[Job | Pause]).typed(known)

@@ -15,7 +15,7 @@ from quorumkit._net.addresses import address_list, format_address, parse_address
         ("shop-1.example.org:0", ("shop-1.example.org", 0)),
     ],
 )
-def test_an_address_is_read_and_written(text, address):
+def test_an_address_is_parsed_and_formatted(text, address):
     """An IPv6 host stands in brackets."""
     assert address == parse_address(text)
     assert text == format_address(address)
@@ -44,7 +44,7 @@ def test_an_invalid_address_is_refused_with_a_reason(text, reason):
 
 
 @pytest.mark.parametrize("given", ["a:1, b:2,", ["a:1", "b:2\n"], ["a:1,b:2"]])
-def test_a_list_of_addresses_has_one_form(given):
+def test_address_lists_are_normalized(given):
     """A variable of the environment often ends up as the only item of a list."""
     assert ("a:1", "b:2") == address_list(given)
 

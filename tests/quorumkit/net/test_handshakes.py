@@ -6,8 +6,8 @@ import trio.testing
 from quorumkit._net.handshakes import Handshakes
 
 
-async def test_the_oldest_handshake_of_the_busiest_host_makes_room(nursery, autojump_clock):
-    """A slow caller elsewhere keeps its place until its own time is over."""
+async def test_the_oldest_handshake_of_the_busiest_host_is_evicted(nursery, autojump_clock):
+    """A slow client on another host keeps its slot until it times out."""
     handshakes, ended = Handshakes(3), []
 
     async def stall(host, number):

@@ -75,7 +75,7 @@ async def test_a_cancelled_read_keeps_the_beginning_of_a_record(ends: Ends) -> N
     assert await server.receive_some() == b"whole"
 
 
-async def test_the_other_end_may_use_the_stream_of_trio_as_release_0_4_does() -> None:
+async def test_tls_interoperates_with_trio_ssl_streams() -> None:
     """Servers of both releases talk to each other during an upgrade."""
     contexts = secret_contexts(new_secret())
     left, right = map(trio.SocketStream, trio.socket.socketpair())

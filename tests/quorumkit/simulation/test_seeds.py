@@ -25,7 +25,7 @@ import quorum.testing
 import rumor
 import rumor.testing
 from quorum.batteries import Table
-from quorumkit._simulation.run import objection
+from quorumkit._simulation.run import run_check
 from quorumkit._simulation.seeds import SEED, SimulationFailed
 
 
@@ -101,7 +101,7 @@ def failure_of(simulate, work, **options):
     return str(caught.value)
 
 
-def test_there_is_one_class_of_failure():
+def test_all_simulators_raise_the_same_exception_class():
     """A test that uses several packages catches one."""
     for package in (quorum.testing, rumor.testing, catalog.testing):
         assert package.SimulationFailed is SimulationFailed
@@ -249,7 +249,7 @@ def test_an_expected_error_may_be_taken_out_of_its_group(simulate):
 
 @pytest.mark.long
 @pytest.mark.parametrize("result", [[False], (one for one in [False]), 0])
-def test_an_outcome_passes_only_with_none_or_true(simulate, result):
+def test_an_outcome_check_passes_only_with_none_or_true(simulate, result):
     """Any other value may hide a failure, or checks that have never run."""
     said = failure_of(simulate, rest, outcome=lambda *_states: result, seconds=0)
 
@@ -266,7 +266,7 @@ def test_an_outcome_that_forgets_to_await_its_check_does_not_pass(simulate):
     assert "or `await`" in failure_of(simulate, rest, outcome=outcome)
 
 
-def test_a_failure_of_pytest_gets_its_seed(simulate):
+def test_a_pytest_failure_reports_its_seed(simulate):
     """`pytest.fail` and `pytest.raises` do not raise an `Exception`."""
 
     async def work():
@@ -287,7 +287,7 @@ def test_an_outcome_may_be_async_and_may_return_false(simulate):
     )
 
 
-def test_workloads_that_are_always_interrupted_have_tested_nothing(simulate):
+def test_a_run_fails_if_every_workload_is_interrupted(simulate):
     """The failure names their last error."""
     said = failure_of(simulate, lambda: throw(trio.TooSlowError("late")))
 
@@ -315,7 +315,7 @@ def test_workloads_that_hang_are_reported_with_their_line(simulator):
 
 def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
     """Virtual time would stand still for ever."""
-    monkeypatch.setattr("quorumkit._simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+    monkeypatch.setattr("quorumkit._simulation.seeds.LIVELOCK_STEPS_MAX", 2000)
 
     async def spin():
         while True:
@@ -326,7 +326,7 @@ def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):
 
 def test_a_loop_that_swallows_its_cancellation_is_logged(monkeypatch, caplog):
     """Nothing can end it, so the log says why the simulation hangs."""
-    monkeypatch.setattr("quorumkit._simulation.seeds.STEPS_AT_ONCE_MAX", 2000)
+    monkeypatch.setattr("quorumkit._simulation.seeds.LIVELOCK_STEPS_MAX", 2000)
 
     async def spin():
         while "simulate cannot end, because a loop in spin" not in caplog.text:
@@ -351,7 +351,7 @@ def test_real_sleep_is_skipped_with_a_warning(simulate):
     assert time.sleep is real
 
 
-def test_the_threads_of_trio_are_called_directly(simulate):
+def test_trio_thread_calls_run_inline(simulate):
     """They can call back into the loop, too."""
 
     async def work():
@@ -422,4 +422,4 @@ def test_a_seed_gives_the_same_run_in_each_process():
 
 async def test_a_check_that_waits_for_ever_fails(autojump_clock):
     """The servers of a simulation would keep the virtual clock running."""
-    assert "still waits after" in str(await objection(trio.sleep_forever))
+    assert "still waits after" in str(await run_check(trio.sleep_forever))

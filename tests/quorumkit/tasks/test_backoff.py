@@ -8,8 +8,8 @@ from random import Random
 from quorumkit._tasks.backoff import pauses
 
 
-def test_pauses_double_up_to_a_limit():
-    """Each is at least half of its full length, and no longer than that."""
+def test_backoff_doubles_up_to_a_limit():
+    """Jitter shortens each delay by at most half."""
     full = (1.0, 2.0, 4.0, 5.0, 5.0)
 
     found = list(islice(pauses(1.0, 5.0, Random(1)), len(full)))

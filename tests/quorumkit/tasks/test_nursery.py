@@ -26,14 +26,14 @@ async def test_tasks_end_with_the_block():
     assert ended.is_set()
 
 
-async def test_an_error_of_the_block_is_raised_as_it_is():
+async def test_an_error_in_the_block_is_raised_unwrapped():
     """It is not wrapped in a group, so a plain `except` catches it."""
     with pytest.raises(KeyError, match="mine"):
         async with background_tasks():
             raise KeyError("mine")
 
 
-async def test_an_error_of_a_task_ends_the_block_and_is_raised_as_it_is():
+async def test_a_task_error_cancels_the_block_and_is_raised_unwrapped():
     """It wins over an error of the block, which it may have caused."""
 
     async def fail() -> None:
@@ -51,7 +51,7 @@ async def test_an_error_of_a_task_ends_the_block_and_is_raised_as_it_is():
         await run()
 
 
-async def test_an_error_that_meets_a_cancellation_is_raised_as_it_is():
+async def test_an_error_during_cancellation_is_raised_unwrapped():
     """In a group it passed the handler of a client's connection, and ended the whole client."""
 
     async def fail() -> None:

@@ -3,7 +3,7 @@
 from quorumkit._tasks.outage import REASONS_MAX, REMINDER_SECONDS, Outage
 
 
-def test_a_reason_is_logged_once_then_rarely_and_so_is_the_recovery():
+def test_outage_logging_is_rate_limited_and_reports_recovery():
     """The next outage is logged at once again."""
     outage = Outage()
     logged = [now for now in range(1000) if outage.failed("refused", now)]
@@ -18,7 +18,7 @@ def test_reasons_that_never_repeat_do_not_fill_the_log():
     assert sum(outage.failed(f"waited {now} s", now) for now in range(100)) == REASONS_MAX
 
 
-def test_a_short_outage_leaves_no_line_if_it_is_normal():
+def test_an_outage_within_the_grace_period_is_not_logged():
     """An election is no reason for a warning."""
     outage = Outage(patience=5)
     assert not any(outage.failed("no leader", now) for now in range(5))

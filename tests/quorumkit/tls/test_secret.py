@@ -33,7 +33,7 @@ def test_only_a_generated_secret_is_accepted_and_no_error_quotes_it(case):
     assert "horse" not in str(caught.value)
 
 
-def test_the_variables_apply_unless_certificates_are_given(tmp_path, monkeypatch):
+def test_secret_environment_variables_apply_unless_certificates_are_given(tmp_path, monkeypatch):
     """A variable for another cluster does not disturb a program with certificates."""
     (tmp_path / "site.key").write_text(SECRET)
     monkeypatch.setenv("QUORUM_SECRET_FILE", str(tmp_path / "site.key"))
@@ -41,7 +41,7 @@ def test_the_variables_apply_unless_certificates_are_given(tmp_path, monkeypatch
     assert read_secret(None, None, has_certificates=True, error=ValueError) is None
 
 
-def test_a_gossip_key_is_not_that_of_the_authority():
+def test_the_gossip_key_differs_from_the_ca_key():
     """Each purpose has its own key."""
     assert derive_keys(SECRET, "gossip") != derive_keys(SECRET, "authority")
 
@@ -60,7 +60,7 @@ def test_the_certificates_are_valid_at_any_time_that_a_clock_can_show():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_file_may_come_from_any_shell_on_windows(tmp_path, encoding):
+def test_secret_files_may_use_any_windows_encoding(tmp_path, encoding):
     """In Windows PowerShell 5.1, `quorum secret > site.key` writes UTF-16."""
     (tmp_path / "site.key").write_bytes(f"{SECRET}\r\n".encode(encoding))
     assert [SECRET] == read_secret(None, tmp_path / "site.key", error=ValueError).split()

@@ -117,14 +117,14 @@ class Bench:
             has_cluster_name=has_cluster_name,
         )
         if others:
-            self.hear(*map(alive, others))
+            self.receive_gossip(*map(alive, others))
 
     def step(self, *events: Event, now: float | None = None) -> list[Effect]:
         """Pass events to the core, at `now` or at the time of the last step."""
         self.now = self.now if now is None else now
         return self.swim.step(events, now=self.now)
 
-    def hear(
+    def receive_gossip(
         self,
         *updates: GossipItem,
         message: Message | None = None,
@@ -150,7 +150,7 @@ class Bench:
 
     def fail(self, name: Name) -> list[Effect]:
         """Let others report that a member has failed, and let its time to refute pass."""
-        effects = self.hear(Dead(name, self.peer(name).incarnation, "somebody"))
+        effects = self.receive_gossip(Dead(name, self.peer(name).incarnation, "somebody"))
         while self.peer(name).health is not Health.DEAD:
             effects += self.run(self.swim.deadline, dead=(name,))
         return effects
@@ -168,7 +168,9 @@ class Bench:
                 continue
             for send in only(Send, orders):
                 if isinstance(ping := send.message, Ping) and ping.target not in dead:
-                    effects += self.hear(message=Ack(ping.sequence, ping.target, SOMEWHERE))
+                    effects += self.receive_gossip(
+                        message=Ack(ping.sequence, ping.target, SOMEWHERE)
+                    )
         self.now = until
         return effects
 

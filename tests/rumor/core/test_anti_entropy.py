@@ -44,7 +44,7 @@ from tests.rumor.core.bench import Bench, address_of, alive, only
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
 QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
-CALM = Config(exchange_interval=10.0, reconnect_interval=1e6)
+CONFIG = Config(exchange_interval=10.0, reconnect_interval=1e6)
 
 
 def record(name: str, incarnation: int = 0, health: Health = A) -> Peer:
@@ -92,7 +92,7 @@ def test_fingerprints_differ_if_live_members_differ() -> None:
     assert fingerprint([record("a", 0, D), record("b", 0, L)]) == fingerprint([])
 
 
-def test_compare_gives_what_is_newer_and_asks_for_what_is_older() -> None:
+def test_compare_sends_newer_records_and_requests_outdated_ones() -> None:
     """The precedence table decides. Tombstones of unknown members are not exchanged."""
     members = members_of(
         record("same"), record("newer", 2), record("older", 1), record("mine"), record("dead", 0, D)
@@ -112,7 +112,7 @@ def test_compare_gives_what_is_newer_and_asks_for_what_is_older() -> None:
     assert wanted == ["older", "theirs"]
 
 
-def test_one_name_at_two_addresses_is_given_and_asked_for() -> None:
+def test_conflicting_records_are_both_sent_and_requested() -> None:
     """Neither record is newer, so both sides need the other's to report the conflict."""
     elsewhere = evolve(record("x"), address=("10.9.9.9", 1))
     buried = evolve(record("y", 0, D), address=("10.9.9.9", 1))
@@ -143,7 +143,9 @@ def test_different_lists_are_answered_with_a_digest() -> None:
 
 def test_a_list_that_has_changed_is_no_longer_the_same() -> None:
     """A member compares its list with two others, of which one has heard of a new member."""
-    asked = only(SendRequest, Bench("a", config=QUIET).hear(message=OTHER, source="a"))[0].request
+    asked = only(SendRequest, Bench("a", config=QUIET).receive_gossip(message=OTHER, source="a"))[
+        0
+    ].request
     equal, larger = Bench("a", config=QUIET), Bench("a", "b", config=QUIET)
     answers = [only(SendReply, one.step(RequestReceived(5, asked)))[0] for one in (equal, larger)]
 
@@ -156,7 +158,7 @@ OTHER = Ping(7, "a", "me", b"0" * 16)
 
 def test_one_ping_in_an_interval_carries_our_fingerprint() -> None:
     """An idle cluster has no other anti-entropy traffic."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     sent = [e.message for e in only(Send, bench.run(100.0, dead=()))]
     pings = [message for message in sent if isinstance(message, Ping)]
     marked = [ping for ping in pings if ping.fingerprint is not None]
@@ -166,11 +168,11 @@ def test_one_ping_in_an_interval_carries_our_fingerprint() -> None:
     assert {ping.fingerprint for ping in marked} == {fingerprint([record("me"), record("a")])}
 
 
-def test_a_ping_with_our_own_fingerprint_is_answered_and_no_more() -> None:
+def test_a_ping_with_a_matching_fingerprint_is_only_acked() -> None:
     """Equal lists need no exchange."""
     bench = Bench("a", config=QUIET)
     same = Ping(7, "a", "me", fingerprint(bench.swim.members.values()))
-    effects = bench.hear(message=same, source="a")
+    effects = bench.receive_gossip(message=same, source="a")
 
     assert only(SendRequest, effects) == []
     assert [type(e.message) for e in only(Send, effects)] == [Ack]
@@ -178,17 +180,17 @@ def test_a_ping_with_our_own_fingerprint_is_answered_and_no_more() -> None:
 
 def test_a_ping_with_another_fingerprint_begins_an_exchange_with_its_sender() -> None:
     """It uses the address in the sender's record, or the source address of an unknown sender."""
-    known, stranger = Bench("a", config=QUIET), Bench(config=QUIET)
-    (first,) = only(SendRequest, known.hear(message=OTHER, source="elsewhere"))
-    (second,) = only(SendRequest, stranger.hear(message=OTHER, source="elsewhere"))
+    known, unknown = Bench("a", config=QUIET), Bench(config=QUIET)
+    (first,) = only(SendRequest, known.receive_gossip(message=OTHER, source="elsewhere"))
+    (second,) = only(SendRequest, unknown.receive_gossip(message=OTHER, source="elsewhere"))
 
     assert (first.to, second.to) == (address_of("a"), address_of("elsewhere"))
     assert isinstance(first.request, Compare)
 
 
-def test_a_member_that_answers_over_streams_only_is_compared_with_over_a_stream() -> None:
+def test_a_member_reachable_only_by_tcp_gets_a_push_pull() -> None:
     """Datagrams do not get through in one of the directions."""
-    bench = Bench("a", config=evolve(CALM, tuning=Tuning(stream_probe=True)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(stream_probe=True)))
     while not (found := only(SendRequest, bench.run(bench.now + 0.1))):
         assert bench.now < 2
     (ping,) = found
@@ -198,10 +200,10 @@ def test_a_member_that_answers_over_streams_only_is_compared_with_over_a_stream(
     assert isinstance(exchange.request, Compare)
 
 
-def test_a_digest_is_followed_by_a_push_of_the_difference() -> None:
+def test_a_digest_is_followed_by_a_push_of_the_delta() -> None:
     """The push goes to the same address, and its reply ends the exchange."""
     bench = Bench("a", config=QUIET)
-    (first,) = only(SendRequest, bench.hear(message=OTHER, source="a"))
+    (first,) = only(SendRequest, bench.receive_gossip(message=OTHER, source="a"))
     versions = (version("me", 0, A), version("x", 0, A))
     (second,) = only(SendRequest, bench.step(ReplyReceived(first.ticket, Digest(versions))))
     bench.step(ReplyReceived(second.ticket, Push((record("x"),))))
@@ -215,25 +217,25 @@ def test_a_digest_is_followed_by_a_push_of_the_difference() -> None:
 def test_a_digest_that_shows_nothing_new_ends_the_exchange() -> None:
     """The newer records may have arrived by gossip meanwhile."""
     bench = Bench("a", config=QUIET)
-    (first,) = only(SendRequest, bench.hear(message=OTHER, source="a"))
+    (first,) = only(SendRequest, bench.receive_gossip(message=OTHER, source="a"))
     versions = (version("me", 0, A), version("a", 0, A))
 
     assert only(SendRequest, bench.step(ReplyReceived(first.ticket, Digest(versions)))) == []
     assert bench.swim._state.pending_requests == {}
 
 
-def test_clocks_are_set_alike_in_both_directions() -> None:
+def test_lamport_clocks_are_synchronized_in_both_directions() -> None:
     """Clocks are exchanged even without other differences, or a query could look too old."""
     slow, fast = Bench("b", config=QUIET), Bench("b", config=QUIET)
-    fast.hear(Query(7, "z", 0, 1, "q", b"", address_of("z"), 1, acks=False, relays=0))
-    for asker, other in ((slow, fast), (fast, slow)):
+    fast.receive_gossip(Query(7, "z", 0, 1, "q", b"", address_of("z"), 1, acks=False, relays=0))
+    for initiator, other in ((slow, fast), (fast, slow)):
         slow.swim._state.clock = 3
-        summary = Compare(fingerprint(asker.swim.members.values(), (), asker.swim.clock))
+        summary = Compare(fingerprint(initiator.swim.members.values(), (), initiator.swim.clock))
         (answer,) = only(SendReply, other.step(RequestReceived(1, summary)))
-        (first,) = only(SendRequest, asker.hear(message=OTHER, source="b"))
-        (push,) = only(SendRequest, asker.step(ReplyReceived(first.ticket, answer.reply)))
+        (first,) = only(SendRequest, initiator.receive_gossip(message=OTHER, source="b"))
+        (push,) = only(SendRequest, initiator.step(ReplyReceived(first.ticket, answer.reply)))
         (last,) = only(SendReply, other.step(RequestReceived(2, push.request)))
-        asker.step(ReplyReceived(push.ticket, last.reply))
+        initiator.step(ReplyReceived(push.ticket, last.reply))
 
         assert (slow.swim.clock, fast.swim.clock) == (7, 7)
 
@@ -250,18 +252,18 @@ def test_an_unsolicited_reply_is_refused() -> None:
 def test_pings_begin_one_exchange_at_a_time() -> None:
     """While the first has not ended, no second starts; afterwards it does."""
     bench = Bench("a", config=QUIET)
-    (first,) = only(SendRequest, bench.hear(message=OTHER, source="a"))
-    more = only(SendRequest, bench.hear(message=OTHER, source="a"))
+    (first,) = only(SendRequest, bench.receive_gossip(message=OTHER, source="a"))
+    more = only(SendRequest, bench.receive_gossip(message=OTHER, source="a"))
     bench.step(RequestFailed(first.ticket))
 
     assert more == []
-    assert len(only(SendRequest, bench.hear(message=OTHER, source="a"))) == 1
+    assert len(only(SendRequest, bench.receive_gossip(message=OTHER, source="a"))) == 1
 
 
-def test_a_push_that_wants_all_is_answered_with_all() -> None:
+def test_a_full_state_request_returns_all_live_members() -> None:
     """The new member is known from then on, and receives the records of all living members."""
     bench = Bench("a", config=QUIET)
-    bench.hear(alive("b"), Leave("b", 0))
+    bench.receive_gossip(alive("b"), Leave("b", 0))
     (answer,) = only(SendReply, bench.step(RequestReceived(3, Push((record("x"),), None))))
 
     assert answer == SendReply(3, Push((record("me"), record("a"), record("x"))))
@@ -271,8 +273,8 @@ def test_a_push_that_wants_all_is_answered_with_all() -> None:
 def test_thousands_of_departed_members_are_not_sent() -> None:
     """Neither a new member nor a comparison gets them; the new one would discard them."""
     bench = Bench("a", config=QUIET)
-    bench.hear(*(alive(f"x{number}") for number in range(5_000)))
-    bench.hear(*(Leave(f"x{number}", 0) for number in range(5_000)))
+    bench.receive_gossip(*(alive(f"x{number}") for number in range(5_000)))
+    bench.receive_gossip(*(Leave(f"x{number}", 0) for number in range(5_000)))
     requests: list[Request] = [Push((record("new"),), None), Compare(b"0" * 16)]
     given, compared = (
         effect.reply
@@ -293,18 +295,20 @@ def test_a_member_that_pushes_a_departed_one_learns_that_it_is_gone(health: Heal
     if health is D:
         bench.fail("x")
     else:
-        bench.hear(Leave("x", 0))
+        bench.receive_gossip(Leave("x", 0))
     (answer,) = only(SendReply, bench.step(RequestReceived(1, Push((record("x"),)))))
     assert isinstance(answer.reply, Push)
 
     assert [("x", health)] == [(peer.name, peer.health) for peer in answer.reply.peers]
 
 
-def converse(asker: Swim, answerer: Swim, ticket: int, request: Request) -> None:
+def run_exchange(initiator: Swim, responder: Swim, ticket: int, request: Request) -> None:
     """Carry an exchange between two cores to its end."""
-    (answer,) = only(SendReply, answerer.step([RequestReceived(1, request)], now=1.0))
-    for following in only(SendRequest, asker.step([ReplyReceived(ticket, answer.reply)], now=1.0)):
-        converse(asker, answerer, following.ticket, following.request)
+    (answer,) = only(SendReply, responder.step([RequestReceived(1, request)], now=1.0))
+    for following in only(
+        SendRequest, initiator.step([ReplyReceived(ticket, answer.reply)], now=1.0)
+    ):
+        run_exchange(initiator, responder, following.ticket, following.request)
 
 
 healths = st.sampled_from([A, S, L])
@@ -326,15 +330,15 @@ def test_an_exchange_makes_the_live_members_of_two_lists_equal(
         records = tuple(record(n, i, h) for n, (i, h) in peers.items())
         swim.step([RequestReceived(0, Push(records))], now=0.0)
         swims.append(swim)
-    asker, answerer = swims
+    initiator, responder = swims
     contacts = ((address_of("right"), None),)
     events: list[Event] = [JoinRequested(1, (0,)), SeedResolved(1, 0, contacts)]
-    (join,) = only(SendRequest, asker.step(events, now=1.0))
-    converse(asker, answerer, join.ticket, join.request)
+    (join,) = only(SendRequest, initiator.step(events, now=1.0))
+    run_exchange(initiator, responder, join.ticket, join.request)
 
     views = [
         {peer.name: version_of(peer) for peer in s.members.values() if peer.health in (A, S)}
         for s in swims
     ]
     assert views[0] == views[1]
-    assert fingerprint(asker.members.values()) == fingerprint(answerer.members.values())
+    assert fingerprint(initiator.members.values()) == fingerprint(responder.members.values())

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor._core.broadcasts import TURNS, Backlog, Priority
+from rumor._core.broadcasts import PRIORITY_ROTATION, Backlog, Priority
 
 
-def test_an_update_is_drawn_as_often_as_the_limit_says() -> None:
+def test_an_update_is_sent_up_to_the_retransmit_limit() -> None:
     """After `limit` draws it is gone."""
     backlog = Backlog()
     backlog.put("a", b"A")
@@ -59,14 +59,14 @@ def test_an_update_that_does_not_fit_waits() -> None:
     assert backlog.draw(50, 1) == (b"l" * 50,)
 
 
-def test_new_updates_are_marked() -> None:
-    """The owner clears the marks; only new updates set them again."""
+def test_the_priorities_of_new_updates_are_recorded() -> None:
+    """The caller clears the set; only new updates add to it."""
     backlog = Backlog()
     backlog.put("a", b"A", Priority.DEATH)
-    marks = [set(backlog.added)]
-    backlog.added.clear()
+    marks = [set(backlog.added_priorities)]
+    backlog.added_priorities.clear()
     backlog.draw(9, 9)
-    marks.append(backlog.added)
+    marks.append(backlog.added_priorities)
 
     assert marks == [{Priority.DEATH}, set()]
 
@@ -78,7 +78,7 @@ def test_new_updates_are_marked() -> None:
     st.integers(1, 5),
 )
 def test_every_update_is_drawn_exactly_limit_times(
-    updates: dict[str, bytes], room: int, limit: int
+    updates: dict[str, bytes], free_bytes: int, limit: int
 ) -> None:
     """Nothing is lost, starved or sent too often, and no datagram overflows."""
     backlog = Backlog()
@@ -86,9 +86,9 @@ def test_every_update_is_drawn_exactly_limit_times(
         backlog.put(name, update)
     drawn: list[bytes] = []
     while backlog:
-        batch = backlog.draw(room, limit)
+        batch = backlog.draw(free_bytes, limit)
         assert batch
-        assert sum(map(len, batch)) <= room
+        assert sum(map(len, batch)) <= free_bytes
         drawn += batch
 
     assert sorted(list(updates.values()) * limit) == sorted(drawn)
@@ -96,21 +96,21 @@ def test_every_update_is_drawn_exactly_limit_times(
 
 def test_a_leave_behind_a_thousand_deaths_is_sent_at_once() -> None:
     """A new update is in the next datagram, and all finish after their transmissions."""
-    backlog, room, limit = Backlog[str](), 1_200, 12
+    backlog, free_bytes, limit = Backlog[str](), 1_200, 12
     for number in range(1_000):
         backlog.put(f"dead-{number}", b"d" * 40)
     for _ in range(10):
-        backlog.draw(room, limit)
+        backlog.draw(free_bytes, limit)
     backlog.put("leaver", b"farewell")
-    first = backlog.draw(room, limit)
-    datagrams, told = 1, 1
+    first = backlog.draw(free_bytes, limit)
+    datagrams, reported = 1, 1
     while "leaver" in backlog:
-        told += b"farewell" in backlog.draw(room, limit)
+        reported += b"farewell" in backlog.draw(free_bytes, limit)
         datagrams += 1
 
     assert first[0] == b"farewell"
-    assert told == limit
-    assert datagrams <= 1_000 * 40 * limit / room + limit
+    assert reported == limit
+    assert datagrams <= 1_000 * 40 * limit / free_bytes + limit
 
 
 def flood(backlog: Backlog[str], number: int, *, without: Priority | None = None) -> None:
@@ -120,7 +120,7 @@ def flood(backlog: Backlog[str], number: int, *, without: Priority | None = None
             backlog.put(f"{rank.name} {number}", b"%d" % rank, rank)
 
 
-def test_the_more_urgent_goes_first_and_the_others_take_the_rest_of_the_datagram() -> None:
+def test_datagrams_are_filled_in_priority_order() -> None:
     """The order is refutations and leaves, deaths, joins, suspicions, and user events."""
     backlog = Backlog[str]()
     flood(backlog, 0)
@@ -128,15 +128,15 @@ def test_the_more_urgent_goes_first_and_the_others_take_the_rest_of_the_datagram
     assert backlog.draw(5, 1) == (b"0", b"1", b"2", b"3", b"4")
 
 
-def test_each_priority_comes_first_in_its_turns() -> None:
+def test_priorities_rotate_through_first_place() -> None:
     """The number of updates with other priorities does not matter."""
     backlog = Backlog[str]()
     drawn = []
-    for number in range(2 * len(TURNS)):
+    for number in range(2 * len(PRIORITY_ROTATION)):
         flood(backlog, number)
         drawn += backlog.draw(1, 12)
 
-    assert [b"%d" % rank for rank in (*TURNS, *TURNS)] == drawn
+    assert [b"%d" % rank for rank in (*PRIORITY_ROTATION, *PRIORITY_ROTATION)] == drawn
 
 
 @pytest.mark.parametrize("rank", Priority)
@@ -145,15 +145,15 @@ def test_no_priority_starves(rank: Priority) -> None:
     backlog, limit, count = Backlog[str](), 4, 10
     for number in range(count):
         backlog.put(f"mine {number}", b"m", rank)
-    rounds = count * limit // TURNS.count(rank)
+    rounds = count * limit // PRIORITY_ROTATION.count(rank)
     datagrams = 0
     while backlog.count(rank):
         flood(backlog, datagrams, without=rank)
         backlog.draw(1, limit)
         datagrams += 1
-        assert datagrams <= (rounds + 1) * len(TURNS)
+        assert datagrams <= (rounds + 1) * len(PRIORITY_ROTATION)
 
-    assert datagrams >= (rounds - 1) * len(TURNS)
+    assert datagrams >= (rounds - 1) * len(PRIORITY_ROTATION)
 
 
 def test_items_at_the_transmit_limit_are_listed_as_finished() -> None:
@@ -164,6 +164,6 @@ def test_items_at_the_transmit_limit_are_listed_as_finished() -> None:
     backlog.draw(9, 2)
     backlog.remove("b")
 
-    assert backlog.finished == []
+    assert backlog.finished_keys == []
     backlog.draw(9, 2)
-    assert backlog.finished == ["a"]
+    assert backlog.finished_keys == ["a"]

@@ -29,33 +29,35 @@ def test_a_name_used_twice_is_reported_and_the_first_owner_stays() -> None:
     effects = [
         effect
         for now in (0, 1, 29, 31)
-        for effect in bench.hear(Alive("x", rival, 9, b""), now=now)
+        for effect in bench.receive_gossip(Alive("x", rival, 9, b""), now=now)
     ]
 
     assert notifications(effects) == [Conflicted(bench.peer("x"), rival)] * 2
     assert address_of("x") == bench.peer("x").address
 
 
-def test_a_rival_for_our_own_name_is_reported_and_not_fought() -> None:
+def test_a_conflict_over_our_own_name_is_reported_but_not_refuted() -> None:
     """Neither our record nor our incarnation changes."""
     bench = Bench("a", config=QUIET)
     rival = ("10.9.9.9", 1)
     before = bench.peer("me")
-    effects = bench.hear(Alive("me", rival, 9, b""))
+    effects = bench.receive_gossip(Alive("me", rival, 9, b""))
 
     assert notifications(effects) == [Conflicted(before, rival)]
     assert bench.peer("me") == before
 
 
-def test_a_process_that_changes_its_address_is_no_rival() -> None:
+def test_an_address_change_is_not_a_name_conflict() -> None:
     """The others follow it at once, but not an older update, and not another process."""
     mover, bench = Bench("me", name="x", seed=8, config=QUIET), Bench(config=QUIET)
     before, new = update_of(mover.peer("x")), ("10.9.9.9", 1)
-    bench.hear(before)
+    bench.receive_gossip(before)
     assert notifications(mover.step(AddressChanged(new))) == [Updated(mover.peer("x"))]
 
-    assert notifications(bench.hear(update_of(mover.peer("x")))) == [Updated(mover.peer("x"))]
-    bench.hear(before, Alive("x", ("10.8.8.8", 1), 9, b"", run_id=99))
+    assert notifications(bench.receive_gossip(update_of(mover.peer("x")))) == [
+        Updated(mover.peer("x"))
+    ]
+    bench.receive_gossip(before, Alive("x", ("10.8.8.8", 1), 9, b"", run_id=99))
     assert new == bench.peer("x").address
 
 
@@ -64,7 +66,7 @@ def test_a_name_may_move_once_its_owner_is_dead() -> None:
     bench = Bench("x", "a", config=QUIET)
     moved = Alive("x", ("10.9.9.9", 1), 1, b"")
     bench.fail("x")
-    effects = bench.hear(moved)
+    effects = bench.receive_gossip(moved)
 
     assert [type(n) for n in notifications(effects)] == [Joined]
     assert [u for _, u in gossip_in(effects) if u.name == "x"] == [moved] * len(

@@ -17,7 +17,7 @@ from rumor._core.coordinates import (
     ROUND_TRIP_MAX,
     Vivaldi,
     distance,
-    is_sound,
+    is_valid_coordinate,
     raw_distance,
 )
 from rumor._core.effects import Send
@@ -41,7 +41,7 @@ def test_coordinates_converge_on_known_topologies(net: str) -> None:
 
 
 @pytest.mark.long
-def test_a_net_does_not_drift_away() -> None:
+def test_gravity_keeps_coordinates_from_drifting() -> None:
     """Four members far off the origin are pulled back towards it as a whole, as Serf demands."""
     assert 0.7 < drift(seed=0) <= DRIFT_MAX
 
@@ -56,7 +56,7 @@ def test_distances_are_symmetric_and_add_both_heights() -> None:
     assert distance(one, evolve(two, adjustment=-9.0)) == pytest.approx(5.3)
 
 
-def test_one_slow_answer_does_not_count() -> None:
+def test_the_latency_filter_ignores_one_outlier() -> None:
     """The median of three measurements counts instead."""
     steady, shaken = Vivaldi(Random(1)), Vivaldi(Random(1))
     other = evolve(ORIGIN, vector=(0.05, *[0.0] * 7))
@@ -89,7 +89,7 @@ huge = st.builds(
 
 @pytest.mark.long
 @given(st.lists(st.tuples(st.one_of(anything, huge), numbers | st.floats(0, ROUND_TRIP_MAX))))
-def test_the_point_stays_finite_whatever_is_measured(
+def test_the_coordinate_stays_finite_for_any_input(
     measured: list[tuple[Coordinate, float]],
 ) -> None:
     """NaN, infinity, wrong dimensions and huge values are rejected."""
@@ -97,7 +97,7 @@ def test_the_point_stays_finite_whatever_is_measured(
     for other, round_trip in measured:
         node.observe("a", other, round_trip)
 
-        assert is_sound(node.point)
+        assert is_valid_coordinate(node.point)
         assert all(map(isfinite, node.point.vector))
 
 
@@ -112,7 +112,7 @@ def test_an_invalid_round_trip_is_ignored(round_trip: float) -> None:
 
 # --- in the core ------------------------------------------------------------------------------
 
-CALM = Config(exchange_interval=1e6, reconnect_interval=1e6, tuning=Tuning(stream_probe=False))
+CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6, tuning=Tuning(stream_probe=False))
 
 
 def until_ping(bench: Bench) -> Ping:
@@ -125,10 +125,10 @@ def until_ping(bench: Bench) -> Ping:
 
 def test_an_ack_measures_the_round_trip_to_its_sender() -> None:
     """Only direct acks count, with or without a coordinate; reaping forgets them."""
-    bench = Bench("a", config=evolve(CALM, tombstone_time=5.0))
-    bench.hear(message=Ack(until_ping(bench).sequence, "a", relayed=True))
+    bench = Bench("a", config=evolve(CONFIG, tombstone_time=5.0))
+    bench.receive_gossip(message=Ack(until_ping(bench).sequence, "a", relayed=True))
     before = bench.swim.distance("a")
-    bench.hear(message=Ack(until_ping(bench).sequence, "a"), now=bench.now + 0.030)
+    bench.receive_gossip(message=Ack(until_ping(bench).sequence, "a"), now=bench.now + 0.030)
 
     assert before is None
     assert bench.swim.distance("a") == pytest.approx(0.030)
@@ -140,26 +140,26 @@ def test_an_ack_measures_the_round_trip_to_its_sender() -> None:
 
 def test_an_extreme_coordinate_is_ignored() -> None:
     """It would move our coordinate beyond what an ack can encode."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     for huge in (3e38, 1e7):
         ping = until_ping(bench)
-        bench.hear(message=Ack(ping.sequence, "a", evolve(ORIGIN, vector=(huge,) * 8)))
+        bench.receive_gossip(message=Ack(ping.sequence, "a", evolve(ORIGIN, vector=(huge,) * 8)))
 
     assert bench.swim.coordinate == ORIGIN
 
 
 def test_only_direct_acks_carry_our_coordinate() -> None:
     """A relayed ack took a longer way than the one from us to its sender."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     (ack,) = [
         s.message
-        for s in only(Send, bench.hear(message=Ping(4, "a", "me")))
+        for s in only(Send, bench.receive_gossip(message=Ping(4, "a", "me")))
         if isinstance(s.message, Ack)
     ]
     request = PingRequest(7, "b", "a", address_of("a"))
-    sends = only(Send, bench.hear(message=request, source="b"))
+    sends = only(Send, bench.receive_gossip(message=request, source="b"))
     (ping,) = [s.message for s in sends if isinstance(s.message, Ping)]
-    relayed = only(Send, bench.hear(message=Ack(ping.sequence, "a", ORIGIN)))
+    relayed = only(Send, bench.receive_gossip(message=Ack(ping.sequence, "a", ORIGIN)))
 
     assert ack.coordinate == ORIGIN
     assert Ack(7, "a", relayed=True) in [s.message for s in relayed]
@@ -167,8 +167,8 @@ def test_only_direct_acks_carry_our_coordinate() -> None:
 
 def test_one_ack_in_four_carries_a_coordinate() -> None:
     """Coordinates change slowly, so not every ack needs one."""
-    bench = Bench("a", config=CALM)
-    pings = [bench.hear(message=Ping(number, "a", "me")) for number in range(1000, 1040)]
+    bench = Bench("a", config=CONFIG)
+    pings = [bench.receive_gossip(message=Ping(number, "a", "me")) for number in range(1000, 1040)]
     acks = [send.message for effects in pings for send in only(Send, effects)]
 
     assert [ack.coordinate for ack in acks if isinstance(ack, Ack)] == [

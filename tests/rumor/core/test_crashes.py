@@ -35,12 +35,12 @@ def hear(world: World, name: str, update: Suspect | Dead) -> None:
 
 
 @pytest.mark.parametrize(("size", "survivors"), [(2, 1), (3, 2), (51, 50), (30, 3)])
-def test_all_know_of_crashes_within_a_second(size, survivors):
+def test_all_members_detect_crashes_within_a_second(size, survivors):
     """The time is simulated, and covers single and mass crashes."""
     assert all(measure_crash((size, survivors, seed))[1] < 1 for seed in range(3))
 
 
-def test_the_monitor_outlasts_renewals_and_a_proxy_restart():
+def test_crash_detection_survives_stream_renewals_and_a_proxy_restart():
     """A later crash is still detected quickly."""
     world = settled()
     world.run(130)
@@ -53,7 +53,7 @@ def test_the_monitor_outlasts_renewals_and_a_proxy_restart():
     assert reporters(world, "b") == "acdef"
 
 
-def test_a_member_that_opts_out_is_spared_when_its_neighbours_crash_too():
+def test_crash_detection_skips_a_member_that_opts_out():
     """Ordinary probes still find it later."""
     world = settled("abdef")
     world.config = Config(crash_detection=False)
@@ -67,7 +67,7 @@ def test_a_member_that_opts_out_is_spared_when_its_neighbours_crash_too():
     assert reporters(world, "c") == "aef"
 
 
-def test_the_verdict_on_its_neighbour_does_not_shorten_the_suspicion_of_a_member():
+def test_a_neighbours_crash_does_not_shorten_a_members_suspicion():
     """Without crash detection, three survivors of five wait nine seconds."""
     for seed in range(5):
         world = settled("abde", seed)
@@ -80,7 +80,7 @@ def test_the_verdict_on_its_neighbour_does_not_shorten_the_suspicion_of_a_member
         assert [reporters(world, name) for name in "bc"] == ["ade", ""]
 
 
-def test_refusals_alone_start_no_check():
+def test_refused_connections_alone_start_no_crash_check():
     """Rule 1: the stream is renewed after a minute, just as reject rules isolate the successor."""
     world = settled()
     world.run(56.5)
@@ -89,15 +89,15 @@ def test_refusals_alone_start_no_check():
     assert world.counts["failed"] == 0
 
 
-def test_an_ack_cancels_the_check():
-    """Rule 2."""
+def test_an_ack_cancels_the_crash_check():
+    """Rule 2 of crash detection: a member that answers a ping is still running."""
     world = settled()
     world.stop_proxy("b")
     world.run(5)
     assert world.counts["suspected"] == 0
 
 
-def test_a_monitor_that_hears_nobody_accuses_nobody():
+def test_an_isolated_crash_monitor_accuses_nobody():
     """Rule 2: its own firewall resets its stream and rejects everything."""
     world = settled()
     world.close_streams("b")
@@ -107,8 +107,8 @@ def test_a_monitor_that_hears_nobody_accuses_nobody():
 
 
 @pytest.mark.parametrize("kind", [Suspect, Dead])
-def test_each_receiver_verifies_an_accusation(kind):
-    """Rule 3."""
+def test_each_receiver_verifies_a_crash_accusation(kind):
+    """Rule 3 of crash detection: it pings the suspect before declaring it dead."""
     world = settled()
     hear(world, "e", kind("b", 0, CRASHED))
     world.run(1)
@@ -116,7 +116,7 @@ def test_each_receiver_verifies_an_accusation(kind):
     assert is_whole(world)
 
 
-def test_the_verdict_reaches_a_member_that_missed_the_accusation():
+def test_a_dead_message_reaches_a_member_that_missed_the_accusation():
     """Rule 3: the monitor spreads it although it has heard nothing since it accused."""
     world = settled("abc")
     world.crash("b")
@@ -128,7 +128,7 @@ def test_the_verdict_reaches_a_member_that_missed_the_accusation():
     assert reporters(world, "b") == "ac"
 
 
-def test_a_refutation_ends_the_check():
+def test_a_refutation_ends_the_crash_check():
     """Rule 4: only the monitor cannot reach its successor, which hears of that from the others."""
     world = settled()
     world.close_streams("b")
@@ -139,8 +139,8 @@ def test_a_refutation_ends_the_check():
     assert (core.statistics().refutations, world.counts["failed"]) == (1, 0)
 
 
-def test_a_proxy_that_closes_each_stream_causes_no_storm():
-    """Rule 5."""
+def test_a_proxy_that_closes_each_stream_causes_no_redial_storm():
+    """Rule 5 of crash detection: redials are rate-limited."""
     world = settled()
     before = world.counts["streams"]
     for _ in range(100):
@@ -160,7 +160,7 @@ def test_a_slow_member_waits_longer_for_the_ack():
     assert world.counts["failed"] == 0
 
 
-def test_a_member_that_was_suspended_repeats_its_verification():
+def test_a_suspended_member_repeats_its_crash_verification():
     """It has lost the ack and the refutation."""
     world = settled()
     hear(world, "e", Suspect("b", 0, CRASHED))

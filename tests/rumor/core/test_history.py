@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor._core.history import History
+from rumor._core.history import QueryHistory
 from rumor._core.messages import EventKey, Query
 
 
@@ -24,7 +24,7 @@ def test_the_history_keeps_the_latest_queries_and_detects_duplicates(
     heard: list[Query], count_max: int
 ) -> None:
     """The history keeps the greatest keys, in any order of arrival."""
-    memory, delivered = History(), list[EventKey]()
+    memory, delivered = QueryHistory(), list[EventKey]()
     for one in heard:
         if memory.is_new(one.key):
             delivered.append(one.key)
@@ -37,7 +37,7 @@ def test_the_history_keeps_the_latest_queries_and_detects_duplicates(
 
 def test_dropped_queries_are_not_new() -> None:
     """A query older than the history may be a duplicate, so it is dropped."""
-    memory = History()
+    memory = QueryHistory()
     for clock in (5, 6, 7):
         memory.add(query(clock), 2)
 

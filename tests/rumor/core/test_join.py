@@ -14,7 +14,7 @@ from rumor._core.events import (
     RequestFailed,
     RequestReceived,
 )
-from rumor._core.join import PARALLEL
+from rumor._core.join import PARALLEL_DIALS
 from rumor._core.messages import (
     Address,
     Compare,
@@ -67,7 +67,7 @@ def test_a_join_is_completed_when_all_seeds_have_answered_or_failed() -> None:
     assert [Completed(8, 2)] == only(Completed, second)
 
 
-def test_a_silent_seed_delays_a_join_for_a_moment_only() -> None:
+def test_an_unresponsive_seed_delays_a_join_only_briefly() -> None:
     """One answer is enough; the silent one may still answer later."""
     bench = Bench(config=QUIET)
     a, b = only(SendRequest, bench.join(address_of("a"), address_of("silent"), tag=8))
@@ -112,10 +112,10 @@ def test_silent_addresses_of_a_seed_do_not_block_the_others() -> None:
     counts = [len(addresses(bench.join(PODS)))]
     counts += [len(addresses(bench.run(float(second)))) for second in range(1, 6)]
 
-    assert [PARALLEL] * 5 + [0] == counts
+    assert [PARALLEL_DIALS] * 5 + [0] == counts
 
 
-def test_seeds_that_lead_only_to_the_member_itself_are_no_join() -> None:
+def test_seeds_that_resolve_to_the_member_itself_do_not_count() -> None:
     """Neither its own address counts, nor another one at which it reaches itself."""
     bench = Bench(config=QUIET)
     other = ("192.0.2.1", 7946)
@@ -164,12 +164,12 @@ def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> 
     tried = addresses(bench.run(400.0))
     effects = bench.run(bench.now + 1.0)
 
-    assert PARALLEL == len(tried)
+    assert PARALLEL_DIALS == len(tried)
     assert [ResolveSeeds()] == only(ResolveSeeds, effects)
     assert [address_of("seed")] == addresses(bench.resolve(address_of("seed")))
 
 
-def test_a_seed_is_tried_while_the_failed_member_at_its_address_is() -> None:
+def test_a_seed_is_dialed_in_parallel_with_a_failed_member_at_its_address() -> None:
     """Whoever has that address now may refuse calls for that member."""
     bench = Bench("x", config=Config(exchange_interval=1e6, tuning=Tuning(stream_probe=False)))
     assert [address_of("x")] == addresses(bench.run(400.0))
@@ -202,7 +202,7 @@ def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> No
 def test_living_and_departed_members_are_not_contacted() -> None:
     """They are not contacted through seeds either."""
     bench = Bench("a", "b", config=Config(exchange_interval=1e6, reconnect_interval=1.0))
-    bench.hear(Leave("b", 0))
+    bench.receive_gossip(Leave("b", 0))
 
     assert [] == addresses(bench.run(100.0, dead=()))
     assert [] == addresses(bench.resolve(address_of("a")))
@@ -273,7 +273,7 @@ def test_a_seed_that_starts_late_is_joined_although_both_sides_have_members() ->
     assert Refused(Refusal.OTHER_CLUSTER) != contact(early, member("y", "b", seeds=()))
 
 
-def test_a_request_that_belongs_to_no_join_leaves_a_join_alone() -> None:
+def test_an_unrelated_reply_does_not_affect_a_pending_join() -> None:
     """A ping with another fingerprint starts an exchange; its reply is no answer of a seed."""
     bench = Bench(config=QUIET)
     ping = Ping(0, "a", "me", b"ffffffffffffffff")

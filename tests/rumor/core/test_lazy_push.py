@@ -29,11 +29,11 @@ def with_ihave(effects: list[Effect]) -> list[Send]:
     ]
 
 
-def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_while() -> None:
+def test_an_event_is_announced_by_ihave_after_its_last_retransmit() -> None:
     """It is announced as often as it was sent, and only afterwards."""
     bench = Bench("a", "b", "c", config=QUIET)
     limit = transmit_limit(QUIET.tuning.transmit_multiplier, MEMBERS_MIN)
-    effects = [*bench.hear(EVENT), *bench.run(60.0, dead=())]
+    effects = [*bench.receive_gossip(EVENT), *bench.run(60.0, dead=())]
     telling = [send for send in only(Send, effects) if EVENT in [w for _, w in gossip_in([send])]]
     mentions = with_ihave(effects)
 
@@ -41,7 +41,7 @@ def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_wh
     assert effects.index(telling[-1]) < effects.index(mentions[0])
     assert all(isinstance(send.message, Ping | Ack) for send in mentions)
     reminders = bench.swim._state.ihaves
-    assert (len(reminders), reminders.finished) == (0, [])
+    assert (len(reminders), reminders.finished_keys) == (0, [])
 
 
 def test_missed_events_are_requested_one_call_at_a_time() -> None:
@@ -49,10 +49,10 @@ def test_missed_events_are_requested_one_call_at_a_time() -> None:
     bench = Bench("a", config=QUIET)
     words = ihave_of(EVENT), ihave_of(QUERY)
     ping = Ping(1, "a", "me")
-    (first,) = only(SendRequest, bench.hear(*words, message=ping))
-    meanwhile = only(SendRequest, bench.hear(*words, message=ping))
+    (first,) = only(SendRequest, bench.receive_gossip(*words, message=ping))
+    meanwhile = only(SendRequest, bench.receive_gossip(*words, message=ping))
     bench.step(RequestFailed(first.ticket))
-    (again,) = only(SendRequest, bench.hear(*words, message=Ack(1, "a", SOMEWHERE)))
+    (again,) = only(SendRequest, bench.receive_gossip(*words, message=Ack(1, "a", SOMEWHERE)))
 
     assert first.request == again.request == Push((), missing=(EVENT.key, QUERY.key))
     assert first.to == address_of("a")
@@ -62,19 +62,19 @@ def test_missed_events_are_requested_one_call_at_a_time() -> None:
 def test_known_events_are_not_requested() -> None:
     """Announcements on messages without a named sender are ignored too."""
     bench = Bench("a", config=QUIET)
-    stranger = bench.hear(ihave_of(EVENT), message=Gossip())
-    bench.hear(EVENT, QUERY)
-    known = bench.hear(ihave_of(EVENT), ihave_of(QUERY), message=Ping(1, "a", "me"))
+    unknown = bench.receive_gossip(ihave_of(EVENT), message=Gossip())
+    bench.receive_gossip(EVENT, QUERY)
+    known = bench.receive_gossip(ihave_of(EVENT), ihave_of(QUERY), message=Ping(1, "a", "me"))
 
-    assert only(SendRequest, [*stranger, *known]) == []
+    assert only(SendRequest, [*unknown, *known]) == []
 
 
-def test_the_answer_brings_events_and_queries() -> None:
+def test_a_pull_reply_delivers_events_and_queries() -> None:
     """They are delivered as if gossip had brought them."""
     bench, other = Bench("a", config=QUIET), Bench("b", config=QUIET, seed=2)
-    other.hear(EVENT, QUERY)
+    other.receive_gossip(EVENT, QUERY)
     words = ihave_of(EVENT), ihave_of(QUERY)
-    (ask,) = only(SendRequest, bench.hear(*words, message=Ping(1, "a", "me")))
+    (ask,) = only(SendRequest, bench.receive_gossip(*words, message=Ping(1, "a", "me")))
     (answer,) = only(SendReply, other.step(RequestReceived(1, ask.request)))
     effects = bench.step(ReplyReceived(ask.ticket, answer.reply))
 
@@ -84,7 +84,7 @@ def test_the_answer_brings_events_and_queries() -> None:
 def test_forgotten_events_are_not_announced() -> None:
     """A forgotten event could not be delivered on request."""
     bench = Bench("a", "b", config=evolve(QUIET, events_max=2))
-    bench.hear(EVENT)
+    bench.receive_gossip(EVENT)
     while EVENT.key not in bench.swim._state.ihaves:
         bench.run(bench.now + 0.1, dead=())
     bench.step(BroadcastRequested(1, "x", b""))

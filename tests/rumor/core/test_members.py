@@ -11,7 +11,7 @@ from rumor._core.messages import Alive, Dead, Health, Leave, Peer, Suspect, Upda
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
-# The arriving health, the held health, and whether the update wins with a smaller, equal or larger
+# The arriving and the current health, and whether the update wins with a smaller, equal or larger
 # incarnation.
 MATRIX = [
     (A, A, (False, False, True)),
@@ -33,14 +33,14 @@ MATRIX = [
 ]
 
 
-@pytest.mark.parametrize(("arrives", "held", "wins"), MATRIX)
-def test_precedence_is_the_table_of_the_paper(
-    arrives: Health, held: Health, wins: tuple[bool, bool, bool]
+@pytest.mark.parametrize(("arrives", "current", "wins"), MATRIX)
+def test_update_precedence_matches_the_swim_paper(
+    arrives: Health, current: Health, wins: tuple[bool, bool, bool]
 ) -> None:
     """The test covers all sixteen pairs, with a lower, equal and higher incarnation."""
-    peer = Peer("x", ("10.0.0.1", 1), 5, held, accuser="y")
+    peer = Peer("x", ("10.0.0.1", 1), 5, current, accuser="y")
 
-    assert wins == tuple(supersedes(i, arrives, held=peer) for i in (4, 5, 6))
+    assert wins == tuple(supersedes(i, arrives, current=peer) for i in (4, 5, 6))
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ def members_of(*names: str) -> Members:
     return members
 
 
-def test_dead_members_do_not_count() -> None:
+def test_dead_members_do_not_count_towards_the_cluster_size() -> None:
     """The formulas count only live members, so 900 dead ones do not slow down 100."""
     members = members_of(*map(str, range(999)))
     for name in map(str, range(900)):

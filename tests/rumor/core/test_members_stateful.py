@@ -65,13 +65,13 @@ class MembersMachine(RuleBasedStateMachine):
         me = Peer("me", address_of("me"))
         self.swim = Swim(me, QUIET, now=0.0, random=Random(1), encode=encode)
         self.model: dict[Name, tuple[int, Health]] = {}
-        self.told: dict[Name, Health | None] = {}
+        self.reported: dict[Name, Health | None] = {}
         self.mine = 0
 
-    def hear(self, update: Update, statement: tuple[int, Health]) -> None:
+    def receive_gossip(self, update: Update, statement: tuple[int, Health]) -> None:
         """Give one update to the list and to the model."""
-        held = self.model.get(update.name)
-        if (held is None and statement[1] is A) or (held is not None and statement > held):
+        current = self.model.get(update.name)
+        if (current is None and statement[1] is A) or (current is not None and statement > current):
             self.model[update.name] = statement
         self.receive(update)
 
@@ -84,31 +84,31 @@ class MembersMachine(RuleBasedStateMachine):
         for notification in notifications(effects):
             name = notification.member.name
             if type(notification) in ENDS:
-                assert type(notification) in STEPS[self.told.get(name)]
-                self.told[name] = ENDS[type(notification)]
+                assert type(notification) in STEPS[self.reported.get(name)]
+                self.reported[name] = ENDS[type(notification)]
 
     @rule(name=names, number=numbers, meta=metas)
     def alive(self, name: Name, number: int, meta: bytes) -> None:
         """A member announces itself."""
-        self.hear(Alive(name, address_of(name), number, meta), (number, A))
+        self.receive_gossip(Alive(name, address_of(name), number, meta), (number, A))
 
     @rule(name=names, number=numbers, accuser=st.sampled_from("xyz"))
     def suspect(self, name: Name, number: int, accuser: Name) -> None:
         """A member is accused."""
-        self.hear(Suspect(name, number, accuser), (number, S))
+        self.receive_gossip(Suspect(name, number, accuser), (number, S))
 
     @rule(name=names, number=numbers)
     def dead(self, name: Name, number: int) -> None:
         """Others declare a member dead; we suspect it unless we already list it as dead."""
-        held = self.model.get(name)
-        if held is not None and (number, D) > held:
-            self.model[name] = (number, D) if held[1] is D else max(held, (number, S))
+        current = self.model.get(name)
+        if current is not None and (number, D) > current:
+            self.model[name] = (number, D) if current[1] is D else max(current, (number, S))
         self.receive(Dead(name, number, "z"))
 
     @rule(name=names, number=numbers)
     def leave(self, name: Name, number: int) -> None:
         """A member leaves."""
-        self.hear(Leave(name, number), (number, L))
+        self.receive_gossip(Leave(name, number), (number, L))
 
     @rule(number=numbers)
     def accuse_me(self, number: int) -> None:
@@ -130,14 +130,14 @@ class MembersMachine(RuleBasedStateMachine):
     @invariant()
     def list_is_the_model(self) -> None:
         """Each name has its highest-precedence update, whatever the order of arrival."""
-        held = {n: (p.incarnation, p.health) for n, p in self.swim.members.items() if n != "me"}
+        current = {n: (p.incarnation, p.health) for n, p in self.swim.members.items() if n != "me"}
 
-        assert held == self.model
+        assert current == self.model
 
     @invariant()
     def events_rebuild_the_list(self) -> None:
         """Replaying the notifications gives the member list."""
-        assert self.told == {name: health for name, (_, health) in self.model.items()}
+        assert self.reported == {name: health for name, (_, health) in self.model.items()}
 
     @invariant()
     def we_are_alive(self) -> None:

@@ -26,7 +26,7 @@ from rumor._core.messages import (
 )
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
-CALM = Config(exchange_interval=1e6, reconnect_interval=1e6)
+CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6)
 """The LAN preset, probing every second with half a second for an answer; no exchanges."""
 
 
@@ -50,7 +50,7 @@ def until_ping(bench: Bench) -> Ping:
 
 def test_each_period_probes_one_member_in_turn() -> None:
     """In every round each of eight members is probed once; rounds are shuffled anew."""
-    bench = Bench(*"abcdefgh", config=CALM)
+    bench = Bench(*"abcdefgh", config=CONFIG)
     targets = [ping.target for ping in pings(bench.run(80.5, dead=()))]
     rounds = [tuple(targets[i : i + 8]) for i in range(0, 80, 8)]
 
@@ -63,9 +63,9 @@ def test_a_new_member_gets_a_random_place_in_the_round() -> None:
     """Over many seeds it is probed early, late, and in between."""
     places = Counter[int]()
     for seed in range(200):
-        bench = Bench(*"abcdefgh", config=CALM, seed=seed)
+        bench = Bench(*"abcdefgh", config=CONFIG, seed=seed)
         bench.run(1.0, dead=())
-        bench.hear(alive("x"))
+        bench.receive_gossip(alive("x"))
         targets = [ping.target for ping in pings(bench.run(10.5, dead=()))]
         places[targets.index("x")] += 1
 
@@ -75,24 +75,24 @@ def test_a_new_member_gets_a_random_place_in_the_round() -> None:
 
 def test_left_and_dead_members_are_not_probed() -> None:
     """They are passed over in the round."""
-    bench = Bench("a", "b", config=CALM)
-    bench.hear(Leave("b", 0))
+    bench = Bench("a", "b", config=CONFIG)
+    bench.receive_gossip(Leave("b", 0))
 
     assert {ping.target for ping in pings(bench.run(20, dead=()))} == {"a"}
 
 
 def test_a_timely_ack_changes_nothing() -> None:
     """There is no suspicion and no indirect probe, and local health stays at 0."""
-    bench = Bench(*"abcd", config=CALM)
+    bench = Bench(*"abcd", config=CONFIG)
     effects = bench.run(60, dead=())
 
     assert (notifications(effects), requests(effects)) == ([], [])
     assert bench.swim.statistics().health_score == 0
 
 
-def test_silence_is_probed_through_helpers_and_then_suspected() -> None:
+def test_an_unresponsive_target_is_probed_indirectly_and_then_suspected() -> None:
     """After half a second k helpers are asked. At the end of the period it is suspected."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     ping = until_ping(bench)
     start = bench.now
     asked = bench.run(start + 0.5)
@@ -107,26 +107,26 @@ def test_silence_is_probed_through_helpers_and_then_suspected() -> None:
     assert notifications(end) == [Suspected(bench.peer(ping.target), "me")]
 
 
-def test_a_target_that_moves_while_it_is_asked_is_not_suspected() -> None:
+def test_a_target_that_changes_address_during_a_probe_is_not_suspected() -> None:
     """Its former address is silent; the new one was not asked."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     until_ping(bench)
     moved = evolve(alive("a", 3), address=address_of("elsewhere"))
     bench.run(bench.now + 0.9)
-    bench.hear(Leave("a", 0), moved)
+    bench.receive_gossip(Leave("a", 0), moved)
     effects = bench.run(bench.now + 0.2)
 
     assert bench.peer("a").address == moved.address
     assert only(Suspected, effects) == []
 
 
-def test_an_ack_by_way_of_a_helper_saves_the_target() -> None:
+def test_an_indirect_ack_prevents_suspicion() -> None:
     """The ack may come late and from any address, if sequence number and name match."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     ping = until_ping(bench)
     start = bench.now
     bench.run(start + 0.99)
-    bench.hear(message=Ack(ping.sequence, ping.target), source="helper")
+    bench.receive_gossip(message=Ack(ping.sequence, ping.target), source="helper")
 
     assert notifications(bench.run(start + 1.0)) == []
 
@@ -134,17 +134,17 @@ def test_an_ack_by_way_of_a_helper_saves_the_target() -> None:
 @pytest.mark.parametrize("ack", ["number", "name"])
 def test_an_ack_counts_only_with_the_right_number_and_name(ack: str) -> None:
     """An ack for another ping, or from the address's new owner, does not count."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     ping = until_ping(bench)
     wrong = Ack(ping.sequence + 1, ping.target) if ack == "number" else Ack(ping.sequence, "z")
-    bench.hear(message=wrong)
+    bench.receive_gossip(message=wrong)
 
     assert notifications(bench.run(bench.now + 1.0)) == [Suspected(bench.peer(ping.target), "me")]
 
 
 def test_a_paused_process_handles_its_acks_before_it_accuses() -> None:
     """The step is five seconds late, but the ack in the same batch prevents a suspicion."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     ping = until_ping(bench)
     ack = Received(address_of(ping.target), Ack(ping.sequence, ping.target))
     effects = bench.step(ack, now=bench.now + 5)
@@ -153,9 +153,9 @@ def test_a_paused_process_handles_its_acks_before_it_accuses() -> None:
     assert bench.swim.statistics().health_score == 0
 
 
-def test_a_paused_process_does_not_accuse_before_helpers_had_their_time() -> None:
+def test_a_paused_process_waits_for_indirect_probes_before_suspecting() -> None:
     """Both deadlines passed in the pause; the helpers are asked, and get half a second."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     until_ping(bench)
     late = bench.now + 5
     effects = bench.step(now=late)
@@ -168,25 +168,25 @@ def test_a_paused_process_does_not_accuse_before_helpers_had_their_time() -> Non
 @pytest.mark.parametrize(("nacks", "score"), [(0, 4), (1, 3), (2, 2), (3, 1)])
 def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, score: int) -> None:
     """A nack shows that our link works. Each silent helper counts once, if the target lives."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     ping = until_ping(bench)
     start = bench.now
     asked = requests(bench.run(start + 0.5))
     helpers = [n for n in "abcdef" if address_of(n) in {send.to for send in asked}]
     for name in [*helpers[:nacks], *helpers[:nacks], ping.target, "stranger"]:
-        bench.hear(message=Nack(ping.sequence, name), now=start + 0.9)
+        bench.receive_gossip(message=Nack(ping.sequence, name), now=start + 0.9)
     bench.run(start + 1.0)
     assert bench.swim.statistics().health_score == 0  # all that are silent may be dead
 
     for name in [*helpers, *helpers]:
-        bench.hear(message=Nack(ping.sequence, name))
-    bench.hear(alive(ping.target, 1))
+        bench.receive_gossip(message=Nack(ping.sequence, name))
+    bench.receive_gossip(alive(ping.target, 1))
     assert bench.swim.statistics().health_score == score
 
 
 def test_a_probe_that_ends_late_worsens_local_health_at_once() -> None:
     """A member that is slow cannot wait for proof: it would not read that in time either."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     until_ping(bench)
     start = bench.now
     bench.run(start + 0.5)
@@ -197,7 +197,7 @@ def test_a_probe_that_ends_late_worsens_local_health_at_once() -> None:
 
 def test_a_silent_helper_is_probed_next_and_not_asked_again() -> None:
     """It may have died together with the target."""
-    bench = Bench(*"abcdefgh", config=CALM)
+    bench = Bench(*"abcdefgh", config=CONFIG)
     until_ping(bench)
     start = bench.now
     silent = {send.recipient for send in requests(bench.run(start + 0.5))}
@@ -207,11 +207,11 @@ def test_a_silent_helper_is_probed_next_and_not_asked_again() -> None:
     assert (3, set()) == (len(helpers), helpers & silent)
 
 
-def test_bad_local_health_stretches_interval_and_timeout() -> None:
+def test_bad_local_health_scales_probe_interval_and_timeout() -> None:
     """At score 3, a direct ping has four times as long, and so has the period."""
-    bench = Bench(*"abcdef", config=CALM)
+    bench = Bench(*"abcdef", config=CONFIG)
     for i in range(3):
-        bench.hear(Suspect("me", i, "a"))
+        bench.receive_gossip(Suspect("me", i, "a"))
     until_ping(bench)
     start = bench.now
 
@@ -224,23 +224,23 @@ def test_bad_local_health_stretches_interval_and_timeout() -> None:
 @pytest.mark.parametrize("buddy", [True, False])
 def test_the_suspect_gets_the_suspicion_with_the_ping(buddy: bool) -> None:
     """If the buddy system is on, this holds even after the update has left the backlog."""
-    bench = Bench("a", config=evolve(CALM, tuning=Tuning(buddy=buddy)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(buddy=buddy)))
     bench.run(0.01)
-    bench.hear(Suspect("a", 0, "y"))
+    bench.receive_gossip(Suspect("a", 0, "y"))
     tells: list[bool] = []
     while len(tells) < 3:
         effects = bench.step(now=bench.swim.deadline)
         if pings(effects):
             tells.append((address_of("a"), Suspect("a", 0, "y")) in gossip_in(effects))
         for ping in pings(effects):
-            bench.hear(message=Ack(ping.sequence, "a"))
+            bench.receive_gossip(message=Ack(ping.sequence, "a"))
 
     assert tells[1:] == [buddy, buddy]
 
 
 def test_a_ping_is_answered_to_where_it_came_from() -> None:
     """Behind NAT that is another port than the advertised one."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     bench.run(0.0)
     source = ("192.0.2.1", 40_000)
     effects = bench.step(Received(source, Ping(8, "a", "me")))
@@ -252,15 +252,15 @@ def test_a_ping_is_answered_to_where_it_came_from() -> None:
 
 def test_a_ping_for_another_name_is_not_answered() -> None:
     """The address has changed hands; the former owner shall be found dead."""
-    bench = Bench(config=CALM)
+    bench = Bench(config=CONFIG)
 
-    assert bench.hear(message=Ping(7, "a", "former")) == []
+    assert bench.receive_gossip(message=Ping(7, "a", "former")) == []
 
 
 def helper_with(request: PingRequest) -> tuple[Bench, Ping]:
     """Ask a member for help; return it and the ping that it made."""
-    bench = Bench(config=evolve(CALM, probe_interval=1.0))
-    (ping,) = pings(bench.hear(message=request, source="asker"))
+    bench = Bench(config=evolve(CONFIG, probe_interval=1.0))
+    (ping,) = pings(bench.receive_gossip(message=request, source="asker"))
     return bench, ping
 
 
@@ -272,10 +272,10 @@ def sent_to(name: Name, effects: list[Effect]) -> list[object]:
 REQUEST = PingRequest(7, "asker", "x", address_of("x"))
 
 
-def test_a_helper_relays_the_ack_under_the_askers_number() -> None:
+def test_an_indirect_ack_is_relayed_with_the_original_sequence_number() -> None:
     """It pings a target that it need not know; no nack follows."""
     bench, ping = helper_with(REQUEST)
-    effects = bench.hear(message=Ack(ping.sequence, "x"), now=0.1) + bench.run(2)
+    effects = bench.receive_gossip(message=Ack(ping.sequence, "x"), now=0.1) + bench.run(2)
 
     assert (ping.source, ping.target) == ("me", "x")
     assert sent_to("asker", effects) == [Ack(7, "x", relayed=True)]
@@ -286,7 +286,7 @@ def test_a_helper_sends_its_nack_at_80_percent_and_the_ack_still_later() -> None
     bench, ping = helper_with(REQUEST)
     early = bench.run(0.39)
     nack = bench.run(0.41)
-    ack = bench.hear(message=Ack(ping.sequence, "x"), now=0.6)
+    ack = bench.receive_gossip(message=Ack(ping.sequence, "x"), now=0.6)
 
     assert [sent_to("asker", e) for e in (early, nack, ack)] == [
         [],
@@ -295,19 +295,19 @@ def test_a_helper_sends_its_nack_at_80_percent_and_the_ack_still_later() -> None
     ]
 
 
-def test_a_helper_forgets_the_request_after_a_period() -> None:
+def test_an_indirect_ping_request_expires_after_a_period() -> None:
     """A very late ack goes nowhere, and nothing piles up."""
     bench, ping = helper_with(REQUEST)
     bench.run(1.0)
 
-    assert sent_to("asker", bench.hear(message=Ack(ping.sequence, "x"))) == []
+    assert sent_to("asker", bench.receive_gossip(message=Ack(ping.sequence, "x"))) == []
     assert bench.swim._state.relays == {}
 
 
-def test_help_is_limited() -> None:
+def test_concurrent_indirect_pings_are_limited() -> None:
     """Requests beyond the limit are refused and counted."""
-    bench = Bench(config=evolve(CALM, tuning=Tuning(relays_max=2)))
-    made = [pings(bench.hear(message=evolve(REQUEST, sequence=i))) for i in range(4)]
+    bench = Bench(config=evolve(CONFIG, tuning=Tuning(relays_max=2)))
+    made = [pings(bench.receive_gossip(message=evolve(REQUEST, sequence=i))) for i in range(4)]
 
     assert [len(m) for m in made] == [1, 1, 0, 0]
     assert bench.swim.statistics().refused == 2
@@ -315,9 +315,9 @@ def test_help_is_limited() -> None:
 
 def test_a_target_that_left_during_its_probe_is_no_failure() -> None:
     """Its silence is not counted against us either."""
-    bench = Bench(*"abcd", config=CALM)
+    bench = Bench(*"abcd", config=CONFIG)
     ping = until_ping(bench)
-    bench.hear(Leave(ping.target, 0))
+    bench.receive_gossip(Leave(ping.target, 0))
     bench.run(bench.now + 1.0)
 
     assert bench.swim.statistics().probes_failed == 0
@@ -334,17 +334,17 @@ def until_stream_ping(bench: Bench) -> tuple[Ping, SendRequest]:
     return ping, exchange
 
 
-def test_a_silent_target_is_asked_over_a_stream_too() -> None:
+def test_an_unresponsive_target_gets_a_tcp_fallback_ping() -> None:
     """The stream ping uses its address and name, and starts with the indirect probes."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     _, exchange = until_stream_ping(bench)
 
     assert (exchange.to, exchange.request) == (address_of("a"), StreamPing("a"))
 
 
-def test_an_answer_over_the_stream_spares_the_target() -> None:
+def test_a_tcp_ack_prevents_suspicion() -> None:
     """It is not suspected. The answer is counted, and local health is unchanged."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     _, exchange = until_stream_ping(bench)
     effects = bench.step(ReplyReceived(exchange.ticket, StreamAck("a")))
     effects += bench.run(bench.now + 0.6)
@@ -356,9 +356,9 @@ def test_an_answer_over_the_stream_spares_the_target() -> None:
 
 
 @pytest.mark.parametrize("answer", [StreamAck("b"), Same(), None, "late"])
-def test_any_other_answer_over_the_stream_does_not_count(answer: StreamAck | Same | str) -> None:
+def test_an_invalid_or_late_tcp_ack_is_ignored(answer: StreamAck | Same | str) -> None:
     """This covers another name, another reply, no reply and a late reply."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     ping, exchange = until_stream_ping(bench)
     if isinstance(answer, StreamAck | Same):
         effects = bench.step(ReplyReceived(exchange.ticket, answer))
@@ -374,16 +374,16 @@ def test_any_other_answer_over_the_stream_does_not_count(answer: StreamAck | Sam
 
 def test_a_stream_ping_is_answered_with_the_name() -> None:
     """The caller checks whether it reached the intended member."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
 
     assert only(SendReply, bench.step(RequestReceived(7, StreamPing("somebody")))) == [
         SendReply(7, StreamAck("me"))
     ]
 
 
-def test_the_stream_can_be_left_out() -> None:
+def test_the_tcp_fallback_ping_can_be_disabled() -> None:
     """The probe then works as in the paper."""
-    bench = Bench("a", config=evolve(CALM, tuning=Tuning(stream_probe=False)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(stream_probe=False)))
     until_ping(bench)
 
     assert only(SendRequest, bench.run(bench.now + 0.5)) == []
@@ -391,9 +391,9 @@ def test_the_stream_can_be_left_out() -> None:
 
 def test_a_new_process_is_not_accused_for_a_ping_to_its_predecessor() -> None:
     """The member has restarted at the same address while the probe was under way."""
-    bench = Bench("a", config=CALM)
+    bench = Bench("a", config=CONFIG)
     until_ping(bench)
     start = bench.now
-    bench.hear(evolve(alive("a", 1), run_id=7))
+    bench.receive_gossip(evolve(alive("a", 1), run_id=7))
 
     assert [] == only(Suspected, bench.run(start + 1.1))

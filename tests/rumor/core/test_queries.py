@@ -44,7 +44,7 @@ from rumor._core.messages import (
     Suspect,
 )
 from rumor._core.queries import query_time
-from rumor._core.state import LEAP_MAX
+from rumor._core.state import COUNTER_JUMP_MAX
 from rumor._core.swim import Swim
 from rumor._errors import ProtocolError
 from rumor.wire._codec import encode
@@ -73,10 +73,10 @@ def sequence_of(effects: list[Any]) -> int:
     return query.sequence
 
 
-def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
+def test_a_query_is_sent_at_once_and_delivered_locally() -> None:
     """Queries share the events' Lamport clock: after an event at 7 the query has 8."""
     bench = Bench("a", "b", config=QUIET)
-    bench.hear(foreign(clock=7))
+    bench.receive_gossip(foreign(clock=7))
     effects = bench.step(ASK)
 
     (delivered,) = [effect.event for effect in only(Deliver, effects)]
@@ -91,21 +91,21 @@ def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
 @pytest.mark.parametrize(
     ("members", "seconds"), [(5, 3.2), (10, 6.4), (50, 6.4), (100, 9.6), (1_000, 12.8)]
 )
-def test_a_query_is_open_as_long_as_serfs(members: int, seconds: float) -> None:
+def test_the_default_query_timeout_matches_serf(members: int, seconds: float) -> None:
     """The time is 16 gossip intervals times ceil(log10(n + 1)), as in Serf."""
     assert query_time(0.2, members) == pytest.approx(seconds)
 
 
-def test_answers_are_collected_once_from_each_until_time_is_up() -> None:
+def test_one_answer_per_member_is_collected_until_the_timeout() -> None:
     """Duplicate, unsolicited and late answers are ignored."""
     bench = Bench("a", "b", config=QUIET)
     number = sequence_of(bench.step(ASK, now=1.0))
-    effects = bench.hear(message=QueryAnswer(number, "a", b"1"))
-    effects += bench.hear(message=QueryAnswer(number, "a", b"2"))
-    effects += bench.hear(message=QueryAnswer(number + 1, "b", b"3"))
-    effects += bench.hear(message=QueryAck(number, "b"))
+    effects = bench.receive_gossip(message=QueryAnswer(number, "a", b"1"))
+    effects += bench.receive_gossip(message=QueryAnswer(number, "a", b"2"))
+    effects += bench.receive_gossip(message=QueryAnswer(number + 1, "b", b"3"))
+    effects += bench.receive_gossip(message=QueryAck(number, "b"))
     effects += bench.run(1.0 + 3.2 + 0.01)
-    late = bench.hear(message=QueryAnswer(number, "b", b"4"))
+    late = bench.receive_gossip(message=QueryAnswer(number, "b", b"4"))
 
     assert only(CollectAnswer, effects) == [
         CollectAnswer(3, "a", b"1"),
@@ -119,7 +119,7 @@ def test_a_query_that_is_ended_early_completes_at_once() -> None:
     """No state of the query is kept."""
     bench = Bench("a", config=QUIET)
     number = sequence_of(bench.step(ASK))
-    bench.hear(message=QueryAnswer(number, "a", b"1"))
+    bench.receive_gossip(message=QueryAnswer(number, "a", b"1"))
 
     assert only(Completed, bench.step(QueryCancelled(3))) == [Completed(3, 1)]
     assert only(Completed, bench.run(100)) == []
@@ -128,7 +128,7 @@ def test_a_query_that_is_ended_early_completes_at_once() -> None:
 def test_a_query_is_delivered_once_passed_on_and_acknowledged_if_asked() -> None:
     """Duplicates are ignored. The acknowledgement goes to the address in the query."""
     bench = Bench("a", "b", config=QUIET)
-    effects = [*bench.hear(foreign(acks=True)), *bench.hear(foreign(acks=True))]
+    effects = [*bench.receive_gossip(foreign(acks=True)), *bench.receive_gossip(foreign(acks=True))]
 
     assert only(Deliver, effects) == [Deliver(foreign(acks=True))]
     assert [(s.to, s.message) for s in sent(effects, QueryAck)] == [
@@ -137,11 +137,11 @@ def test_a_query_is_delivered_once_passed_on_and_acknowledged_if_asked() -> None
     assert foreign(acks=True) in [word for _, word in gossip_in(effects)]
 
 
-def test_an_answer_goes_to_the_asker_and_by_way_of_others_if_asked() -> None:
+def test_an_answer_is_sent_directly_and_through_the_requested_relays() -> None:
     """The origin is never a relay, and an answer to our own query is not sent."""
     bench = Bench("a", "b", "c", "z", config=QUIET)
     query = foreign(relays=2)
-    bench.hear(query)
+    bench.receive_gossip(query)
     effects = bench.step(QueryAnswered(query, b"42"))
 
     answer = QueryAnswer(1, "me", b"42")
@@ -162,11 +162,11 @@ def test_relays_serve_members_only() -> None:
     bench = Bench("a", config=QUIET)
     number = sequence_of(bench.step(ASK))
     answer = QueryAnswer(number, "b", b"1")
-    passed = sent(bench.hear(message=QueryRelay("a", answer)), QueryAnswer)
+    passed = sent(bench.receive_gossip(message=QueryRelay("a", answer)), QueryAnswer)
 
     assert [(s.to, s.message) for s in passed] == [(address_of("a"), answer)]
-    assert sent(bench.hear(message=QueryRelay("stranger", answer)), QueryAnswer) == []
-    assert only(CollectAnswer, bench.hear(message=QueryRelay("me", answer))) == [
+    assert sent(bench.receive_gossip(message=QueryRelay("stranger", answer)), QueryAnswer) == []
+    assert only(CollectAnswer, bench.receive_gossip(message=QueryRelay("me", answer))) == [
         CollectAnswer(3, "b", b"1")
     ]
 
@@ -203,7 +203,7 @@ def test_filters_tell_whom_a_query_is_meant_for(
     assert swim.statistics().events_waiting == 1
 
 
-def test_too_much_at_once_is_refused() -> None:
+def test_queries_are_rejected_under_overload() -> None:
     """With too many open queries, a full backlog, or after a leave, nothing is sent."""
     bench = Bench("a", config=evolve(QUIET, tuning=Tuning(queries_max=2)))
     for tag in (1, 2):
@@ -220,11 +220,11 @@ def test_too_much_at_once_is_refused() -> None:
     assert only(Reject, bench.step(ASK)) == [Reject(3)]
 
 
-def test_a_member_that_has_left_is_not_asked_any_more() -> None:
+def test_a_member_that_has_left_answers_no_queries() -> None:
     """It passes the query on, and says nothing."""
     bench = Bench("a", config=QUIET)
     bench.step(LeaveRequested(1))
-    effects = bench.hear(foreign(acks=True))
+    effects = bench.receive_gossip(foreign(acks=True))
 
     assert only(Deliver, effects) == []
     assert sent(effects, QueryAck) == []
@@ -237,21 +237,21 @@ def test_answers_are_bounded() -> None:
     effects = [
         effect
         for name in ("b", "c", "d")
-        for effect in bench.hear(message=QueryAnswer(number, name, b""))
+        for effect in bench.receive_gossip(message=QueryAnswer(number, name, b""))
     ]
 
     assert [effect.source for effect in only(CollectAnswer, effects)] == ["b", "c"]
     assert bench.swim.statistics().refused == 1
 
 
-def test_old_queries_and_leaping_clocks_are_ignored() -> None:
+def test_old_queries_and_implausible_clock_jumps_are_ignored() -> None:
     """This covers queries that have left the history, and those from before our restart."""
     bench = Bench("a", config=evolve(QUIET, events_max=2))
     first = foreign(clock=1)
     for clock in (1, 2, 3):
-        bench.hear(foreign(clock=clock))
-    assert only(Deliver, bench.hear(first)) == []
-    assert only(Deliver, bench.hear(foreign(clock=LEAP_MAX + 9))) == []
+        bench.receive_gossip(foreign(clock=clock))
+    assert only(Deliver, bench.receive_gossip(first)) == []
+    assert only(Deliver, bench.receive_gossip(foreign(clock=COUNTER_JUMP_MAX + 9))) == []
 
     me = Peer("me", address_of("me"))
     again = Swim(me, QUIET, now=0.0, random=Random(1), encode=encode, clock=3)
@@ -264,19 +264,19 @@ def test_the_first_query_of_a_new_member_is_delivered() -> None:
     """It uses the cluster's Lamport clock, so its query does not look too old."""
     old, new = Bench("b", config=evolve(QUIET, events_max=2)), Bench(config=QUIET, seed=2)
     for clock in range(1, 9):
-        old.hear(foreign(clock=clock))
+        old.receive_gossip(foreign(clock=clock))
     (join,) = only(SendRequest, new.join(address_of("x")))
     (answer,) = only(SendReply, old.step(RequestReceived(1, join.request)))
     new.step(ReplyReceived(join.ticket, answer.reply))
     (query,) = {word for _, word in gossip_in(new.step(ASK)) if isinstance(word, Query)}
 
-    assert only(Deliver, old.hear(query)) == [Deliver(query)]
+    assert only(Deliver, old.receive_gossip(query)) == [Deliver(query)]
 
 
 def test_the_largest_query_and_answer_fit_into_the_smallest_datagram() -> None:
     """The test uses encryption, the longest names and a relayed answer."""
     name, address = "n" * NAME_BYTES_MAX, ("1111:" * 7 + "1111", 65_535)
-    room = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES_MAX - OVERHEAD_BYTES
+    free_bytes = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES_MAX - OVERHEAD_BYTES
     largest = Query(
         *(NATURAL_MAX, name, NATURAL_MAX, NATURAL_MAX, "q" * 64, b"p" * 512, address, NATURAL_MAX),
         acks=True,
@@ -288,19 +288,19 @@ def test_the_largest_query_and_answer_fit_into_the_smallest_datagram() -> None:
 
     check_query(largest)
     assert QUERY_BYTES_MAX - 9 < largest.size
-    assert len(encode(largest)) + len(encode(Gossip())) <= room
-    assert len(encode(QueryRelay(name, answer))) <= room
+    assert len(encode(largest)) + len(encode(Gossip())) <= free_bytes
+    assert len(encode(QueryRelay(name, answer))) <= free_bytes
     with pytest.raises(ProtocolError, match="928 bytes"):
         check_query(evolve(largest, names=(*names, "abcdefgh")))
 
 
-def test_an_answer_by_way_of_a_suspect_keeps_to_the_size_of_datagrams() -> None:
+def test_an_answer_relayed_by_a_suspect_respects_the_datagram_size_limit() -> None:
     """The accusation goes into the next datagram that has room for it."""
     config = evolve(QUIET, datagram_bytes_max=DATAGRAM_BYTES_MIN)
-    suspect, asker = "s" * NAME_BYTES_MAX, "z" * NAME_BYTES_MAX
+    suspect, initiator = "s" * NAME_BYTES_MAX, "z" * NAME_BYTES_MAX
     bench = Bench(suspect, config=config)
-    bench.hear(Suspect(suspect, 0, asker))
-    answer = QueryAnswered(foreign(origin=asker, relays=1), b"a" * ANSWER_BYTES_MAX)
+    bench.receive_gossip(Suspect(suspect, 0, initiator))
+    answer = QueryAnswered(foreign(origin=initiator, relays=1), b"a" * ANSWER_BYTES_MAX)
     (relay,) = sent(bench.step(answer), QueryRelay)
 
     size = len(encode(relay.message)) + sum(map(len, relay.gossip))

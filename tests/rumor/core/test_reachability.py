@@ -31,7 +31,7 @@ from rumor._core.messages import (
     StreamPing,
 )
 from rumor._core.reachability import INDIRECT_MIN, RECENT_PROBES
-from rumor._core.self_check import SIGNS_MIN
+from rumor._core.self_check import EVIDENCE_MIN
 from rumor._core.state import Fault
 from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
@@ -49,12 +49,14 @@ def probe(bench: Bench, *, way: str) -> list[Effect]:
             break
     (ping,) = pings
     if way == "straight":
-        return bench.hear(message=Ack(ping.sequence, ping.target, SOMEWHERE), source=ping.target)
+        return bench.receive_gossip(
+            message=Ack(ping.sequence, ping.target, SOMEWHERE), source=ping.target
+        )
     orders = bench.step(now=bench.now + bench.swim.statistics().health_score + 0.5)
     assert only(SendRequest, orders)
     if way == "relayed":
         assert [s for s in only(Send, orders) if isinstance(s.message, PingRequest)]
-        return bench.hear(message=Ack(ping.sequence, ping.target, relayed=True))
+        return bench.receive_gossip(message=Ack(ping.sequence, ping.target, relayed=True))
     (exchange,) = only(SendRequest, orders)
     assert exchange.request == StreamPing(ping.target)
     return bench.step(ReplyReceived(exchange.ticket, StreamAck(ping.target)))
@@ -63,7 +65,7 @@ def probe(bench: Bench, *, way: str) -> list[Effect]:
 def two() -> Bench:
     """One member to probe, and a suspected one that cannot serve as a helper."""
     bench = Bench("a", "b", config=QUIET)
-    bench.hear(Leave("b", 0))
+    bench.receive_gossip(Leave("b", 0))
     return bench
 
 
@@ -72,16 +74,16 @@ def three() -> Bench:
     return Bench("a", "b", config=QUIET)
 
 
-def test_answers_by_stream_only_are_reported_once() -> None:
+def test_a_member_that_acks_only_over_tcp_is_reported_unreachable_once() -> None:
     """It is reported at the third probe in a row, and its recovery is reported once too."""
     bench = two()
-    told = [notifications(probe(bench, way="stream")) for _ in range(SIGNS_MIN + 3)]
+    reported = [notifications(probe(bench, way="stream")) for _ in range(EVIDENCE_MIN + 3)]
     peer = bench.peer("a")
     me = bench.peer("me")  # it has no other member to tell whose datagrams are blocked
 
-    assert {number: one for number, one in enumerate(told, 1) if one} == {
+    assert {number: one for number, one in enumerate(reported, 1) if one} == {
         INDIRECT_MIN: [Unreachable(peer)],
-        SIGNS_MIN: [Unreachable(me, Fault.DATAGRAMS.value)],
+        EVIDENCE_MIN: [Unreachable(me, Fault.DATAGRAMS.value)],
     }
     assert bench.swim.statistics().unreachable == 2
     assert notifications(probe(bench, way="straight")) == [Reachable(me), Reachable(peer)]
@@ -89,16 +91,18 @@ def test_answers_by_stream_only_are_reported_once() -> None:
     assert bench.swim.statistics().unreachable == 0
 
 
-def test_answers_by_helpers_only_are_reported() -> None:
+def test_a_member_that_acks_only_indirectly_is_reported_unreachable() -> None:
     """Each of two members is reachable only through the other."""
     bench = three()
-    told = [n for _ in range(2 * INDIRECT_MIN) for n in notifications(probe(bench, way="relayed"))]
+    reported = [
+        n for _ in range(2 * INDIRECT_MIN) for n in notifications(probe(bench, way="relayed"))
+    ]
 
-    assert {type(n) for n in told} == {Unreachable}
-    assert {n.member.name for n in told} == {"a", "b"}
+    assert {type(n) for n in reported} == {Unreachable}
+    assert {n.member.name for n in reported} == {"a", "b"}
 
 
-def test_a_direct_answer_resets_the_count() -> None:
+def test_a_direct_ack_resets_the_indirect_ack_count() -> None:
     """A few lost datagrams do not mean that the link is cut."""
     bench = two()
     for way in ("stream", "stream", "straight") * 5:
@@ -111,11 +115,11 @@ def test_a_member_that_is_dead_or_gone_is_not_unreachable_any_more(end: type[Not
     bench = two()
     for _ in range(INDIRECT_MIN):
         probe(bench, way="stream")
-    bench.hear(message=Ack(0, "b"))  # datagrams of other members arrive
-    effects = bench.fail("a") if end is Failed else bench.hear(Leave("a", 0))
+    bench.receive_gossip(message=Ack(0, "b"))  # datagrams of other members arrive
+    effects = bench.fail("a") if end is Failed else bench.receive_gossip(Leave("a", 0))
     assert end in [type(n) for n in notifications(effects)]
     assert bench.swim.statistics().unreachable == 0
-    bench.hear(Alive("a", address_of("a"), 1, b""))
+    bench.receive_gossip(Alive("a", address_of("a"), 1, b""))
     assert notifications(probe(bench, way="straight")) == []
 
 
@@ -123,7 +127,7 @@ def test_an_answer_of_another_member_is_ignored() -> None:
     """Acks for no probe of ours, and pings of others, do not count."""
     bench = two()
     for _ in range(2 * INDIRECT_MIN):
-        bench.hear(message=Ack(999, "a"))
+        bench.receive_gossip(message=Ack(999, "a"))
         bench.step(RequestReceived(1, StreamPing("me")))
     assert bench.swim.statistics().unreachable == 0
     assert only(SendReply, bench.step(RequestReceived(2, StreamPing("me"))))
@@ -132,24 +136,24 @@ def test_an_answer_of_another_member_is_ignored() -> None:
 @pytest.mark.long
 def test_a_quarter_of_an_hour_without_one_link_is_reported_once_by_each_end() -> None:
     """A and C reach only B. No member flaps, and then the link heals."""
-    told: Counter[tuple[str, type[Notification], str]] = Counter()
+    reported: Counter[tuple[str, type[Notification], str]] = Counter()
 
     def listen(_now: float, host: Host, notification: Notification) -> None:
-        told[host.name, type(notification), notification.member.name] += 1
+        reported[host.name, type(notification), notification.member.name] += 1
 
     world = World(Random(1), listen=listen)
     names = [f"m{i}" for i in range(5)]
     world.start_settled(names)
     world.run(30)
-    told.clear()
+    reported.clear()
     world.network.cuts |= {("m0", "m2"), ("m2", "m0")}
     world.run(900)
 
-    assert told == {("m0", Unreachable, "m2"): 1, ("m2", Unreachable, "m0"): 1}
+    assert reported == {("m0", Unreachable, "m2"): 1, ("m2", Unreachable, "m0"): 1}
     world.network.heal()
     world.run(60)
-    assert told["m0", Reachable, "m2"] == told["m2", Reachable, "m0"] == 1
-    assert not any(kind in (Suspected, Failed) for _, kind, _ in told)
+    assert reported["m0", Reachable, "m2"] == reported["m2", Reachable, "m0"] == 1
+    assert not any(kind in (Suspected, Failed) for _, kind, _ in reported)
 
 
 def test_lost_probes_are_counted_until_they_are_old() -> None:

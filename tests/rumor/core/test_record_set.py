@@ -38,7 +38,7 @@ def test_a_delta_has_only_the_missing_values_and_deletes_without_tombstones() ->
     assert [] == at(1).merge(delta) == copy.merge(at(2).delta(0))
 
 
-def test_a_copy_never_exceeds_the_limit() -> None:
+def test_replicated_records_never_exceed_the_size_limit() -> None:
     """The receiver does not rely on the owner's check."""
     copy, value = at(1), bytes(RECORDS_BYTES_CEILING)
     copy.add(RecordChange("a", 0, 2, "y", value))

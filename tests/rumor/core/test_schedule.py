@@ -78,7 +78,7 @@ def test_stale_entries_do_not_pile_up() -> None:
     assert len(schedule._heap) < 100
 
 
-def test_a_key_tells_when_it_falls_due():
+def test_due_returns_the_deadline_of_a_key():
     """Without a deadline that is never."""
     schedule = Schedule[str]()
     schedule.set("a", 5.0)

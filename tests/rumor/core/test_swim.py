@@ -95,7 +95,7 @@ def test_statistics_count_members_by_health() -> None:
     """They also count the work that was done."""
     bench = Bench(*"abcd", config=Config(suspicion_multiplier=0.001))
     bench.fail("b")
-    bench.hear(Suspect("a", 0, "z"), Leave("c", 0))
+    bench.receive_gossip(Suspect("a", 0, "z"), Leave("c", 0))
 
     assert bench.swim.statistics() == Statistics(
         alive=2,
@@ -243,4 +243,4 @@ def test_our_own_alive_at_the_same_incarnation_is_ignored() -> None:
     bench = Bench("a")
     bench.run(30, dead=())
 
-    assert bench.hear(alive("me")) == []
+    assert bench.receive_gossip(alive("me")) == []

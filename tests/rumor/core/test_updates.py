@@ -70,17 +70,17 @@ FAILS = None
         ([], [alive("x", 1), alive("x", 2, b"m")], A, [Joined, Updated]),
     ],
 )
-def test_each_change_is_reported_once_and_as_what_it_is(
+def test_each_state_change_causes_one_matching_notification(
     first: list[Update | None], then: list[Update], health: Health, walk: list[type]
 ) -> None:
-    """The notifications are a walk without repeats, and end where the record ends."""
+    """The notifications form a valid sequence of transitions that ends in the current state."""
     bench = Bench(config=QUIET)
     for update in first:
         if update is FAILS:
             bench.fail("x")
         else:
-            bench.hear(update)
-    effects = bench.hear(*then)
+            bench.receive_gossip(update)
+    effects = bench.receive_gossip(*then)
 
     assert [type(n) for n in notifications(effects)] == walk
     assert bench.peer("x").health is health
@@ -91,7 +91,7 @@ def test_accusations_and_leaves_of_unknown_members_are_ignored(update: Update) -
     """Without an address there is nothing to remember, and nothing to pass on."""
     bench = Bench("a", config=QUIET)
     bench.run(100)
-    effects = bench.hear(update)
+    effects = bench.receive_gossip(update)
 
     assert effects == []
     assert "x" not in bench.swim.members
@@ -101,7 +101,7 @@ def test_accusations_and_leaves_of_unknown_members_are_ignored(update: Update) -
 def test_a_self_accusation_is_ignored(accuser: str) -> None:
     """A suspicion that names its target as accuser changes nothing; one of ours counts."""
     bench = Bench("x", config=QUIET)
-    bench.hear(Suspect("x", 0, accuser))
+    bench.receive_gossip(Suspect("x", 0, accuser))
 
     assert bench.peer("x").health is (A if accuser == "x" else S)
 
@@ -109,9 +109,9 @@ def test_a_self_accusation_is_ignored(accuser: str) -> None:
 def test_death_raises_the_incarnation_that_an_alive_must_beat() -> None:
     """After deaths at incarnations 1 and 5, an Alive at 2 is too old."""
     bench = Bench(config=QUIET)
-    bench.hear(alive("x", 1))
+    bench.receive_gossip(alive("x", 1))
     bench.fail("x")
-    bench.hear(Dead("x", 5, "y"), alive("x", 2))
+    bench.receive_gossip(Dead("x", 5, "y"), alive("x", 2))
 
     assert (D, 5) == (bench.peer("x").health, bench.peer("x").incarnation)
 
@@ -120,21 +120,21 @@ def test_a_newer_suspicion_starts_afresh() -> None:
     """It has its own clock and confirmations, and an Alive of its number does not end it."""
     config = evolve(QUIET, probe_interval=1.0, probe_timeout=0.5)
     bench = Bench(*"abcdefgh", config=config)
-    shortest = 4.0
-    bench.hear(Suspect("x", 1, "a"))
-    bench.hear(alive("x", 1), *(Suspect("x", 1, n) for n in "abcd"))
-    effects = bench.hear(Suspect("x", 2, "a"), now=shortest - 0.1)
-    effects += bench.hear(alive("x", 2), now=shortest + 0.1)
+    timeout_min = 4.0
+    bench.receive_gossip(Suspect("x", 1, "a"))
+    bench.receive_gossip(alive("x", 1), *(Suspect("x", 1, n) for n in "abcd"))
+    effects = bench.receive_gossip(Suspect("x", 2, "a"), now=timeout_min - 0.1)
+    effects += bench.receive_gossip(alive("x", 2), now=timeout_min + 0.1)
 
     assert notifications(effects) == []
     assert (S, 2) == (bench.peer("x").health, bench.peer("x").incarnation)
 
 
 @pytest.mark.parametrize(("accusers", "dies"), [("a", 24.0), ("ab", 14.0), ("abcd", 4.0)])
-def test_a_suspect_dies_sooner_the_more_accuse_it(accusers: str, dies: float) -> None:
+def test_confirmations_shorten_the_suspicion_timeout(accusers: str, dies: float) -> None:
     """The timeout falls from six times the minimum to the minimum over three confirmations."""
     bench = Bench(*"abcdefgh", "x", config=evolve(QUIET, probe_interval=1.0, probe_timeout=0.5))
-    effects = bench.hear(*(Suspect("x", 0, n) for n in accusers))
+    effects = bench.receive_gossip(*(Suspect("x", 0, n) for n in accusers))
     before = [
         n for n in notifications(effects + bench.run(dies - 0.01, dead=())) if n.member.name == "x"
     ]
@@ -153,22 +153,22 @@ def test_suspicion_times_count_live_members_only() -> None:
             QUIET, probe_interval=1.0, probe_timeout=0.5, tuning=Tuning(suspicion_confirmations=0)
         ),
     )
-    bench.hear(*(Dead(name, 0, "y") for name in names[:900]))
+    bench.receive_gossip(*(Dead(name, 0, "y") for name in names[:900]))
     for second in range(1, 14):
         bench.run(second, dead=names[:900])
-        bench.hear()  # this member is not isolated
-    bench.hear(Suspect("n950", 0, "y"))
+        bench.receive_gossip()  # this member is not isolated
+    bench.receive_gossip(Suspect("n950", 0, "y"))
 
-    assert bench.swim._state.suspicions["n950"].shortest == 8.0
+    assert bench.swim._state.suspicions["n950"].timeout_min == 8.0
 
 
 def test_a_confirmation_is_passed_on_and_a_repetition_is_not() -> None:
     """Others can count the second accuser too; the same accuser again is no news."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
-    bench.hear(Suspect("x", 0, "a"))
-    second = gossip_in(bench.hear(Suspect("x", 0, "b")))
+    bench.receive_gossip(Suspect("x", 0, "a"))
+    second = gossip_in(bench.receive_gossip(Suspect("x", 0, "b")))
     bench.run(100)
-    third = gossip_in(bench.hear(Suspect("x", 0, "b")))
+    third = gossip_in(bench.receive_gossip(Suspect("x", 0, "b")))
 
     assert Suspect("x", 0, "b") in [update for _, update in second]
     assert third == []
@@ -177,7 +177,7 @@ def test_a_confirmation_is_passed_on_and_a_repetition_is_not() -> None:
 def test_an_accusation_is_refuted_with_a_larger_incarnation() -> None:
     """It is passed on at once, and counts against our own health."""
     bench = Bench("a", "b", config=QUIET)
-    effects = bench.hear(Suspect("me", 3, "a"))
+    effects = bench.receive_gossip(Suspect("me", 3, "a"))
 
     assert alive("me", 4) in [update for _, update in gossip_in(effects)]
     assert (1, 1) == (bench.swim.statistics().refutations, bench.swim.statistics().health_score)
@@ -186,10 +186,12 @@ def test_an_accusation_is_refuted_with_a_larger_incarnation() -> None:
 
 @pytest.mark.parametrize("accuser", ["", "me", "stranger"])
 @pytest.mark.parametrize("kind", [Suspect, Dead])
-def test_refutation_does_not_ask_who_accuses(kind: type[Suspect | Dead], accuser: str) -> None:
+def test_refutation_does_not_depend_on_the_accuser(
+    kind: type[Suspect | Dead], accuser: str
+) -> None:
     """An accusation is refuted whether its accuser is missing, unknown or ourselves."""
     bench = Bench("a", config=QUIET)
-    bench.hear(kind("me", 0, accuser))
+    bench.receive_gossip(kind("me", 0, accuser))
 
     assert (A, 1) == (bench.peer("me").health, bench.peer("me").incarnation)
 
@@ -198,7 +200,7 @@ def test_refutation_does_not_ask_who_accuses(kind: type[Suspect | Dead], accuser
 def test_an_accusation_at_the_maximum_incarnation_is_refused(kind: type[Suspect | Dead]) -> None:
     """No larger incarnation would be left for the refutation."""
     bench = Bench("a", "b", config=QUIET)
-    effects = bench.hear(kind("me", NATURAL_MAX, "b"), kind("a", NATURAL_MAX, "b"))
+    effects = bench.receive_gossip(kind("me", NATURAL_MAX, "b"), kind("a", NATURAL_MAX, "b"))
 
     assert notifications(effects) == []
     assert (bench.peer("me").incarnation, bench.peer("a").incarnation) == (0, 0)
@@ -208,9 +210,9 @@ def test_an_accusation_at_the_maximum_incarnation_is_refused(kind: type[Suspect 
 def test_a_stale_accusation_is_answered_without_a_new_incarnation() -> None:
     """At incarnation 5, a suspicion at 3 is answered by announcing 5 again."""
     bench = Bench("a", "b", config=QUIET)
-    bench.hear(Suspect("me", 4, "a"))
+    bench.receive_gossip(Suspect("me", 4, "a"))
     bench.run(100)
-    effects = bench.hear(Suspect("me", 3, "b"), message=Ping(9, "b", "me"), source="b")
+    effects = bench.receive_gossip(Suspect("me", 3, "b"), message=Ping(9, "b", "me"), source="b")
 
     assert (address_of("b"), alive("me", 5)) in gossip_in(effects)
     assert bench.swim.statistics().refutations == 1
@@ -221,7 +223,7 @@ def test_refuting_thrice_leaves_one_update_queued() -> None:
     bench = Bench("a", config=QUIET)
     bench.run(100)
     for incarnation in (0, 1, 2):
-        bench.hear(Suspect("me", incarnation, "a"))
+        bench.receive_gossip(Suspect("me", incarnation, "a"))
 
     assert bench.swim.statistics().backlog == 1
 
@@ -229,15 +231,15 @@ def test_refuting_thrice_leaves_one_update_queued() -> None:
 def test_a_restarted_member_learns_the_incarnation_to_beat() -> None:
     """A member that died at 100 restarts at 1, learns of its death, and returns with 101."""
     bench = Bench("a", config=QUIET)
-    bench.hear(alive("x", 100))
+    bench.receive_gossip(alive("x", 100))
     bench.fail("x")
-    effects = bench.hear(alive("x", 1))
-    again = bench.hear(alive("x", 1))
+    effects = bench.receive_gossip(alive("x", 1))
+    again = bench.receive_gossip(alive("x", 1))
 
     assert (address_of("x"), Dead("x", 100, "me")) in gossip_in(effects)
     assert again == []
     restarted = Bench("a", config=QUIET)
-    restarted.hear(Dead("me", 100, "y"))
+    restarted.receive_gossip(Dead("me", 100, "y"))
     assert restarted.peer("me").incarnation == 101
 
 
@@ -245,10 +247,10 @@ def test_a_restarted_member_learns_the_incarnation_to_beat() -> None:
 def test_an_accuser_gets_the_update_that_it_missed(newer: Update) -> None:
     """An old accusation is answered with the refutation or leave, once in a period."""
     bench = Bench("y", config=QUIET)
-    bench.hear(alive("x"), newer)
+    bench.receive_gossip(alive("x"), newer)
     bench.run(100)
-    effects = bench.hear(Suspect("x", 0, "y"))
-    again = bench.hear(Suspect("x", 0, "y"))
+    effects = bench.receive_gossip(Suspect("x", 0, "y"))
+    again = bench.receive_gossip(Suspect("x", 0, "y"))
 
     assert [(address_of("y"), newer)] == gossip_in(effects)
     assert again == []
@@ -257,9 +259,9 @@ def test_an_accuser_gets_the_update_that_it_missed(newer: Update) -> None:
 def test_an_earlier_process_at_our_address_is_overridden() -> None:
     """An Alive from before our restart has a larger incarnation, so we raise ours."""
     bench = Bench("a", config=QUIET, meta=b"new")
-    bench.hear(alive("me", 7, b"old"))
+    bench.receive_gossip(alive("me", 7, b"old"))
     first = bench.peer("me")
-    bench.hear(alive("me", 8, b"old"))
+    bench.receive_gossip(alive("me", 8, b"old"))
 
     assert (8, b"new") == (first.incarnation, first.meta)
     assert (9, b"new") == (bench.peer("me").incarnation, bench.peer("me").meta)
@@ -280,7 +282,7 @@ def test_new_updates_are_sent_at_once() -> None:
     """A suspicion is sent to `gossip_nodes` members in the very step that learns of it."""
     bench = Bench(*"abcdefgh", config=QUIET)
     bench.run(100)
-    effects = bench.hear(Suspect("h", 0, "a"))
+    effects = bench.receive_gossip(Suspect("h", 0, "a"))
 
     assert [update for _, update in gossip_in(effects)] == [Suspect("h", 0, "a")] * 3
     assert len({send.to for send in only(Send, effects)}) == 3
@@ -292,7 +294,7 @@ def test_a_new_member_is_always_sent_to_the_successor() -> None:
     bench.run(100)
     for number in range(20):
         update = alive(f"x{number}")
-        readers = [send.to for send in only(Send, bench.hear(update)) if send.gossip]
+        readers = [send.to for send in only(Send, bench.receive_gossip(update)) if send.gossip]
 
         assert bench.peer("o").address in readers
         assert len(set(readers)) == len(readers) in (3, 4)
@@ -302,7 +304,7 @@ def test_each_update_is_sent_as_often_as_the_limit_says() -> None:
     """With ten members it is sent 4 * 2 times, and then the gossip timer stops."""
     bench = Bench(*"abcdefghij", config=QUIET)
     bench.run(100)
-    effects = [*bench.hear(alive("x")), *bench.run(200)]
+    effects = [*bench.receive_gossip(alive("x")), *bench.run(200)]
 
     assert len(gossip_in(effects)) == 8
     assert bench.swim.statistics().backlog == 0
@@ -312,7 +314,7 @@ def test_tombstones_are_reaped_in_time() -> None:
     """The failed and the departed are forgotten after the tombstone time, with a notification."""
     bench = Bench("x", "y", config=evolve(QUIET, tombstone_time=50.0))
     bench.fail("x")
-    bench.hear(Leave("y", 0))
+    bench.receive_gossip(Leave("y", 0))
     start = bench.now
     before = notifications(bench.run(start + 49.9))
     after = notifications(bench.run(start + 50.1))
@@ -326,7 +328,7 @@ def test_a_member_that_returns_is_not_reaped() -> None:
     """The tombstone's timer ends with the death."""
     bench = Bench("x", config=evolve(QUIET, tombstone_time=50.0))
     bench.fail("x")
-    bench.hear(alive("x", 1), now=bench.now + 49.0)
+    bench.receive_gossip(alive("x", 1), now=bench.now + 49.0)
     bench.run(bench.now + 11)
 
     assert bench.peer("x").health is A
@@ -345,7 +347,7 @@ def test_a_reaped_member_is_not_brought_back_by_old_tombstones() -> None:
 def test_suspect_alive_suspect_in_one_instant_leaves_one_timer() -> None:
     """The first suspicion's timer is inert: the second runs its full time from its own start."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
-    bench.hear(Suspect("x", 0, "a"), alive("x", 1), Suspect("x", 1, "a"))
+    bench.receive_gossip(Suspect("x", 0, "a"), alive("x", 1), Suspect("x", 1, "a"))
     first = bench.swim._state.suspicions["x"]
 
     assert (1, {"a": None}) == (first.incarnation, first.accusers)
@@ -393,7 +395,7 @@ def test_a_death_of_ours_reported_in_an_exchange_is_refuted_in_the_answer() -> N
 def test_members_are_limited() -> None:
     """Newcomers beyond the limit are refused and counted."""
     bench = Bench(config=evolve(QUIET, tuning=Tuning(members_max=3)))
-    bench.hear(*map(alive, "abcd"))
+    bench.receive_gossip(*map(alive, "abcd"))
 
     assert (["me", "a", "b"], 2) == (
         list(bench.swim.members),
@@ -405,8 +407,8 @@ def test_a_new_member_replaces_a_tombstone() -> None:
     """Under any churn the list stays bounded, and still accepts new members."""
     bench = Bench("a", config=evolve(QUIET, tombstone_time=2e6, tuning=Tuning(members_max=4)))
     for number in range(200):
-        bench.hear(alive(f"x{number}"))
-        bench.hear(Leave(f"x{number}", 0))
+        bench.receive_gossip(alive(f"x{number}"))
+        bench.receive_gossip(Leave(f"x{number}", 0))
 
     assert list(bench.swim.members) == ["me", "a", "x198", "x199"]
     assert bench.swim.statistics().refused == 0
@@ -419,7 +421,7 @@ def test_new_updates_are_repeated_soon() -> None:
     config = Config(probe_interval=100.0, exchange_interval=1000.0)
     bench = Bench(*[f"n{k}" for k in range(20)], config=config)
     bench.run(10.0)
-    bench.hear(alive("new"), now=10.0)
+    bench.receive_gossip(alive("new"), now=10.0)
 
     def tellings(until: float) -> int:
         return sum(
@@ -450,11 +452,11 @@ def test_the_priority_of_an_update_depends_on_its_effect(word: Update, rank: Pri
     """The same update may be more urgent at one member than at another."""
     bench = Bench("a", "b", "c", "suspect", "dead", config=QUIET)
     bench.fail("dead")
-    bench.hear(Suspect("suspect", 0, "b"))
+    bench.receive_gossip(Suspect("suspect", 0, "b"))
     backlog = bench.swim._state.backlog
     for name in ("me", "a", "b", "c", "suspect", "dead"):
         backlog.remove(name)
-    bench.hear(word)
+    bench.receive_gossip(word)
 
     assert [each for each in Priority if backlog.count(each)] == [rank]
 
@@ -462,7 +464,7 @@ def test_the_priority_of_an_update_depends_on_its_effect(word: Update, rank: Pri
 def test_a_refutation_behind_thousands_of_events_counts_in_time() -> None:
     """All queued events are handled before the timers, so its position does not matter."""
     bench = Bench("a", "b", "c", "d", config=QUIET)
-    bench.hear(Suspect("a", 0, "b"))
+    bench.receive_gossip(Suspect("a", 0, "b"))
     noise = [UserEvent(i, "z", 0, i, "noise", b"x" * 512) for i in range(1, 3_000)]
     datagrams = [Received(address_of("z"), Gossip(), (event,)) for event in noise]
     refutation = Received(address_of("a"), Gossip(), (alive("a", 1),))

@@ -10,8 +10,8 @@ from attrs import evolve
 from rumor._config import Config
 from rumor._core.anti_entropy import fingerprint
 from rumor._core.effects import Completed, Deliver, Effect, EventsLost, Send, SendReply, SendRequest
+from rumor._core.event_ledger import OUT_OF_ORDER_MAX
 from rumor._core.events import BroadcastRequested, ReplyReceived, RequestReceived
-from rumor._core.ledger import AHEAD_MAX
 from rumor._core.messages import (
     Alive,
     Compare,
@@ -26,7 +26,7 @@ from rumor._core.messages import (
     Update,
     UserEvent,
 )
-from rumor._core.state import LEAP_MAX
+from rumor._core.state import COUNTER_JUMP_MAX
 from rumor._core.suspicion import transmit_limit
 from rumor._core.user_events import GAP_PERIODS
 from rumor.wire._codec import encode
@@ -49,7 +49,7 @@ def foreign(clock: int = 1, sequence: int = 1, payload: bytes = b"x") -> UserEve
 def test_a_user_event_is_sent_at_once_and_delivered_locally() -> None:
     """The clock advances by one, and a few members get the event immediately."""
     bench = Bench("a", "b", config=QUIET)
-    bench.hear(foreign(clock=7))
+    bench.receive_gossip(foreign(clock=7))
     effects = bench.step(BroadcastRequested(3, "deploy", b"v2"))
 
     (event,) = delivered(effects)
@@ -64,7 +64,11 @@ def test_a_user_event_is_sent_at_once_and_delivered_locally() -> None:
 def test_an_event_is_delivered_once_and_passed_on() -> None:
     """Duplicates are ignored."""
     bench = Bench("a", "b", config=QUIET)
-    effects = [*bench.hear(foreign()), *bench.hear(foreign()), *bench.hear(foreign())]
+    effects = [
+        *bench.receive_gossip(foreign()),
+        *bench.receive_gossip(foreign()),
+        *bench.receive_gossip(foreign()),
+    ]
 
     assert delivered(effects) == [foreign()]
     assert foreign() in [word for _, word in gossip_in(effects)]
@@ -81,22 +85,22 @@ def test_two_equal_events_are_two_events() -> None:
     reborn = delivered(again.step(BroadcastRequested(1, "deploy", b"")))
 
     assert len({event.key for event in (*mine, *reborn)}) == 3
-    assert delivered(bench.hear(foreign(sequence=1), foreign(sequence=2))) == [
+    assert delivered(bench.receive_gossip(foreign(sequence=1), foreign(sequence=2))) == [
         foreign(sequence=1),
         foreign(sequence=2),
     ]
 
 
-def test_a_clock_that_leaps_is_refused() -> None:
-    """It would leave no room for honest clocks."""
+def test_an_implausible_lamport_clock_jump_is_rejected() -> None:
+    """It could exhaust the range of valid clock values."""
     bench = Bench("a", config=QUIET)
 
-    assert delivered(bench.hear(foreign(clock=LEAP_MAX + 1))) == []
+    assert delivered(bench.receive_gossip(foreign(clock=COUNTER_JUMP_MAX + 1))) == []
     assert bench.swim.statistics().refused == 1
     assert delivered(bench.step(BroadcastRequested(1, "x", b"")))[0].clock == 1
 
 
-def test_too_many_events_are_refused_until_some_have_left() -> None:
+def test_broadcasts_are_rejected_until_the_queue_drains() -> None:
     """The request completes with 0, and nothing is sent."""
     bench = Bench("a", config=evolve(QUIET, events_max=8))
     orders = bench.step(*[BroadcastRequested(i, "x", b"") for i in range(6)])
@@ -121,7 +125,7 @@ def test_member_updates_do_not_starve_events() -> None:
     while datagrams < 4 * limit + 12:
         number += 1
         news = [alive(name, number, b"m" * 500) for name in "abc"]
-        for send in only(Send, bench.hear(*news)):
+        for send in only(Send, bench.receive_gossip(*news)):
             datagrams += 1
             times_sent += any(b"deploy" in word for word in send.gossip)
 
@@ -134,8 +138,8 @@ def test_events_do_not_starve_member_updates() -> None:
     bench = Bench("a", "b", config=evolve(QUIET, events_max=512))
     bench.run(30.0)
     flood = [foreign(sequence=i, payload=b"x" * 512) for i in range(200)]
-    bench.hear(*flood)
-    sends = only(Send, bench.hear(alive("a", 5, b"m" * 500)))
+    bench.receive_gossip(*flood)
+    sends = only(Send, bench.receive_gossip(alive("a", 5, b"m" * 500)))
 
     news = encode(alive("a", 5, b"m" * 500))
     assert sends
@@ -150,18 +154,18 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
     """
     bench = Bench("a", "b", "c", "d", "x", config=QUIET)
     bench.fail("x")
-    bench.hear(Suspect("a", 0, "b"))
+    bench.receive_gossip(Suspect("a", 0, "b"))
     bench.run(bench.now + 30.0)
     limit = transmit_limit(QUIET.tuning.transmit_multiplier, 5 if isinstance(word, Alive) else 4)
     times_sent = datagrams = number = 0
-    effects = bench.hear(word)
+    effects = bench.receive_gossip(word)
     while times_sent < limit - 3:  # as above
         for send in only(Send, effects):
             datagrams += 1
             times_sent += encode(word) in send.gossip
         flood = [foreign(sequence=number + i + 1, payload=b"x" * 512) for i in range(20)]
         number += 20
-        effects = bench.hear(*flood)
+        effects = bench.receive_gossip(*flood)
         assert bench.swim.statistics().events_waiting >= 20
         assert datagrams <= 2 * limit + 6
 
@@ -171,7 +175,7 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
 def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
     """A new member gets them at once, and other members by comparing keys."""
     old, new = Bench("x", config=QUIET), Bench(config=QUIET, seed=2)
-    old.hear(foreign(clock=2, sequence=2), foreign(clock=1, sequence=1))
+    old.receive_gossip(foreign(clock=2, sequence=2), foreign(clock=1, sequence=1))
     (join,) = only(SendRequest, new.join(address_of("x")))
     (answer,) = only(SendReply, old.step(RequestReceived(1, join.request)))
 
@@ -185,8 +189,8 @@ def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
 def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
     """Counts are compared in both directions, and afterwards nothing differs."""
     one, two = Bench("b", config=QUIET), Bench("b", config=QUIET, seed=2)
-    one.hear(foreign(sequence=1), foreign(sequence=2))
-    two.hear(foreign(sequence=2), foreign(sequence=3))
+    one.receive_gossip(foreign(sequence=1), foreign(sequence=2))
+    two.receive_gossip(foreign(sequence=2), foreign(sequence=3))
     (ask,) = only(SendRequest, one.join(address_of("q")))
     (answer,) = only(SendReply, two.step(RequestReceived(1, ask.request)))
     assert isinstance(answer.reply, Digest)
@@ -206,32 +210,34 @@ def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
     assert only(SendReply, two.step(RequestReceived(3, summary))) == [SendReply(3, Same())]
 
 
-def test_a_gap_that_no_member_can_fill_is_reported() -> None:
+def test_an_event_that_no_member_can_supply_is_reported_lost() -> None:
     """The member asks another one after a period, and gives the event up after some more."""
     bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
-    bench.hear(foreign(sequence=1), foreign(sequence=3))
+    bench.receive_gossip(foreign(sequence=1), foreign(sequence=3))
     early = bench.run(GAP_PERIODS, dead=())
     late = bench.run(GAP_PERIODS + 2, dead=())
 
     assert [Compare] == [type(one.request) for one in only(SendRequest, early)]
     assert ([], [EventsLost(1)]) == (only(EventsLost, early), only(EventsLost, late))
-    assert [] == delivered(bench.hear(foreign(sequence=2)))
+    assert [] == delivered(bench.receive_gossip(foreign(sequence=2)))
 
 
-def test_events_that_overtake_each_other_are_not_reported() -> None:
+def test_reordered_events_are_not_reported_lost() -> None:
     """A gap is open all the time, but each one closes soon."""
     bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
-    effects = bench.hear(foreign(sequence=2))
+    effects = bench.receive_gossip(foreign(sequence=2))
     for odd in range(1, 100, 2):
         effects += bench.run(bench.now + 0.4, dead=())
-        effects += bench.hear(foreign(sequence=odd + 3), foreign(sequence=odd))
+        effects += bench.receive_gossip(foreign(sequence=odd + 3), foreign(sequence=odd))
 
     assert ([], []) == (only(EventsLost, effects), only(SendRequest, effects))
 
 
-def test_the_events_behind_a_gap_are_limited() -> None:
-    """The gap is given up before its time."""
+def test_out_of_order_events_are_limited() -> None:
+    """At the limit, the missing event is reported as lost before its timeout."""
     bench = Bench(config=QUIET)
-    effects = bench.hear(*(foreign(sequence=2 + number) for number in range(AHEAD_MAX + 1)))
+    effects = bench.receive_gossip(
+        *(foreign(sequence=2 + number) for number in range(OUT_OF_ORDER_MAX + 1))
+    )
 
     assert [EventsLost(1)] == only(EventsLost, effects)

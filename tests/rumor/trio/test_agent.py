@@ -197,9 +197,7 @@ async def test_a_crashed_member_is_suspected_and_then_failed(
         await eventually(lambda: healths(agents, "x") == {Health.DEAD})
 
 
-async def test_datagrams_of_others_are_dropped_and_counted(
-    clock: Clock, open_port: OpenPort
-) -> None:
+async def test_foreign_datagrams_are_dropped_and_counted(clock: Clock, open_port: OpenPort) -> None:
     """Random bytes and another cluster's messages change nothing."""
     port = await open_port(("127.0.0.1", 0))
     gossip = [encode(Suspect("a", 9, "z")), encode(Leave("a", 9))]
@@ -220,7 +218,7 @@ async def test_datagrams_of_others_are_dropped_and_counted(
     "data",
     [b"", b"GET / HTTP/1.1\r\n\r\n", MAGIC, MAGIC + b"\xff\xff\xff\xff", MAGIC + b"\0\0\0\1\0"],
 )
-async def test_streams_of_others_are_closed_and_counted(
+async def test_foreign_streams_are_closed_and_counted(
     clock: Clock, open_port: OpenPort, data: bytes
 ) -> None:
     """This covers wrong magic, an early end, a length of four gigabytes and random bytes."""
@@ -252,7 +250,7 @@ async def test_another_cluster_cannot_be_joined(clock: Clock, open_port: OpenPor
         assert set(a.members) == {"a"}
 
 
-async def test_an_exception_in_the_body_comes_out_as_it_is(
+async def test_an_exception_in_the_body_propagates_unwrapped(
     clock: Clock, open_port: OpenPort
 ) -> None:
     """It is not wrapped in a group, and the address is free again."""
@@ -264,7 +262,7 @@ async def test_an_exception_in_the_body_comes_out_as_it_is(
         assert a.address == address
 
 
-async def test_an_address_is_given_once(clock: Clock, open_port: OpenPort) -> None:
+async def test_an_address_cannot_be_bound_twice(clock: Clock, open_port: OpenPort) -> None:
     """The second agent there fails to open, with the system's error."""
     async with open_agent("a", config=FAST, open_port=open_port) as a:
         with pytest.raises(OSError, match=r"(?i)in use|taken"):
@@ -296,7 +294,7 @@ async def test_a_healed_partition_becomes_one_cluster(
         )
 
 
-async def test_a_failed_member_is_dismissed_by_any_other(
+async def test_any_member_can_force_leave_a_failed_member(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
     """All members list it as left. A live or unknown member is not dismissed."""
@@ -313,7 +311,7 @@ async def test_a_failed_member_is_dismissed_by_any_other(
                 await agents[1].dismiss(name)
 
 
-async def test_a_member_that_is_dismissed_and_lives_comes_back(
+async def test_a_live_member_returns_after_a_force_leave(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
     """It was only isolated, and refutes the leave when it learns of it."""
@@ -471,7 +469,7 @@ async def until_left(events: Subscription) -> AsyncIterator[AgentEvent]:
 # --- subscriptions ------------------------------------------------------------------------------
 
 
-async def test_a_subscription_begins_with_the_members_as_they_stand(
+async def test_a_subscription_begins_with_the_current_members(
     autojump_clock: Clock,
     network: MemoryNetwork,
 ) -> None:

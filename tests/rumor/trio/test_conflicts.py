@@ -186,7 +186,7 @@ async def test_partitions_with_one_name_in_common_heal_and_report_it(
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-async def test_when_one_of_two_owners_goes_the_other_is_known_to_all(
+async def test_a_name_conflict_ends_when_one_of_the_two_members_exits(
     autojump_clock: Clock, cluster: Cluster, *, leaves: bool
 ) -> None:
     """Whether it died or left, the survivor has the name everywhere and the reports end."""

@@ -144,7 +144,7 @@ class RecordingNetwork:
 
     def __init__(self) -> None:
         self.network = MemoryNetwork()
-        self.heard: list[tuple[bytes, Address, Address]] = []
+        self.received: list[tuple[bytes, Address, Address]] = []
 
     async def open_port(
         self, bind: Address, *, listener: trio.abc.Listener[trio.abc.Stream] | None = None
@@ -154,7 +154,7 @@ class RecordingNetwork:
         send = port.send_nowait
 
         def send_nowait(data: bytes, to: Address) -> bool:
-            self.heard.append((data, port.address, to))
+            self.received.append((data, port.address, to))
             return send(data, to)
 
         port.send_nowait = send_nowait  # type: ignore[method-assign]
@@ -164,10 +164,10 @@ class RecordingNetwork:
         """Deliver all recordings for that address again."""
         port = self.network.find(("127.0.0.1", 1), to)
         assert port is not None
-        heard = [record for record in self.heard if record[2] == to]
-        for data, source, _ in heard:
+        received = [record for record in self.received if record[2] == to]
+        for data, source, _ in received:
             port.deliver(data, source)
-        return len(heard)
+        return len(received)
 
 
 async def test_replayed_datagrams_change_nothing(autojump_clock: Clock) -> None:
@@ -176,22 +176,22 @@ async def test_replayed_datagrams_change_nothing(autojump_clock: Clock) -> None:
     rings = [Keyring(OLD) for _ in range(3)]
     async with cluster(rings, recorder.open_port) as agents:
         x = {"bind": ("127.0.0.1", 9_999), "seeds": [agents[0].address], "config": FAST}
-        async with open_agent("x", **x, open_port=recorder.open_port, keyring=Keyring(OLD)) as life:  # type: ignore[arg-type]
+        async with open_agent("x", **x, open_port=recorder.open_port, keyring=Keyring(OLD)) as run:  # type: ignore[arg-type]
             await trio.sleep(3)
-            await life.leave()
+            await run.leave()
         await eventually(lambda: all(a.members["x"].health is Health.LEFT for a in agents))
-        recorded = len(recorder.heard)
-        async with open_agent("x", **x, open_port=recorder.open_port, keyring=Keyring(OLD)) as life:  # type: ignore[arg-type]
+        recorded = len(recorder.received)
+        async with open_agent("x", **x, open_port=recorder.open_port, keyring=Keyring(OLD)) as run:  # type: ignore[arg-type]
             await eventually(lambda: all(a.members["x"].health is Health.ALIVE for a in agents), 1)
             await trio.sleep(3)
-            incarnation = life.members["x"].incarnation
-            del recorder.heard[recorded:]
-            played = [recorder.play_to(agent.address) for agent in (*agents, life)]
+            incarnation = run.members["x"].incarnation
+            del recorder.received[recorded:]
+            played = [recorder.play_to(agent.address) for agent in (*agents, run)]
             await trio.sleep(10)
 
             assert min(played) > 10
-            assert all_alive([*agents, life])
-            assert life.members["x"].incarnation == incarnation
+            assert all_alive([*agents, run])
+            assert run.members["x"].incarnation == incarnation
             assert all(a.statistics().datagrams_replayed > 5 for a in agents)
 
 
@@ -200,7 +200,7 @@ async def test_a_restarted_agent_is_accepted_within_a_second(autojump_clock: Clo
     network = MemoryNetwork()
     address = ("127.0.0.1", 9_999)
     async with cluster([Keyring(OLD) for _ in range(3)], network.open_port) as agents:
-        for life in range(3):
+        for run in range(3):
             x = open_agent(
                 "x",
                 bind=address,
@@ -208,10 +208,10 @@ async def test_a_restarted_agent_is_accepted_within_a_second(autojump_clock: Clo
                 config=FAST,
                 open_port=network.open_port,
                 keyring=Keyring(OLD),
-                meta={"life": str(life)},
+                meta={"run": str(run)},
             )
             async with x:
-                expected = {"life": str(life)}
+                expected = {"run": str(run)}
                 await eventually(
                     lambda expected=expected: all(  # type: ignore[misc]
                         dict(a.members["x"].meta) == expected if "x" in a.members else False
@@ -259,7 +259,7 @@ async def test_a_member_whose_datagrams_come_from_another_port_is_one_like_any(
             assert swim.probes_failed == swim.probes_by_stream == 0
 
 
-async def test_datagrams_keep_to_their_size_with_everything_sealed(autojump_clock: Clock) -> None:
+async def test_encrypted_datagrams_respect_the_size_limit(autojump_clock: Clock) -> None:
     """With the largest metadata and a full backlog, no datagram exceeds the limit."""
     recorder = RecordingNetwork()
     config = Config(datagram_bytes_max=1_232)
@@ -270,7 +270,7 @@ async def test_datagrams_keep_to_their_size_with_everything_sealed(autojump_cloc
             lambda: all(len(m.meta) == 1 for a in agents for m in a.members.values()), within=60
         )
 
-        assert 1_000 < max(len(data) for data, _, _ in recorder.heard) <= 1_232
+        assert 1_000 < max(len(data) for data, _, _ in recorder.received) <= 1_232
 
 
 @pytest.mark.parametrize(("keyring", "lines"), [(None, 1), (Keyring(OLD), 0)])

@@ -47,13 +47,13 @@ async def test_an_event_reaches_all_members_once(
         streams = [await stack.enter_async_context(a.subscribe()) for a in agents]
         await agents[3].broadcast("deploy", b"v2")
         await agents[3].broadcast("deploy", b"v2")
-        heard = [await read(stream, 15) for stream in streams]
+        received = [await read(stream, 15) for stream in streams]
         late = await stack.enter_async_context(
             open_agent("late", seeds=[agents[0].address], open_port=network.open_port)
         )
         stream = await stack.enter_async_context(late.subscribe())
 
-        assert heard == [[("deploy", b"v2")] * 2] * 8
+        assert received == [[("deploy", b"v2")] * 2] * 8
         assert await read(stream, 30) == [("deploy", b"v2")] * 2
 
 
@@ -121,8 +121,8 @@ async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
                 await trio.sleep(0.05)
             took = trio.current_time() - began
         await trio.sleep(20)
-        heard = [await read(stream, 1) for stream in streams]
+        received = [await read(stream, 1) for stream in streams]
 
         assert took < 2
         assert 200 < len(said) < 300  # the rest was refused, as too much waited
-        assert [sorted(each) for each in heard] == [sorted(said)] * 7
+        assert [sorted(each) for each in received] == [sorted(said)] * 7

@@ -15,7 +15,7 @@ BY_PROBES = Config(crash_detection=False)
 
 
 @pytest.mark.parametrize("survivors", [3, 29])
-async def test_all_know_of_crashes_within_a_second(autojump_clock, survivors):
+async def test_all_members_detect_crashes_within_a_second(autojump_clock, survivors):
     """Of 30 members one dies, or nearly all."""
     async with open_cluster() as cluster:
         members = await cluster.boot(30)
@@ -68,8 +68,8 @@ async def test_a_quick_restart_is_no_failure(autojump_clock, downtime):
             assert all(event.member.run_id == gone for event in one.only(Suspected))
 
 
-async def test_a_member_with_too_many_monitors_is_not_accused(autojump_clock):
-    """All six others monitor it, and it closes the streams for which it has no room."""
+async def test_a_member_with_too_many_crash_monitors_is_not_accused(autojump_clock):
+    """All six others monitor it, and it closes the streams that exceed its limit."""
     async with open_cluster() as cluster:
         members = await cluster.boot(6, config=BY_PROBES)
         await cluster.start(6, config=Config(tuning=Tuning(exchanges_max=2)))

@@ -9,14 +9,14 @@ import pytest
 import trio
 
 from rumor import Config, JoinFailed, Reachable, Unreachable, open_agent
-from rumor._core.self_check import CALM_INTERVALS
+from rumor._core.self_check import FAULT_CLEAR_INTERVALS
 from rumor._core.state import Fault
 from rumor._trio.memory import MemoryPort
 from rumor.testing import MemoryNetwork
 from tests.rumor.trio.watched import Watched, open_cluster
 
 VICTIM = ("10.0.0.5", 7946)
-CALM = CALM_INTERVALS * Config().exchange_interval
+CALM = FAULT_CLEAR_INTERVALS * Config().exchange_interval
 MTU = 1_400
 
 
@@ -85,7 +85,7 @@ async def test_a_member_behind_a_firewall_reports_it(autojump_clock, caplog, fir
 
 @pytest.mark.parametrize("fault", [Fault.STREAMS_IN, Fault.STREAMS_OUT])
 @pytest.mark.parametrize("end", ["firewall", "others"])
-async def test_the_report_ends_in_an_idle_cluster(autojump_clock, firewall, fault, end):
+async def test_partial_reachability_clears_in_an_idle_cluster(autojump_clock, firewall, fault, end):
     """No exchange is needed after the firewall, or the other member, has gone."""
     async with open_cluster() as cluster:
         other, victim = await cluster.start(0), await cluster.start(4)
@@ -143,7 +143,9 @@ async def test_a_member_whose_large_packets_are_lost_reports_it(autojump_clock, 
 
 
 @pytest.mark.long
-async def test_a_report_lasts_while_streams_to_another_group_fail(autojump_clock, monkeypatch):
+async def test_partial_reachability_persists_while_tcp_to_another_group_fails(
+    autojump_clock, monkeypatch
+):
     """Streams within each group work all the time."""
     dial = MemoryPort.dial
 
@@ -165,7 +167,7 @@ async def test_a_report_lasts_while_streams_to_another_group_fail(autojump_clock
             assert [] == member.only(Reachable)
 
 
-async def test_one_failed_stream_between_two_members_is_not_taken_for_it(autojump_clock, firewall):
+async def test_one_failed_stream_is_not_reported_as_partial_reachability(autojump_clock, firewall):
     """There is no third member whose streams could disprove it."""
     async with open_cluster() as cluster:
         other, victim = await cluster.start(0), await cluster.start(4)
@@ -189,7 +191,7 @@ async def test_a_lossy_network_is_not_taken_for_a_firewall(autojump_clock):
         assert [set()] * 4 == [causes(member) for member in members]
 
 
-async def test_a_member_without_streams_learns_of_lost_events(autojump_clock, firewall):
+async def test_a_member_with_tcp_blocked_learns_of_lost_events(autojump_clock, firewall):
     """It cannot fetch the event that it has missed, and no later one shows the gap."""
     async with open_cluster() as cluster:
         ann, *_, victim = await cluster.boot(5)
@@ -204,7 +206,7 @@ async def test_a_member_without_streams_learns_of_lost_events(autojump_clock, fi
 
 
 @pytest.mark.long
-async def test_a_member_without_streams_returns_after_a_partition(autojump_clock, firewall):
+async def test_a_member_with_tcp_blocked_rejoins_after_a_partition(autojump_clock, firewall):
     """Both sides have declared each other dead, and no exchange can tell them otherwise."""
     async with open_cluster() as cluster:
         ann, *_, victim = members = await cluster.boot(5)
@@ -223,7 +225,7 @@ async def test_a_member_without_streams_returns_after_a_partition(autojump_clock
 
 
 @pytest.mark.long
-async def test_a_member_without_streams_returns_to_members_that_restarted(autojump_clock, firewall):
+async def test_a_member_with_tcp_blocked_rejoins_restarted_members(autojump_clock, firewall):
     """They answer its pings, but have never heard of it."""
     async with open_cluster() as cluster:
         *others, victim = await cluster.boot(5)
@@ -242,7 +244,7 @@ async def test_a_member_without_streams_returns_to_members_that_restarted(autoju
 
 
 @pytest.mark.long
-async def test_a_quick_restart_without_streams_waits_for_them(autojump_clock, caplog, firewall):
+async def test_a_quickly_restarted_member_needs_tcp_to_rejoin(autojump_clock, caplog, firewall):
     """This is a limit that the guarantees state: the member knows only itself until then."""
     async with open_cluster() as cluster:
         ann, *_, victim = await cluster.boot(5)
@@ -337,7 +339,7 @@ async def test_a_member_with_a_wrong_address_fetches_the_events_that_it_has_miss
 
 
 @pytest.mark.long
-async def test_losses_partitions_and_crashes_are_not_taken_for_it(autojump_clock):
+async def test_loss_partitions_and_crashes_are_not_reported_as_partial_reachability(autojump_clock):
     """Streams fail and members are suspected, but no member is half reachable."""
     async with open_cluster() as cluster:
         members = await cluster.boot(8)

@@ -63,7 +63,7 @@ async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[lis
 
     Also return the number of accusations during the rotation.
     """
-    heard: list[list[bytes]] = [[] for _ in agents]
+    received: list[list[bytes]] = [[] for _ in agents]
     accusations = 0
     done = trio.Event()
 
@@ -72,7 +72,7 @@ async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[lis
         async with agents[i].subscribe() as events:
             async for event in events:
                 if isinstance(event, UserEvent):
-                    heard[i].append(event.payload)
+                    received[i].append(event.payload)
                 accusations += isinstance(event, Suspected | Failed)
 
     async def talk(i: int) -> None:
@@ -91,10 +91,10 @@ async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[lis
         await trio.sleep(10 * pause)
         done.set()
         with trio.fail_after(30):  # push-pull delivers the events that gossip missed
-            while len({frozenset(each) for each in heard}) > 1:  # noqa: ASYNC110
+            while len({frozenset(each) for each in received}) > 1:  # noqa: ASYNC110
                 await trio.sleep(pause)
         nursery.cancel_scope.cancel()
-    return heard, accusations
+    return received, accusations
 
 
 @pytest.fixture(params=["memory", "sockets"])
@@ -108,18 +108,18 @@ async def test_a_key_rotation_causes_no_disruption(clock: Clock) -> None:
     rings = [Keyring(OLD) for _ in range(5)]
     open_port = open_sockets if clock.rate else MemoryNetwork().open_port
     async with cluster(rings, open_port, Config.local()) as agents:
-        heard, accusations = await rotate_under_load(agents, 0.05)
+        received, accusations = await rotate_under_load(agents, 0.05)
 
         assert [(ring.primary, ring.keys) for ring in rings] == [(NEW, (NEW,))] * 5
         assert accusations == 0
-        assert len(heard[0]) > 20
-        assert [len(each) for each in heard] == [len(set(each)) for each in heard]
+        assert len(received[0]) > 20
+        assert [len(each) for each in received] == [len(set(each)) for each in received]
         for agent in agents:
             statistics = agent.statistics()
             assert statistics.datagrams_unauthentic == statistics.swim.probes_failed == 0
 
 
-async def test_the_list_counts_who_holds_what(autojump_clock: Clock) -> None:
+async def test_listing_keys_counts_the_members_with_each_key(autojump_clock: Clock) -> None:
     """Reports contain fingerprints, and never a key."""
     rings = [Keyring(OLD), Keyring(OLD, NEW), Keyring(OLD)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
@@ -166,7 +166,7 @@ async def test_a_member_where_the_operation_fails_is_named(autojump_clock: Clock
         assert rings[0].keys == (NEW,)
 
 
-async def test_a_silent_member_is_named_and_the_cluster_goes_on(autojump_clock: Clock) -> None:
+async def test_key_rotation_reports_an_unresponsive_member(autojump_clock: Clock) -> None:
     """The member is isolated but not yet dead. The rotation succeeds after the heal."""
     rings = [Keyring(OLD) for _ in range(4)]
     network = MemoryNetwork()

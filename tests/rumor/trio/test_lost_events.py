@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from rumor import Config, EventsLost, Failed, Left, Overloaded, UserEvent
-from rumor._core import ledger
+from rumor._core import event_ledger
 from tests.rumor.trio.watched import Watched, open_cluster
 
 SMALL = Config(events_max=16)
@@ -124,9 +124,9 @@ async def test_lost_datagrams_alone_lose_no_event(autojump_clock):
         assert [(720, 0)] * 6 == [member.account for member in members]
 
 
-async def test_a_full_ledger_keeps_the_latest_senders(autojump_clock, monkeypatch):
+async def test_event_tracking_keeps_the_latest_senders_at_capacity(autojump_clock, monkeypatch):
     """Senders come and go, some send before they join, and the first one sends again at the end."""
-    monkeypatch.setattr(ledger, "SERIES_MAX", 4)
+    monkeypatch.setattr(event_ledger, "SERIES_MAX", 4)
     monkeypatch.setattr("rumor._core.user_events.SERIES_MAX", 4)
     async with open_cluster() as cluster:
         ann, bob = await cluster.boot(2)
@@ -198,7 +198,7 @@ async def test_the_events_of_one_side_of_a_partition_do_not_displace_those_of_th
         assert [(24, 0), (24, 0)] == [ann.account, bob.account]
 
 
-async def test_a_subscription_has_room_for_all_events_of_an_exchange(autojump_clock):
+async def test_a_subscription_buffers_all_events_of_a_push_pull(autojump_clock):
     """They arrive in one step, so that even a fast reader cannot keep up."""
     async with open_cluster() as cluster:
         config = Config(events_max=2_000)

@@ -15,7 +15,7 @@ META = {"about": "x" * 400}
 
 
 @pytest.mark.parametrize("seeds", [1, 3, 0])
-async def test_a_newcomer_gossips_neither_members_nor_events_nor_records(autojump_clock, seeds):
+async def test_a_joining_member_does_not_regossip_its_initial_state(autojump_clock, seeds):
     """The member is restarted, so without seeds the others bring it the list."""
     async with open_cluster() as cluster:
         *members, last = await cluster.boot(12, meta=META)
@@ -33,7 +33,9 @@ async def test_a_newcomer_gossips_neither_members_nor_events_nor_records(autojum
         assert newcomer.agent.statistics().bytes_sent < 5_000
 
 
-async def test_greetings_that_overtake_the_list_are_not_gossiped(autojump_clock, tmp_path):
+async def test_alive_messages_that_precede_the_initial_sync_are_not_gossiped(
+    autojump_clock, tmp_path
+):
     """With a snapshot, the first request of a restarted member already refutes its death."""
     snapshot = tmp_path / "members"
     async with open_cluster() as cluster:

@@ -13,7 +13,7 @@ from rumor.testing import _port_checks as port_checks
 
 
 @pytest.mark.parametrize("check", PORT_CHECKS, ids=lambda check: check.__name__)
-async def test_our_ports_pass(check):
+async def test_built_in_transports_pass_the_port_checks(check):
     """A port may lose datagrams."""
     await check(open_sockets)
     await check(MemoryNetwork(Random(1), loss=0.2).open_port)
@@ -43,7 +43,7 @@ class WithoutStreams(MemoryPort):
         (WithoutStreams, port_checks.carries_a_cluster),
     ],
 )
-async def test_a_poor_port_does_not_pass(kind, check, monkeypatch, autojump_clock):
+async def test_a_faulty_transport_fails_the_port_checks(kind, check, monkeypatch, autojump_clock):
     """Members would be reported as failed, or would never meet."""
     monkeypatch.setattr("rumor._trio.memory.MemoryPort", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True, allow_unwrapped=True):

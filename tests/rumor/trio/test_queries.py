@@ -154,7 +154,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
                 pass
 
 
-async def test_a_poll_ends_with_its_agent(autojump_clock: Clock) -> None:
+async def test_an_open_query_ends_when_its_agent_closes(autojump_clock: Clock) -> None:
     """Waiting callers are woken, and a late answer is reported as late."""
     async with open_agent("a", open_port=MemoryNetwork().open_port) as agent:
         async with agent.subscribe() as events, trio.open_nursery() as nursery:

@@ -106,7 +106,7 @@ async def eventually(condition: Callable[[], bool], within: float) -> None:
             await trio.sleep(0.1)
 
 
-async def test_members_with_one_name_for_all_find_each_other(
+async def test_members_that_share_one_dns_seed_find_each_other(
     autojump_clock: Clock, names: Names, run: Any
 ) -> None:
     """Each finds its own address first, as with a headless service."""
@@ -234,9 +234,7 @@ async def test_a_join_that_fails_says_why_for_each_address(
 @pytest.mark.parametrize(
     "seed", ["10.0.0.1", "10.0.0.1:x", ("10.0.0.1", None), ("10.0.0.1", 70_000), ("x" * 70, 1), 5]
 )
-async def test_something_that_is_no_seed_is_refused(
-    autojump_clock: Clock, run: Any, seed: Any
-) -> None:
+async def test_an_invalid_seed_is_rejected(autojump_clock: Clock, run: Any, seed: Any) -> None:
     """The error comes before any member is contacted, and the agent continues."""
     async with run("a", "10.0.0.1") as a:
         with pytest.raises(ConfigError, match="seed "):
@@ -309,7 +307,7 @@ async def test_a_seed_is_resolved_although_the_first_name_server_is_silent(names
     assert [("10.0.0.1", PORT)] == await resolve((NAME, PORT))
 
 
-async def test_an_agent_follows_the_name_that_it_advertises(
+async def test_an_agent_tracks_dns_changes_of_its_advertised_name(
     autojump_clock: Clock, names: Names, run: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Without a useful answer it advertises where it listens, and an outage changes nothing."""

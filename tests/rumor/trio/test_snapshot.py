@@ -174,7 +174,7 @@ async def test_events_from_before_a_restart_are_not_delivered_again(
         await short.aclose()
         await n1.broadcast("e", b"missed")
         async with nodes.run("n2") as back, back.subscribe() as events:
-            heard = await events_of(events, 15)
+            received = await events_of(events, 15)
             await back.broadcast("e", b"new")
             async with n0.subscribe() as others:
                 everything = await events_of(others, 10)
@@ -182,7 +182,7 @@ async def test_events_from_before_a_restart_are_not_delivered_again(
             await trio.sleep(60)
             exchanges = sum(a.statistics().swim.exchanges for a in (n0, n1, back)) - sum(before)
 
-        assert heard == [b"missed"]
+        assert received == [b"missed"]
         assert everything == [b"heard", b"missed", b"new"]
         assert exchanges < 40  # one in 5 s by each: no digest shows a difference
 
@@ -226,7 +226,7 @@ async def test_left_and_reaped_members_are_not_contacted(
         assert names_in(tmp_path / "n0") == set()
 
 
-async def test_seeds_outlast_any_number_of_members_that_are_gone(
+async def test_stale_snapshot_members_do_not_displace_seeds(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """A member at a seed is found although a hundred remembered members are gone."""
@@ -250,7 +250,7 @@ async def test_a_cancelled_agent_saves_its_members(autojump_clock: Clock, tmp_pa
     assert set(read((tmp_path / "n1").read_bytes()).members) == {"n0"}
 
 
-async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
+async def test_a_cancelled_snapshot_write_is_repeated_at_shutdown(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """The cancellation may come from a timeout around `leave`, or from the agent's end."""
@@ -259,7 +259,7 @@ async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
         recorder = n1._snapshot
         assert recorder is not None
         async with trio.open_nursery() as nursery:
-            async with recorder._writing:
+            async with recorder._write_lock:
                 nursery.start_soon(recorder.write)
                 await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
@@ -268,7 +268,7 @@ async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
 
 
 @pytest.mark.long
-async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
+async def test_a_disk_failure_is_logged_once_and_affects_only_the_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """When it works again everything is written."""

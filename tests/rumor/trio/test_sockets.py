@@ -38,7 +38,7 @@ async def test_each_kind_of_send_error_causes_one_warning(monkeypatch, caplog):
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="it needs fork")
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-async def test_held_streams_have_no_keepalives_and_are_closed_in_children(monkeypatch):
+async def test_crash_detection_streams_have_no_keepalives_and_close_on_fork(monkeypatch):
     """Rule 6 of crash detection, at both ends of both streams."""
     sockets, hold = [], stream_transport._hold
 

@@ -291,7 +291,7 @@ def test_nothing_is_coerced(message: Any, gossip: Any) -> None:
         ["x", ["10.0.0.1", 1], 1, False, b"", None, 0],
     ],
 )
-def test_records_must_make_sense(peer: Any) -> None:
+def test_inconsistent_member_records_are_rejected(peer: Any) -> None:
     """A suspect has an accuser, an alive member has none, and there are four healths."""
     right = ["x", ["10.0.0.1", 1], 1, 0, b"", None, 0]
     WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], [], None]))
@@ -316,7 +316,7 @@ def test_records_must_make_sense(peer: Any) -> None:
         HEAD + b"\x82\xd8\x1c\x81\xd8\x1d\x00\x80",  # a list that contains itself
     ],
 )
-def test_odd_encodings_and_bombs_are_refused(data: bytes) -> None:
+def test_non_canonical_cbor_and_decoding_bombs_are_rejected(data: bytes) -> None:
     """Each value has one encoding. Huge lengths, deep nesting and tags are refused."""
     with pytest.raises(ProtocolError):
         WIRE.unpack(data)

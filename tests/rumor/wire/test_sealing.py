@@ -26,7 +26,7 @@ def nonces(seed: int) -> Callable[[], bytes]:
     return lambda: random.randbytes(NONCE_BYTES)
 
 
-def guard(
+def make_sealer(
     seed: int, *, key: bytes = KEY, cluster: str = "c", ring: Keyring | None = None
 ) -> Sealer:
     """Make one agent's sealer; another seed stands for another process."""
@@ -57,9 +57,9 @@ def packet_reader(at: Sealer, sender: Sealer, reader: Sealer) -> Sealer:
     return sender if at is reader else reader
 
 
-def acquainted() -> tuple[Sealer, Sealer]:
+def connected_pair() -> tuple[Sealer, Sealer]:
     """Two processes that have completed the challenge."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
     deliver(one, two, b"hello", A, B)
     deliver(two, one, b"hello", B, A)
     return one, two
@@ -67,14 +67,14 @@ def acquainted() -> tuple[Sealer, Sealer]:
 
 def test_a_first_datagram_is_challenged_and_then_accepted_once() -> None:
     """Neither knows the other; the datagram comes through by itself."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
 
     assert deliver(one, two, b"hello", A, B) == [b"hello"]
 
 
 def test_a_known_sender_is_answered_without_a_challenge() -> None:
     """The reader knows the sender after its first datagram."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
     deliver(one, two, b"ping", A, B)
 
     assert one.open(two.seal(b"ack", A), B).data == b"ack"
@@ -82,15 +82,15 @@ def test_a_known_sender_is_answered_without_a_challenge() -> None:
 
 def test_the_overhead_matches_its_constant() -> None:
     """The core leaves that much of each datagram."""
-    one, two = acquainted()
+    one, two = connected_pair()
 
     assert len(one.seal(b"x" * 100, B)) == 100 + OVERHEAD_BYTES
     assert len(two.seal(b"", A)) == OVERHEAD_BYTES
 
 
 def test_a_datagram_is_accepted_once() -> None:
-    """A recording is refused, at once and after any number of others."""
-    one, two = acquainted()
+    """A replay is rejected, immediately and after any number of other datagrams."""
+    one, two = connected_pair()
     packets = [one.seal(bytes([i]), B) for i in range(50)]
 
     assert [two.open(packet, A).data for packet in packets] == [bytes([i]) for i in range(50)]
@@ -101,7 +101,7 @@ def test_a_datagram_is_accepted_once() -> None:
 
 def test_a_replayed_first_datagram_is_not_accepted() -> None:
     """A replay is challenged again, and the sender answers a challenge only once."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
     first = one.seal(b"hello", B)
     challenge = two.open(first, A)
     answer = one.open(challenge.packet, B)
@@ -117,8 +117,8 @@ def test_a_replayed_first_datagram_is_not_accepted() -> None:
 
 def test_a_datagram_for_one_member_is_not_accepted_by_another() -> None:
     """A datagram from A to B that is replayed to C is challenged, not read."""
-    one, two = acquainted()
-    other = guard(3)
+    one, two = connected_pair()
+    other = make_sealer(3)
     deliver(one, other, b"hello", A, C)
     opened = other.open(one.seal(b"for two", B), A)
 
@@ -128,11 +128,11 @@ def test_a_datagram_for_one_member_is_not_accepted_by_another() -> None:
 
 def test_a_restarted_sender_is_accepted_but_its_old_datagrams_are_not() -> None:
     """The new process is a new run: its counters start again, those of the old stay used up."""
-    one, two = acquainted()
+    one, two = connected_pair()
     old = [one.seal(b"old", B) for _ in range(5)]
     for packet in old[:3]:
         two.open(packet, A)
-    restarted = guard(11)
+    restarted = make_sealer(11)
 
     assert deliver(restarted, two, b"new", A, B) == [b"new"]
     for packet in old[:3]:
@@ -140,13 +140,13 @@ def test_a_restarted_sender_is_accepted_but_its_old_datagrams_are_not() -> None:
             two.open(packet, A)
 
 
-def test_a_restarted_receiver_accepts_no_earlier_recording() -> None:
-    """It remembers no counters, so it goes by the proof: not one recording is read."""
-    one, two = acquainted()
+def test_a_restarted_receiver_rejects_replays() -> None:
+    """It has lost its counters, but earlier datagrams carry its old run ID."""
+    one, two = connected_pair()
     recorded = [one.seal(bytes([i]), B) for i in range(20)]
     for packet in recorded[::2]:
         two.open(packet, A)
-    restarted = guard(12)
+    restarted = make_sealer(12)
 
     assert [restarted.open(packet, A).data for packet in recorded] == [None] * 20
     assert deliver(one, restarted, b"now", A, B) == [b"now"]
@@ -154,7 +154,7 @@ def test_a_restarted_receiver_accepts_no_earlier_recording() -> None:
 
 def test_answers_follow_the_address_that_was_used() -> None:
     """Behind NAT a challenge comes from another port than the one we sent to."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
     translated = ("192.0.2.7", 40_000)
     challenge = two.open(one.seal(b"hello", B), A)
     answer = one.open(challenge.packet, translated)
@@ -165,18 +165,19 @@ def test_answers_follow_the_address_that_was_used() -> None:
 
 
 @pytest.mark.parametrize(
-    "stranger", [guard(3, key=b"x" * 32), guard(3, cluster="d"), guard(3, cluster="c\0")]
+    "foreign",
+    [make_sealer(3, key=b"x" * 32), make_sealer(3, cluster="d"), make_sealer(3, cluster="c\0")],
 )
-def test_foreign_datagrams_are_refused(stranger: Sealer) -> None:
+def test_foreign_datagrams_are_refused(foreign: Sealer) -> None:
     """They have another key, or the same key in another cluster."""
-    one = guard(1)
+    one = make_sealer(1)
     with pytest.raises(NotAuthentic):
-        one.open(stranger.seal(b"hello", A), C)
+        one.open(foreign.seal(b"hello", A), C)
 
 
-def test_cut_flipped_and_plain_datagrams_are_not_authentic() -> None:
+def test_truncated_corrupt_and_plaintext_datagrams_fail_authentication() -> None:
     """Every bit counts, and every byte."""
-    one, two = acquainted()
+    one, two = connected_pair()
     packet = one.seal(b"data", B)
     spoilt = [packet[:i] for i in range(len(packet))]
     for bit in range(8 * len(packet)):
@@ -193,7 +194,7 @@ def test_cut_flipped_and_plain_datagrams_are_not_authentic() -> None:
 def test_no_packet_is_lost_while_the_key_is_changed() -> None:
     """Five members rotate the key, and all exchange datagrams after each step."""
     rings = [Keyring(KEY) for _ in range(5)]
-    guards = [guard(i, ring=ring) for i, ring in enumerate(rings)]
+    guards = [make_sealer(i, ring=ring) for i, ring in enumerate(rings)]
     new = b"n" * 32
     steps: list[Callable[[Keyring], None]] = [
         lambda ring: ring.install(new),
@@ -210,7 +211,7 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
                         assert deliver(one, two, b"x", ("10.0.1.1", i + 1), there) == [b"x"]
 
     with pytest.raises(NotAuthentic):
-        guards[0].open(guard(9).seal(b"x", A), B)
+        guards[0].open(make_sealer(9).seal(b"x", A), B)
 
 
 @given(st.binary(max_size=200))
@@ -218,26 +219,26 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
 @example(b"\2" + bytes(60))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
     """Random bytes are never accepted as data."""
-    one = guard(1)
+    one = make_sealer(1)
     for source in (A, B):
         with pytest.raises(NotAuthentic):
             one.open(data, source)
     with pytest.raises(NotAuthentic):
-        one.open_frame(data, purpose=b"request", bound=b"")
+        one.open_frame(data, purpose=b"request", binding=b"")
 
 
 @given(st.binary(max_size=80))
-def test_whatever_a_key_sealed_raises_nothing_but_protocol_error(plain: bytes) -> None:
+def test_authentic_garbage_raises_only_protocol_error(plain: bytes) -> None:
     """Invalid data from a sender that has the key does no harm."""
     ring, nonce = Keyring(KEY), bytes(12)
     sealed = ring.encrypt(nonce, plain, b"rumor 2\0datagram\0c\0")
-    one = guard(1)
+    one = make_sealer(1)
     with suppress(ProtocolError):
         assert one.open(b"\2" + nonce + sealed, A).data is None
 
 
 @given(st.lists(st.integers(0, 3 * WINDOW), max_size=60))
-def test_the_window_takes_each_counter_once(counters: list[int]) -> None:
+def test_the_replay_window_accepts_each_counter_once(counters: list[int]) -> None:
     """Counters older than the window are refused."""
     window, taken = Window(), set[int]()
     for counter in counters:
@@ -247,13 +248,13 @@ def test_the_window_takes_each_counter_once(counters: list[int]) -> None:
             taken.add(counter)
 
 
-def test_more_senders_than_can_be_remembered_are_all_asked_again(
+def test_all_senders_are_challenged_again_when_the_sender_table_overflows(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Forgetting a sender would let its recordings in; a new run of our own does not."""
+    """Evicting one sender would allow replays of its datagrams; a new run ID does not."""
     monkeypatch.setattr(guard_module, "RUNS_MAX", 3)
-    reader = guard(0)
-    senders = [guard(i) for i in range(1, 6)]
+    reader = make_sealer(0)
+    senders = [make_sealer(i) for i in range(1, 6)]
     for i, sender in enumerate(senders):
         assert deliver(sender, reader, b"x", ("10.0.2.1", i + 1), B) == [b"x"]
     recorded = [sender.seal(b"y", B) for sender in senders[3:]]
@@ -263,14 +264,14 @@ def test_more_senders_than_can_be_remembered_are_all_asked_again(
     assert [reader.open(packet, A).data for packet in recorded] == [None, None]
 
 
-def test_frames_are_bound_to_their_purpose_and_to_what_came_before() -> None:
+def test_frames_are_bound_to_their_purpose_and_their_stream() -> None:
     """A recorded request fits no later stream, and a reply no other request."""
-    one, two = guard(1), guard(2)
+    one, two = make_sealer(1), make_sealer(2)
     challenge = two.new_challenge()
-    sealed = one.seal_frame(b"body", purpose=b"request", bound=challenge)
+    sealed = one.seal_frame(b"body", purpose=b"request", binding=challenge)
 
     assert len(sealed) == 4 + FRAME_OVERHEAD_BYTES
-    assert two.open_frame(sealed, purpose=b"request", bound=challenge) == b"body"
-    for purpose, bound in ((b"reply", challenge), (b"request", two.new_challenge())):
+    assert two.open_frame(sealed, purpose=b"request", binding=challenge) == b"body"
+    for purpose, binding in ((b"reply", challenge), (b"request", two.new_challenge())):
         with pytest.raises(NotAuthentic):
-            two.open_frame(sealed, purpose=purpose, bound=bound)
+            two.open_frame(sealed, purpose=purpose, binding=binding)

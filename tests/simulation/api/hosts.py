@@ -44,7 +44,7 @@ class Volume(JournalStorage):
             "/data",
             node=host.name,
             cluster="shop",
-            members=host.founders,
+            members=host.initial_voters,
             segment_bytes=4096,
             fill_bytes=1024,
             disk=host.disk,
@@ -73,7 +73,7 @@ class Host:
     ) -> None:
         self.name, self.random = name, random
         self.release = OLD
-        self.founders: Members | None = None
+        self.initial_voters: Members | None = None
         """The members in its settings, which count only on an empty disk."""
         self.work: Callable[[Replica[Any]], Awaitable[None]] | None = None
         """What the application does in the server's process."""
@@ -111,7 +111,7 @@ class Host:
         if self.replica is None:
             return False
         statistics = self.replica.server.statistics()
-        require(statistics.difference is None, "Equal replicas", f"{self.name} says it differs")
+        require(statistics.divergence is None, "Equal replicas", f"{self.name} says it differs")
         return check(statistics).ready
 
     def start(self) -> None:

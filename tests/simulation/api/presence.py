@@ -57,4 +57,4 @@ def _keys(world: World) -> dict[str, Lease[int]]:
     """Return the keys at the server that has applied the most."""
     replicas = [host.replica for host in world.servers if host.replica]
     newest = max(replicas, key=lambda replica: replica.server.applied_index)
-    return dict(newest._ask(lambda shop: shop.leases.keys, (), {}))
+    return dict(newest._run_query(lambda shop: shop.leases.keys, (), {}))

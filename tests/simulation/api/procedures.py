@@ -19,7 +19,7 @@ from tests.simulation.api.application import NEW, OLD, Release, edited
 from tests.simulation.api.checks import require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, Host, Volume, members_of
 from tests.simulation.api.workload import EXPECTED, FAILURES, Caller, add_order
-from tests.simulation.api.world import CLIENTS, PATIENCE, World
+from tests.simulation.api.world import CLIENTS, WAIT_MAX, World
 
 REFUSALS = (ProposalError, ChangeRefused, ClusterRecovered, SnapshotFailed, *FAILURES)
 """The errors after which an operator tries again."""
@@ -33,7 +33,7 @@ INDEXES_PER_CLUSTER = 1_000_000
 
 async def repeat(what: str, attempt: Callable[[], Awaitable[Any]]) -> Any:
     """Repeat a request until it succeeds."""
-    deadline = trio.current_time() + PATIENCE
+    deadline = trio.current_time() + WAIT_MAX
     while True:
         try:
             return await attempt()
@@ -85,7 +85,7 @@ async def change_members(what: str, change: Callable[[], Awaitable[Any]]) -> Non
 async def add(world: World, host: Host) -> None:
     """Start a server with an empty disk, and add it to the cluster."""
     host.wipe()
-    host.founders = None
+    host.initial_voters = None
     host.start()
     world.note("add", host.name)
     async with world.connect("operator", world.servers[0]) as client:
@@ -123,7 +123,7 @@ async def found(world: World, *, grows: bool) -> None:
     """Bootstrap three servers, or one that the others are added to. Settings never change."""
     first, *others = hosts = [world.hosts[name] for name in NAMES[:3]]
     if grows:
-        first.founders = members_of(first.name)
+        first.initial_voters = members_of(first.name)
         await start(world, first)
         unasked = [name for name in NAMES[1:] if (first.name, name) not in world.network.dialled]
         require(not unasked, "One cluster", f"{first.name} bootstrapped without asking {unasked}")
@@ -131,7 +131,7 @@ async def found(world: World, *, grows: bool) -> None:
             await add(world, host)
         return
     for host in hosts:
-        host.founders = members_of(*NAMES[:3])
+        host.initial_voters = members_of(*NAMES[:3])
         host.start()
     for host in hosts:
         await wait_ready(world, host)
@@ -213,13 +213,13 @@ async def replace_disks(world: World) -> None:
         await start(world, host)
 
 
-async def wipe_founder(world: World) -> None:
+async def wipe_initial_voter(world: World) -> None:
     """Restart the first server of a cluster that has grown, with an empty disk."""
-    founder = world.hosts[NAMES[0]]
-    await stop(world, founder)
+    initial_voter = world.hosts[NAMES[0]]
+    await stop(world, initial_voter)
     await trio.sleep(world.random.uniform(0, 6))
-    founder.wipe()
-    await start(world, founder)
+    initial_voter.wipe()
+    await start(world, initial_voter)
 
 
 async def replace_server(world: World) -> None:
@@ -251,7 +251,7 @@ async def restore_backup(world: World) -> None:
     await trio.sleep(world.random.uniform(1, 5))
     first, *others = world.random.sample(await stop_all(world), 3)
     first.wipe()
-    first.founders = None
+    first.initial_voters = None
     world.begin_cluster(orders)
     index = world.cluster * INDEXES_PER_CLUSTER
     await restore("/backup", Volume(first), members_of(first.name), first_index=index, disk=archive)

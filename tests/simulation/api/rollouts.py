@@ -23,7 +23,7 @@ from trio.testing import MockClock
 from quorum import QuorumError, command
 from quorum._core.events import StateAccepted
 from quorum._trio.server import simulate_crash
-from quorum.errors import StateDiffers
+from quorum.errors import StateDiverged
 from quorum.health import check
 from quorum.lowlevel import Members, open_replica
 from quorum.testing import Cluster
@@ -32,7 +32,7 @@ from quorumkit._simulation.scheduling import seeded, without_threads
 KINDS = ("blind", "waits", "kills", "rolls back", "loses a server", "five", "large", "harmless")
 """Only "waits" and "harmless" wait for readiness. They roll back if it does not come."""
 
-PATIENCE_SECONDS = 10
+TIMEOUT_SECONDS = 10
 
 
 def release(name: str, fee: int) -> Any:
@@ -90,7 +90,7 @@ class Rollout(Cluster[Any]):
         choices = [(one, type(self.machines[name])) for name, one in sorted(self.replicas.items())]
         with suppress(QuorumError):
             for replica, kind in self.random.sample(choices, len(choices)):
-                with suppress(StateDiffers):
+                with suppress(StateDiverged):
                     self.told[key] = await replica.do(kind.order, key)
                     self.times.append(trio.current_time())
                     return
@@ -113,7 +113,7 @@ class Rollout(Cluster[Any]):
         return {name: why for name, why in found.items() if why}
 
     async def become_ready(self) -> bool:
-        for _ in range(2 * PATIENCE_SECONDS):
+        for _ in range(2 * TIMEOUT_SECONDS):
             if not self.problems():
                 return True
             await trio.sleep(0.5)
@@ -138,7 +138,7 @@ class Rollout(Cluster[Any]):
         """Do what `quorum accept` does, which the leader must have asked for."""
         (leader,) = (server for server in self.servers.values() if server.is_leader)
         state = leader._loop.core._state
-        assert "state_lost" in state.warned or state.comparison.is_tied, self.problems()
+        assert "state_lost" in state.last_warning_at or state.comparison.is_tied, self.problems()
         assert self.problems().keys() == self.servers.keys(), self.problems()
         names = sorted(name for name, why in self.problems().items() if "quorum accept" in why)
         self.servers[self.random.choice(names)]._loop.inbox.put(StateAccepted())

@@ -82,7 +82,7 @@ SCENARIOS = (
     Scenario(procedures.upgrade, two_releases=True),
     Scenario(procedures.roll_back, two_releases=True),
     Scenario(procedures.replace_disks),
-    Scenario(procedures.wipe_founder, grows=True),
+    Scenario(procedures.wipe_initial_voter, grows=True),
     Scenario(procedures.replace_server),
     Scenario(procedures.restore_backup),
     Scenario(procedures.recover_from_survivor),
@@ -148,13 +148,13 @@ async def _play(scenario: Scenario, random: Random, report: Report) -> None:
             extra = random.choice(list(EXTRAS)) if scenario.callers else ""
             world.note(f"procedure: {report.procedure}", extra)
             if extra:
-                _employ_servers(world, extra)
+                _start_server_workloads(world, extra)
             await procedures.found(world, grows=scenario.grows)
             if scenario.two_releases:
                 await trio.sleep(1.0)  # see "Not promised" in docs/reference/limits.md
             if extra:
                 _start_clients(world, extra, NEW if scenario.two_releases else OLD)
-            await _operate(world, scenario)
+            await _run_procedure(world, scenario)
             await _check_end(world, extra)
             for host in world.hosts.values():
                 report.counts.update(f"server stopped: {error}" for error in host.failures)
@@ -171,7 +171,7 @@ def _actions(extra: str, *, is_client: bool) -> list[Action]:
     return [each for each in ORDERS + EXTRAS[extra] if is_client or each is not take_item]
 
 
-def _employ_servers(world: World, extra: str) -> None:
+def _start_server_workloads(world: World, extra: str) -> None:
     """Let the application make calls in the processes of two servers."""
 
     async def work(host: Host, replica: Any) -> None:
@@ -197,7 +197,7 @@ def _start_clients(world: World, extra: str, second_release: Release) -> None:
     world.nursery.start_soon(work, "c2", second_release)
 
 
-async def _operate(world: World, scenario: Scenario) -> None:
+async def _run_procedure(world: World, scenario: Scenario) -> None:
     """Perform the procedure under faults, which end with it."""
     async with trio.open_nursery() as nursery:
         world.has_faults = scenario.faults
@@ -257,7 +257,7 @@ async def _eventually(world: World, check: Callable[[], None]) -> None:
 def _state(world: World, number: int = 0) -> dict[str, Any]:
     replica = world.servers[number].replica
     assert replica is not None, "all servers have answered a read since the last fault"
-    return asdict(replica._ask(lambda shop: shop, (), {}))
+    return asdict(replica._run_query(lambda shop: shop, (), {}))
 
 
 def _check_replicas(world: World) -> None:

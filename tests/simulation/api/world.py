@@ -19,10 +19,10 @@ from tests.simulation.api.network import HERE, Network
 
 CLIENTS = ("c1", "c2", "operator")
 
-PATIENCE = 90.0
+WAIT_MAX = 90.0
 """Seconds in which the cluster must do anything that an operator waits for."""
 
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 """The interval of an operator's checks, as in the runbooks."""
 
 
@@ -96,7 +96,7 @@ class World:
 
     async def wait_until(self, condition: Callable[[], object], what: str) -> None:
         """Look at a condition from time to time until it holds."""
-        deadline = trio.current_time() + PATIENCE
+        deadline = trio.current_time() + WAIT_MAX
         while not condition():
             require(trio.current_time() < deadline, "Progress", f"it is still not true that {what}")
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)

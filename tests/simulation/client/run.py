@@ -39,7 +39,7 @@ def run(seed: int) -> Counter[str]:
             if calls and random.random() < 0.2:
                 world.cancel(random.choice(list(calls)[-8:]))
         if random.random() < 0.25:
-            _strike(world)
+            _inject_fault(world)
         world.run_for(random.choice((0.001, 0.003, 0.003, 0.05, 0.5)))
     world.run_for(60)  # all faults end
 
@@ -59,13 +59,13 @@ def _check_healthy_end(world: World) -> None:
     for _ in range(30):
         call = world.call()
         world.run_for(0.25)
-        require(call.is_over and not call.error, "Progress", "a healthy cluster does not answer")
+        require(call.is_done and not call.error, "Progress", "a healthy cluster does not answer")
     require(world.server == world.cluster.leader, "Leader", "the client stays at a follower")
     require(len(world.wires) == 1, "No leak", f"{len(world.wires)} connections are open")
     require(not world._core._requests, "No leak", "requests are left over")
 
 
-def _strike(world: World) -> None:
+def _inject_fault(world: World) -> None:
     """Begin one fault. Half of those of servers strike all servers."""
     random = world.random
     hosts = random.choice(([random.choice(NAMES)], NAMES))

@@ -21,14 +21,14 @@ from quorum._machine.session_requests import Request, open_request, parse
 from quorum._remote import protocol
 from quorum._remote.core.choice import Dial
 from quorum._remote.core.client import ClientCore
-from quorum._remote.core.cluster import KnownCluster, View
+from quorum._remote.core.cluster import ClusterView, KnownCluster
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum.errors import SessionExpired, Unavailable
 from quorum.net._connection import KEEPALIVE
 from quorum.net._framing import MAGIC, PREFIX, FrameReader
-from quorumkit._dialler import DialError
+from quorumkit._dialer import DialError
 from tests.simulation.raft.world.invariants import Violation
 
 NAMES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
@@ -110,7 +110,7 @@ class Wire:
         if self.host in world.frozen:
             self.is_open = False
         elif request[0] == "hello":
-            self.reply(world.greeting(self.host, number))
+            self.reply(world.handshake(self.host, number))
         elif self.host in world.refusing:
             self.reply(protocol.pack_error(number, world.refusing[self.host]))
         elif self.host not in world.leaderless:
@@ -137,13 +137,13 @@ class World(ClientDriver):
         self.now, self.random = 0.0, Random(seed)
         known = KnownCluster(f"{name}:1" for name in NAMES)
         super().__init__(ClientCore(known, None, TIMEOUT, Random(seed)), lambda: self.now)
-        self.cluster, self.view = Cluster(), View()
+        self.cluster, self.view = Cluster(), ClusterView()
         self.wires: dict[ClientConnection, Wire] = {}
         self.down: set[str] = set()
         """Servers that refuse connections."""
         self.frozen: set[str] = set()
         self.leaderless: set[str] = set()
-        """Servers that say so in their greeting, and leave all requests waiting."""
+        """Servers that say so in their handshake, and leave all requests waiting."""
         self.refusing: dict[str, Exception] = {}
         self.crowded: set[str] = set()
         self.resumes_at = 0.0
@@ -201,7 +201,7 @@ class World(ClientDriver):
 
     def cancel(self, call: RemoteCall[Any]) -> None:
         """Give a call up."""
-        if not call.is_over:
+        if not call.is_done:
             self._core.cancel(call)
             self.cancelled.add(call.data)
             self.in_client(0, lambda: None)
@@ -209,7 +209,7 @@ class World(ClientDriver):
     def seconds_for(self, operation: str = WRITE) -> float:
         """Make one call that must succeed, and return how long it took."""
         began, call = self.now, self.call(operation)
-        while not call.is_over:
+        while not call.is_done:
             self.run_for(0.01)
         call.result()
         return self.ended_at[call] - began
@@ -231,7 +231,7 @@ class World(ClientDriver):
         """Give the client bytes of a server."""
         self._core.received(connection, data, self.now)
 
-    def greeting(self, host: str, number: int) -> bytes:
+    def handshake(self, host: str, number: int) -> bytes:
         """Return a server's reply to `hello`."""
         addresses = [(name, f"{name}:1") for name in NAMES]
         members = Members(NAMES, addresses=addresses, cluster_id=self.cluster.id).to_bytes()
@@ -264,13 +264,13 @@ class World(ClientDriver):
             delay = LATENCY * self.random.choice((1, 1, 1, 2, 20))
             self.later(delay, lambda request=request: wire.serve(*request))  # type: ignore[misc]
 
-    def _hang_up(self, connection: ClientConnection) -> None:
+    def _disconnect(self, connection: ClientConnection) -> None:
         self.wires.pop(connection).is_open = False
 
     def _dial(self, dial: Dial) -> None:
         self.dial_times.append(self.now)
         seconds = 2 * LATENCY
-        for server in dial.dialler.servers:
+        for server in dial.dialer.servers:
             if server[0] in self.frozen:
                 seconds += 0.25
             elif server[0] not in self.down:
@@ -282,7 +282,7 @@ class World(ClientDriver):
     def _connect(self, dial: Dial, server: tuple[str, int]) -> None:
         connection = self._core.new_connection(server)
         assert connection.take_output().startswith(PREFIX + MAGIC)
-        connection.receive(self.greeting(server[0], 0))
+        connection.receive(self.handshake(server[0], 0))
         wire = self.wires[connection] = Wire(self, connection)
         self.later(1.0, wire.keep_alive)
         self._core.connected(dial, connection, self.now)

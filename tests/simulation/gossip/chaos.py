@@ -45,7 +45,7 @@ SETTLING_MAX = 400.0
 AFTERMATH = 20.0
 """Periods in which an accusation may still come from a probe that began in the faults."""
 
-REST = 60.0
+IDLE_PERIODS = 60.0
 """The number of fault-free periods that are checked after the lists have converged."""
 
 
@@ -92,7 +92,7 @@ class Chaos:
         )
         if nodes is not None:
             self.replay += f" --nodes {nodes}"
-        self.is_calm = False
+        self.is_healed = False
         self.report = Report(seeds=1)
 
     def run(self) -> Report:
@@ -100,12 +100,12 @@ class Chaos:
         world, report = self.world, self.report
         try:
             self._inject_faults()
-            self._calm()
+            self._heal_and_converge()
         except Violation as violation:
-            self._found(violation.promise, violation.detail)
+            self._record_violation(violation.promise, violation.detail)
         except Exception as error:  # noqa: BLE001  # whatever a core raises is a finding
             where = traceback.extract_tb(error.__traceback__)[-1]
-            self._found("Exception", f"{error!r} at {where.name}, line {where.lineno}")
+            self._record_violation("Exception", f"{error!r} at {where.name}, line {where.lineno}")
         report.steps, report.events = world.steps, world.events
         report.simulated, report.periods = world.now, world.now / self.period
         report.happenings.update(world.counts)
@@ -113,7 +113,7 @@ class Chaos:
         report.timeline = world.trace.lines
         return report
 
-    def _found(self, promise: str, detail: str) -> None:
+    def _record_violation(self, promise: str, detail: str) -> None:
         finding = Finding(self.seed, self.world.now, promise, detail, self.replay)
         self.report.violations.append(finding)
 
@@ -131,19 +131,19 @@ class Chaos:
         end = world.now + self.periods * self.period
         while world.now < end and self.faults.timed:
             world.run(self.period * random.expovariate(1 / self.faults.interval))
-            self._strike(random.choice(self.faults.timed))
+            self._inject_fault(random.choice(self.faults.timed))
         world.run(max(0.0, end - world.now))
 
     def _start(self, name: Name) -> None:
         host = self.world.hosts.get(name)
-        if self.is_calm or (host is not None and host.up):
+        if self.is_healed or (host is not None and host.up):
             return
         meta = self.random.randbytes(self.random.choice((0, 1, 20, 512)))
         self.world.start(name, meta=meta, seeds=[seed for seed in self.seeds if seed != name])
         if "say" in self.faults.timed:
             self.world.say(name, WORD, b"")  # before it knows the cluster's clock
 
-    def _strike(self, kind: str) -> None:
+    def _inject_fault(self, kind: str) -> None:
         """Inject a fault and schedule its end."""
         world, random = self.world, self.random
         running = [host.name for host in world.up() if not host.left]
@@ -174,7 +174,7 @@ class Chaos:
             case "starve":
                 least = self.period * random.random()
                 world.hosts[name].lateness = (least, 3 * least)
-                world.after(lasts, self._feed, name)
+                world.after(lasts, self._end_starvation, name)
             case "isolate" | "reject":
                 world.network.rejects = kind == "reject"
                 world.network.sides = dict.fromkeys((name, other), 1)
@@ -204,16 +204,16 @@ class Chaos:
                 world.crash(name)
                 world.after(lasts, self._start, name)
             case "garbage":
-                self._garbage(name)
+                self._inject_garbage(name)
             case "replay":
                 self._replay()
             case _:
                 raise AssertionError(kind)
 
-    def _feed(self, name: Name) -> None:
+    def _end_starvation(self, name: Name) -> None:
         self.world.hosts[name].lateness = (0.0, 0.0)
 
-    def _garbage(self, name: Name) -> None:
+    def _inject_garbage(self, name: Name) -> None:
         """Send random bytes, and a datagram of another cluster."""
         random, world = self.random, self.world
         source = world.hosts[random.choice(self.names)].address
@@ -232,7 +232,7 @@ class Chaos:
 
     # --- calm ---
 
-    def _calm(self) -> None:
+    def _heal_and_converge(self) -> None:
         world = self.world
         world.network.calm()
         world.dns.repair({host.name: host.address for host in world.hosts.values()})
@@ -247,19 +247,19 @@ class Chaos:
         for name in self.names:
             if name not in gone:
                 self._start(name)
-        self.is_calm = True
-        took = self._await("Convergence", self._difference, within=SETTLING_MAX)
+        self.is_healed = True
+        took = self._await("Convergence", self._find_divergence, within=SETTLING_MAX)
         self.report.settling.append(took)
         self._lists_are_equal()
         self.world.run(AFTERMATH * self.period)
-        self._await("Convergence", self._difference, within=SETTLING_MAX)
-        self._rest()
-        self._losses()
-        self._delivery()
-        self._leaving()
-        self._completeness()
-        self._forgetting()
-        self._rival()
+        self._await("Convergence", self._find_divergence, within=SETTLING_MAX)
+        self._check_idle()
+        self._check_loss_reports()
+        self._check_delivery()
+        self._check_leave()
+        self._check_completeness()
+        self._check_reaping()
+        self._inject_name_conflict()
 
     def _lists_are_equal(self) -> None:
         """Let a subclass check what must follow as soon as the member lists have converged."""
@@ -273,52 +273,52 @@ class Chaos:
             raise Violation(promise, f"after {within:.0f} periods: {lacks()}")
         return took / self.period
 
-    def _difference(self) -> str:
+    def _find_divergence(self) -> str:
         """Describe the first incorrect member list; return an empty string if there is none."""
-        truth = {host.name: self._list(host)[host.name] for host in self.world.up()}
+        truth = {host.name: self._member_list(host)[host.name] for host in self.world.up()}
         for host in self.world.up():
             for name in self.names:
-                held, true = self._list(host).get(name), truth.get(name)
+                held, true = self._member_list(host).get(name), truth.get(name)
                 if held != true and not (true is None and held and held.health not in LIVE):
                     return f"{host.name} holds {brief(held)} where {brief(true)} is true"
         return ""
 
-    def _list(self, host: Host) -> Mapping[Name, Peer]:
+    def _member_list(self, host: Host) -> Mapping[Name, Peer]:
         assert host.core is not None
         return host.core.members
 
-    def _rest(self) -> None:
-        before = self._accusations()
-        self.world.run(REST * self.period)
-        if (after := self._accusations()) != before:
+    def _check_idle(self) -> None:
+        before = self._count_accusations()
+        self.world.run(IDLE_PERIODS * self.period)
+        if (after := self._count_accusations()) != before:
             raise Violation("Rest", f"accused in the calm: {sorted((after - before).elements())}")
         busy = [
             host.name for host in self.world.up() if host.core and host.core.statistics().backlog
         ]
         if busy:
             raise Violation("Rest", f"{busy} still have something to pass on")
-        if difference := self._difference():
+        if difference := self._find_divergence():
             raise Violation("Rest", difference)
 
-    def _rival(self) -> None:
+    def _inject_name_conflict(self) -> None:
         """Let another process claim a living member's name; ``Authenticity`` checks that step."""
         for host, owner in pairwise(self.world.up()):
-            held = self._list(host)[owner.name]
+            held = self._member_list(host)[owner.name]
             claim = Alive(held.name, RIVAL_ADDRESS, held.incarnation + 1, b"", held.run_id ^ 1)
             self.world.tell(host, [Received(RIVAL_ADDRESS, Gossip(), (claim,))])
 
-    def _accusations(self) -> Counter[tuple[str, Name]]:
+    def _count_accusations(self) -> Counter[tuple[str, Name]]:
         kinds = ("Suspected", "Failed", "Left")
         return Counter({key: n for key, n in self.notified.items() if key[0] in kinds})
 
-    def _losses(self) -> None:
+    def _check_loss_reports(self) -> None:
         """Check that no member has missed a user event without a report."""
         world = self.world
         names = [host.name for host in world.up()]
         within = 10 + 6 * world.config.exchange_interval / self.period
         self._await("Loss", lambda: world.deliveries.unreported(names), within=within)
 
-    def _delivery(self) -> None:
+    def _check_delivery(self) -> None:
         """Check that a user event reaches all members, by push-pull at the latest."""
         world, said = self.world, len(self.world.deliveries.times)
         world.say(self.names[0], WORD, b"")
@@ -331,45 +331,45 @@ class Chaos:
             "Delivery", lambda: world.deliveries.lacking(names, keys[0]) or "", within=within
         )
 
-    def _leaving(self) -> None:
+    def _check_leave(self) -> None:
         """Check that all members report a leaving member as left, and none as failed."""
         name = self.names[0]
         failed = self.notified["Failed", name]
         self.world.leave(name)
-        self._await("Leave", lambda: self._not_held(name, Health.LEFT), within=30)
-        self.world.run(REST * self.period)
+        self._await("Leave", lambda: self._find_disagreement(name, Health.LEFT), within=30)
+        self.world.run(IDLE_PERIODS * self.period)
         if self.notified["Failed", name] != failed:
             raise Violation("Leave", f"{name} left and was reported as failed")
-        if lacking := self._not_held(name, Health.LEFT):
+        if lacking := self._find_disagreement(name, Health.LEFT):
             raise Violation("Leave", lacking)
 
-    def _completeness(self) -> None:
+    def _check_completeness(self) -> None:
         """Check that all members detect a failure in time, without the help of a closed stream."""
         name = self.names[1]
         self.world.vanish(name)
         if self.world.up():
             within = detection_max(self.world.config, len(self.names))
             took = self._await(
-                "Completeness", lambda: self._not_held(name, Health.DEAD), within=within
+                "Completeness", lambda: self._find_disagreement(name, Health.DEAD), within=within
             )
             self.report.detecting.append(took)
 
-    def _forgetting(self) -> None:
+    def _check_reaping(self) -> None:
         """Check that tombstones are reaped, and that the reaped members do not return."""
         tombstone = self.world.config.tombstone_time
         if tombstone > TOMBSTONE * self.period:
             return
         self.world.run(tombstone / (1 - self.world.drift) + self.period)
-        for _ in range(int(REST)):
+        for _ in range(int(IDLE_PERIODS)):
             for host in self.world.up():
-                ghosts = sorted(n for n in self._list(host) if not self.world.hosts[n].up)
-                if ghosts:
-                    raise Violation("Forgetting", f"{host.name} still knows {ghosts}")
+                unreaped = sorted(n for n in self._member_list(host) if not self.world.hosts[n].up)
+                if unreaped:
+                    raise Violation("Forgetting", f"{host.name} still knows {unreaped}")
             self.world.run(self.period)
 
-    def _not_held(self, name: Name, health: Health) -> str:
+    def _find_disagreement(self, name: Name, health: Health) -> str:
         for host in self.world.up():
-            held = self._list(host).get(name)
+            held = self._member_list(host).get(name)
             if held is not None and held.health is not health:
                 return f"{host.name} holds {held.name} for {held.health.name}, not {health.name}"
         return ""

@@ -22,7 +22,7 @@ from tests.simulation.gossip.invariants import Violation
 class Account:
     """The events and the reports of losses that one process gave to its user."""
 
-    heard: dict[EventKey, None] = field(factory=dict)
+    delivered_keys: dict[EventKey, None] = field(factory=dict)
     lost: int = 0
     reported: float = -inf
     """The time of the latest report."""
@@ -40,14 +40,14 @@ class Deliveries:
         """Reset the deliveries of a member that starts."""
         self.accounts[name] = Account()
 
-    def delivered(self, now: float, name: Name, told: UserEvent | Query) -> None:
+    def delivered(self, now: float, name: Name, notification: UserEvent | Query) -> None:
         """Record that a member delivered an event."""
-        key, account = told.key, self.accounts[name]
-        if key in account.heard:
+        key, account = notification.key, self.accounts[name]
+        if key in account.delivered_keys:
             raise Violation("Once", f"{name} delivers {key} again")
-        if key not in self.times and told.origin != name:
+        if key not in self.times and notification.origin != name:
             raise Violation("Once", f"{name} delivers {key}, which no member sent")
-        account.heard[key] = None
+        account.delivered_keys[key] = None
         self.times.setdefault(key, []).append(now)
         self._check_count(name)
 
@@ -60,18 +60,18 @@ class Deliveries:
 
     def lacking(self, names: Iterable[Name], key: EventKey) -> Name | None:
         """Return the first of these members that has not delivered the event."""
-        return next((name for name in names if key not in self.accounts[name].heard), None)
+        return next((name for name in names if key not in self.accounts[name].delivered_keys), None)
 
     def unreported(self, names: list[Name]) -> str:
         """Describe a loss that one of the running members has not reported; else return ""."""
         highest: dict[tuple[Name, int], int] = {}
         for name in names:
-            for _, origin, series, number in self.accounts[name].heard:
+            for _, origin, series, number in self.accounts[name].delivered_keys:
                 highest[origin, series] = max(number, highest.get((origin, series), 0))
         known = [key for key in self.times if key[3] <= highest.get(key[1:3], 0)]
         for name in names:
             account = self.accounts[name]
-            missed = [key for key in known if key not in account.heard]
+            missed = [key for key in known if key not in account.delivered_keys]
             if len(missed) > account.lost:
                 return f"{name} has missed {len(missed)} events, and reported {account.lost}"
             if missed and self.times[missed[-1]][0] > account.reported:
@@ -80,7 +80,7 @@ class Deliveries:
 
     def _check_count(self, name: Name) -> None:
         account = self.accounts[name]
-        if (missed := len(self.times) - len(account.heard)) < account.lost:
+        if (missed := len(self.times) - len(account.delivered_keys)) < account.lost:
             raise Violation(
                 "Loss", f"{name} has missed {missed} events, and reports {account.lost}"
             )

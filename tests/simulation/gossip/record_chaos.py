@@ -39,7 +39,7 @@ class RecordChaos(Chaos):
 
     def _publish(self) -> None:
         world, random = self.world, self.random
-        if self.is_calm:
+        if self.is_healed:
             return
         world.after(self.period * random.expovariate(1), self._publish)
         for host in random.sample(world.up(), min(1, len(world.up()))):
@@ -52,7 +52,7 @@ class RecordChaos(Chaos):
         within = EXCHANGES_MAX * self.world.config.exchange_interval / self.period
         self._await("RecordConvergence", self._outdated, within=within)
 
-    def _delivery(self) -> None:
+    def _check_delivery(self) -> None:
         self.world.tell(self.world.up()[0], [PublishRequested("last", b"")])
         within = len(self.names) * self.world.config.gossip_interval / self.period
         self._await("RecordConvergence", self._outdated, within=within)

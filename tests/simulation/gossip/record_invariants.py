@@ -87,12 +87,18 @@ class RecordInvariants:
 
     def _check_memory(self, state: State) -> None:
         records = state.records
-        sizes = len(records.missing), len(records.announced), len(records.outbox) / WINDOW
+        sizes = (
+            len(records.missing),
+            len(records.version_announcements),
+            len(records.outbox) / WINDOW,
+        )
         if max(sizes) > self.members or any(
             name not in state.members or len(floors) > FLOORS_MAX
-            for name, floors in records.floors.items()
+            for name, floors in records.version_floors.items()
         ):
-            raise Violation("RecordMemory", f"{state.me} keeps {sizes} and {records.floors}")
+            raise Violation(
+                "RecordMemory", f"{state.me} keeps {sizes} and {records.version_floors}"
+            )
 
 
 def _changed(values: dict[str, bytes], key: str, value: bytes | None) -> dict[str, bytes]:

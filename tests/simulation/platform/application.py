@@ -66,7 +66,7 @@ def make_release(
         return order(str(number), cluster, delivery.POST, PORT)
 
     async def add_first(leader: Agent) -> None:
-        _, orders = await leader.look(Shop.orders)
+        _, orders = await leader.read_stale(Shop.orders)
         if all(one.id != str(FIRST_ORDER) for one in orders):
             await leader.do(Shop.add, make_order(FIRST_ORDER, ""))
 

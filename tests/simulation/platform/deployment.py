@@ -26,7 +26,7 @@ from tests.simulation.platform.ledger import Caller, Ledger
 from tests.simulation.platform.network import PORT, Network
 from tests.simulation.platform.pods import Pod
 
-PATIENCE = 120.0
+WAIT_MAX = 120.0
 """Seconds in which the cluster must do anything that the platform waits for."""
 PROBE_SECONDS = 0.25
 """Much shorter than on a real platform, so that a probe which passes too early is noticed."""
@@ -146,15 +146,15 @@ class Deployment:
 
     async def wait_ready(self, *pods: Pod) -> None:
         """Wait until the probes of these pods pass, by default those of all servers."""
-        deadline = trio.current_time() + PATIENCE
+        deadline = trio.current_time() + WAIT_MAX
         while why := {
             str(pod): text for pod in pods or self.servers if (text := await pod.probe())
         }:
             require(trio.current_time() < deadline, "Progress", f"not ready: {why}")
-            self.check_founded_once()
+            self.check_bootstrapped_once()
             await trio.sleep(PROBE_SECONDS)
 
-    def check_founded_once(self) -> None:
+    def check_bootstrapped_once(self) -> None:
         """All servers that have applied an entry belong to one cluster, or to its successors."""
         for pod in self._pods:
             if pod.node and (raft := pod.node.raft) and raft.applied_index:
@@ -164,7 +164,7 @@ class Deployment:
 
     async def ask(self, method: Any) -> Any:
         """Return the answer to an operator, who tries one running server after the other."""
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(WAIT_MAX):
             while True:
                 if (pod := self.random.choice(self.servers)).node is not None:
                     with suppress(Unavailable):
@@ -197,7 +197,7 @@ class Deployment:
     async def check(self) -> None:
         """Wait for the probes, stop a server on their word, and bring it back."""
         await self.wait_ready()
-        self.check_founded_once()
+        self.check_bootstrapped_once()
         victim = self.choose()
         await self.check_stop(victim)
         victim.start()
@@ -206,7 +206,7 @@ class Deployment:
     async def check_agents(self) -> None:
         """The client agents have found their cluster again."""
         for pod in self.agents:
-            with trio.move_on_after(PATIENCE) as scope:
+            with trio.move_on_after(WAIT_MAX) as scope:
                 caller = Caller(pod.name, self.ledger)
                 while not (pod.node and await caller.read(pod, pod.release)):  # noqa: ASYNC110
                     await trio.sleep(1.0)

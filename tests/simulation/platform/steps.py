@@ -37,10 +37,12 @@ async def start_with_a_loss(cluster: Deployment) -> None:
 
 async def start_alone(cluster: Deployment) -> None:
     """One server founds the cluster, and two others join it. It may keep `bootstrap_expect=1`."""
-    founder = cluster.add_server(expect=1)
-    founder.start()
+    initial_voter = cluster.add_server(expect=1)
+    initial_voter.start()
     await cluster.wait_ready()
-    founder.config = evolve(founder.config, bootstrap_expect=cluster.random.randrange(2))
+    initial_voter.config = evolve(
+        initial_voter.config, bootstrap_expect=cluster.random.randrange(2)
+    )
     await cluster.start([cluster.add_server(expect=0) for _ in range(2)])
 
 
@@ -93,7 +95,7 @@ async def start_others_in_an_outage(cluster: Deployment) -> None:
     await trio.sleep(cluster.random.choice((0.0, 30.0)))
     await cluster.start([cluster.add_server() for _ in range(3)])
     await trio.sleep(10.0)
-    cluster.check_founded_once()
+    cluster.check_bootstrapped_once()
     await cluster.start(old)
     await _shrink(cluster)
 
@@ -126,7 +128,7 @@ async def inherit_address(cluster: Deployment) -> None:
     await trio.sleep(12.0)
     namesake.start()
     await other.wait_ready()
-    other.check_founded_once()
+    other.check_bootstrapped_once()
     await other.stop(other.servers)
 
 
@@ -139,7 +141,9 @@ async def recover_from_survivor(cluster: Deployment) -> None:
     await cluster.stop(cluster.servers)
     first_index, disk = len(ledger.known) * RECOVERY_INDEXES, RealDisk()
     members = Members(voters=[survivor.name])
-    plan = recover.examine(survivor.volume / "raft", members, disk=disk, first_index=first_index)
+    plan = recover.plan_recovery(
+        survivor.volume / "raft", members, disk=disk, first_index=first_index
+    )
     recover.perform(plan, disk=disk)
     ledger.known.append(kept)
     cluster.servers = [survivor]

@@ -25,7 +25,7 @@ from quorum._core.messages import Members, NodeId
 from tests.simulation.raft.crashes import Crash, Rig
 from tests.simulation.raft.world.invariants import Violation
 
-FOUNDERS = ("a", "b", "c")
+INITIAL_VOTERS = ("a", "b", "c")
 SUCCESSORS = ("b", "c", "d")
 TRIES_MAX = 20
 
@@ -38,7 +38,7 @@ class _Script:
     def play(self) -> None:
         """Run the whole script."""
         rig = self.rig
-        rig.add(*FOUNDERS, members=Members(voters=FOUNDERS))
+        rig.add(*INITIAL_VOTERS, members=Members(voters=INITIAL_VOTERS))
         self.write(2)
         rig.cut.add("c")
         self.write(6)
@@ -56,12 +56,12 @@ class _Script:
         """Append this many numbers, each until it is acknowledged."""
         for _ in range(count):
             number = len(self.acknowledged) + 1
-            self._insist(partial(Proposed, commands=(f"x {number}".encode(),)))
+            self._retry_until_done(partial(Proposed, commands=(f"x {number}".encode(),)))
             self.acknowledged.append(number)
 
     def read(self) -> None:
         """Read at the leader."""
-        self._insist(ReadRequested)
+        self._retry_until_done(ReadRequested)
 
     def change(self, members: Members) -> None:
         """Change the members, and wait until the change is over."""
@@ -93,7 +93,7 @@ class _Script:
         rig.ask(rig.leader(), lambda tag: TransferRequested(tag, to))
         rig.leader()
 
-    def _insist(self, make: Callable[[Tag], Event]) -> None:
+    def _retry_until_done(self, make: Callable[[Tag], Event]) -> None:
         rig = self.rig
         for _ in range(TRIES_MAX):
             if rig.ask(rig.leader(), make) == "ok":

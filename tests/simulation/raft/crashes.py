@@ -51,7 +51,7 @@ from tests.simulation.raft.world.machines import Lists
 from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 
 CONFIG = Config(tail_entries=1, commit_delay=0.01, tuning=Tuning(snapshot_entries=6, entries_max=2))
-PATIENCE = 40.0
+WAIT_MAX = 40.0
 """Virtual seconds in which each part of the script must succeed, whatever crashed."""
 
 Outcome: TypeAlias = str | None
@@ -77,7 +77,7 @@ class _PowerCut(Exception):
     """Power fails in the middle of what a server does."""
 
 
-class _Luck(Random):
+class _FixedRandom(Random):
     """A fake random source, so that either all pending writes survive a crash or none."""
 
     def __init__(self, *, all_: bool) -> None:
@@ -101,7 +101,7 @@ class Server:
     """Counts the moments at which it could crash, over all restarts."""
     unwritten: set[int] = field(factory=set)
     """The moments at which a write was pending."""
-    life: int = 0
+    generation: int = 0
     syncing: bool = False
 
 
@@ -164,14 +164,14 @@ class Rig:
         return newest and newest[1]
 
     def wait(
-        self, done: Callable[[], bool], what: str, *, limit: float = PATIENCE, strict: bool = True
+        self, done: Callable[[], bool], what: str, *, limit: float = WAIT_MAX, strict: bool = True
     ) -> None:
         """Run until the condition holds."""
         end = self.now + limit
         while not done():
             if self._tasks:
-                server, life, act, arguments = self._tasks.popleft()
-                if server.life == life:
+                server, generation, act, arguments = self._tasks.popleft()
+                if server.generation == generation:
                     self._do(server, act, *arguments)
             elif not self._pass_time(end):
                 if strict:
@@ -196,10 +196,10 @@ class Rig:
     # Starts and crashes
 
     def _start(self, server: Server) -> None:
-        chance = Random(f"{server.name} {server.life}")
+        rng = Random(f"{server.name} {server.generation}")
         recovered = server.disk.load()
         try:
-            server.core = Raft(server.name, recovered, self.config, now=self.now, random=chance)
+            server.core = Raft(server.name, recovered, self.config, now=self.now, random=rng)
         except ValueError as error:
             raise Violation("Recovery", str(error)) from error
         server.machine = Lists()
@@ -210,9 +210,9 @@ class Rig:
         try:
             act(server, *arguments)
         except _PowerCut:
-            self._die(server)
+            self._crash(server)
 
-    def _moment(self, server: Server) -> None:
+    def _crash_point(self, server: Server) -> None:
         server.moments += 1
         if server.disk.queue:
             server.unwritten.add(server.moments)
@@ -220,14 +220,14 @@ class Rig:
         if crash is not None and (crash.server, crash.moment) == (server.name, server.moments):
             raise _PowerCut
 
-    def _die(self, server: Server) -> None:
+    def _crash(self, server: Server) -> None:
         assert self.crash is not None
         self.crashes += 1
-        for order in server.disk.crash(_Luck(all_=self.crash.written)):
+        for order in server.disk.crash(_FixedRandom(all_=self.crash.written)):
             if isinstance(order, Persist):
                 self.observer.synced(server.name, order)
         server.core, server.syncing = None, False
-        server.life += 1
+        server.generation += 1
         for tag in self._asked.pop(server.name, ()):
             self.outcomes[tag] = self.outcomes[tag] or "lost"
         self._restarts.append((self.now + self.crash.down, server))
@@ -236,7 +236,7 @@ class Rig:
         self.crash = evolve(self.crash, moment=moment, again=0)
 
     def _later(self, server: Server, act: Callable[..., None], *arguments: Any) -> None:
-        self._tasks.append((server, server.life, act, arguments))
+        self._tasks.append((server, server.generation, act, arguments))
 
     # Effects
 
@@ -249,9 +249,9 @@ class Rig:
             self.observer.ordered(server.name, effect)
         self.observer.stepped(server.name, core.statistics(), self.now)
         for effect in effects:
-            self._moment(server)
+            self._crash_point(server)
             self._perform(server, effect)
-        self._moment(server)
+        self._crash_point(server)
 
     def _perform(self, server: Server, effect: Effect) -> None:
         match effect:
@@ -280,7 +280,7 @@ class Rig:
             self._later(server, self._sync)
 
     def _sync(self, server: Server) -> None:
-        self._moment(server)
+        self._crash_point(server)
         server.syncing = False
         server.disk.begin()
         events: list[Event] = []
@@ -296,15 +296,15 @@ class Rig:
                     events.append(Compacted(mark))
                 case Trim():
                     pass
-        self._moment(server)
+        self._crash_point(server)
         self._step(server, *events, *([Persisted(ticket)] if ticket else []))
 
     def _work(self, server: Server, task: Apply | Snapshot | Restore) -> None:
-        self._moment(server)
+        self._crash_point(server)
         match task:
             case Apply(entries):
                 self._apply(server, entries)
-                self._moment(server)
+                self._crash_point(server)
                 self._step(server, EntriesApplied(entries.last))
             case Snapshot(mark):
                 data = snapshot_bytes(server.machine)
@@ -315,7 +315,7 @@ class Rig:
                 for name, index in list(self._admitted):
                     if name == server.name and index <= mark.index:
                         self.outcomes[self._admitted.pop((name, index))[0]] = "lost"
-                self._moment(server)
+                self._crash_point(server)
                 self._step(server, EntriesApplied(mark.index))
 
     def _apply(self, server: Server, entries: Entries) -> None:

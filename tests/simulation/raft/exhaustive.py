@@ -120,9 +120,9 @@ class Search:
         """Search all histories of up to `depth` events, until `enough` says so."""
         one = self.budget
         self._names = tuple("abcdefg"[: self.nodes])
-        founders = self._names[:-1] if one.changes else self._names
+        initial_voters = self._names[:-1] if one.changes else self._names
         self._servers = Servers(
-            founders,
+            initial_voters,
             protected=one.protected or one.established,
             rounds=bool(one.reads),
             thrifty=one.thrifty,
@@ -132,7 +132,7 @@ class Search:
         left += (one.transfers,)
         start: World = (tuple(map(self._servers.boot, self._names)), (), left, 0)
         if one.established:
-            start = self._led(start)
+            start = self._with_leader(start)
         visited = {self._key(start)}
         frontier: list[tuple[World, Path]] = [(start, ())]
         while frontier and self.depth < depth:
@@ -143,9 +143,9 @@ class Search:
                     return
                 for move in self._moves(world):
                     try:
-                        successor = self._make(world, move)
+                        successor = self._apply_move(world, move)
                     except Exception as error:  # noqa: BLE001 - whatever a core raises is a find
-                        self._found(error, (move, path))
+                        self._record_violation(error, (move, path))
                         self.states = len(visited)
                         return
                     if successor is None:
@@ -161,33 +161,37 @@ class Search:
         self.states = len(visited)
         self.complete = not frontier
 
-    def _led(self, start: World) -> World:
+    def _with_leader(self, start: World) -> World:
         """The state in which the first server was elected, and everything sent has arrived."""
         move: Move | None = ("times out", 0, -1)
         world = start
         while move is not None:
-            world = self._make(world, move) or (world[0], _without(world[1], move[2]), *world[2:])
+            world = self._apply_move(world, move) or (
+                world[0],
+                _without(world[1], move[2]),
+                *world[2:],
+            )
             arrivals = (each for each in self._moves(world) if each[0] in _CALM)
             move = next(arrivals, None)
         return world[0], world[1], start[2], world[3]
 
     @staticmethod
     def _key(world: World) -> tuple[int, ...]:
-        servers, mail, left, history = world
-        return (*[server.number for server in servers], history, *left, *mail)
+        servers, in_flight, left, history = world
+        return (*[server.number for server in servers], history, *left, *in_flight)
 
     def _moves(self, world: World) -> Iterator[Move]:
-        servers, mail, left, _ = world
+        servers, in_flight, left, _ = world
         requests, heartbeats, crashes, repeats, reads, changes, transfers = left[self.nodes :]
         places = {name: place for place, name in enumerate(self._names)}
-        for post in dict.fromkeys(mail):
+        for post in dict.fromkeys(in_flight):
             place = places[self._posts[post][1]]
             yield "receives", place, post
             if repeats:
                 yield "receives, not for the last time,", place, post
-        founders = self._servers.members.voters
+        initial_voters = self._servers.members.voters
         spent = sum(left[: self.nodes]) < self.nodes * self.budget.timeouts
-        first = not spent and founders == self._names and not self.budget.established
+        first = not spent and initial_voters == self._names and not self.budget.established
         for place, server in enumerate(servers):
             if server.disk.queue:
                 yield "completes a write", place, -1
@@ -211,9 +215,9 @@ class Search:
             if crashes:
                 yield "loses power and restarts", place, -1
 
-    def _make(self, world: World, move: Move) -> World | None:
+    def _apply_move(self, world: World, move: Move) -> World | None:
         """The state after a move; None when it differs from this one by a lost message only."""
-        servers, mail, left, history = world
+        servers, in_flight, left, history = world
         what, place, post = move
         before = servers[place]
         outcome, sends = self._outcome(before, what, post)
@@ -222,21 +226,23 @@ class Search:
             if after is before and not sends:
                 return None
             if what == "receives":
-                mail = _without(mail, post)
+                in_flight = _without(in_flight, post)
         if after is not before:
             servers = (*servers[:place], after, *servers[place + 1 :])
             if after.disk.term > before.disk.term:
-                mail = tuple(each for each in mail if not self._dead(self._posts[each], after))
+                in_flight = tuple(
+                    each for each in in_flight if not self._is_obsolete(self._posts[each], after)
+                )
         if sends:
-            mail = tuple(sorted(mail + sends))
+            in_flight = tuple(sorted(in_flight + sends))
         if what == "is asked to read":
             asked = self._histories[history]
             floor = (-post, len(asked.committed))
             history = self._remember(evolve(asked, floors=(*asked.floors, floor)))
         history = self._check(servers, before, outcome, history)
-        return servers, mail, self._spend(left, what, place), history
+        return servers, in_flight, self._spend_budget(left, what, place), history
 
-    def _spend(self, left: tuple[int, ...], what: str, place: int) -> tuple[int, ...]:
+    def _spend_budget(self, left: tuple[int, ...], what: str, place: int) -> tuple[int, ...]:
         match what:
             case "times out":
                 spent = place
@@ -259,7 +265,7 @@ class Search:
         return (*left[:spent], left[spent] - 1, *left[spent + 1 :])
 
     @staticmethod
-    def _dead(post: Post, receiver: Local) -> bool:
+    def _is_obsolete(post: Post, receiver: Local) -> bool:
         """Return whether a message is an answer that its receiver will ignore for ever."""
         message = post[2]
         return (
@@ -355,7 +361,7 @@ class Search:
             self._histories.append(history)
         return fresh
 
-    def _found(self, error: Exception, path: Path) -> None:
+    def _record_violation(self, error: Exception, path: Path) -> None:
         self.violation = (
             error if isinstance(error, Violation) else Violation("No exception", repr(error))
         )
@@ -363,14 +369,14 @@ class Search:
             (what, place, post), path = path
             about = ""
             if post >= 0:
-                about = f" {_short(self._posts[post][2])} from {self._posts[post][0]}"
+                about = f" {_describe_message(self._posts[post][2])} from {self._posts[post][0]}"
             self.history.append(f"{self._names[place]} {what}{about}")
         self.history.reverse()
 
 
-def _without(mail: tuple[int, ...], post: int) -> tuple[int, ...]:
-    place = mail.index(post)
-    return mail[:place] + mail[place + 1 :]
+def _without(in_flight: tuple[int, ...], post: int) -> tuple[int, ...]:
+    place = in_flight.index(post)
+    return in_flight[:place] + in_flight[place + 1 :]
 
 
 def _check_acknowledged(servers: tuple[Local, ...], name: Local, term: int, match: int) -> None:
@@ -434,7 +440,7 @@ def _commit(history: History, servers: tuple[Local, ...], force: Local, server: 
     return evolve(history, committed=history.committed + news)
 
 
-def _short(message: Message) -> str:
+def _describe_message(message: Message) -> str:
     """A message in a line."""
     if not isinstance(message, AppendEntries):
         return str(message)

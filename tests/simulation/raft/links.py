@@ -45,7 +45,7 @@ GAP = 2.0
 HEAL = 10.0
 """Election timeouts after which a write must be committed again when all links are back."""
 
-PATIENCE = 50.0
+WAIT_MAX = 50.0
 """Election timeouts after which nothing is waited for any more."""
 
 WRITES = 2
@@ -177,7 +177,7 @@ class _Scene:
             self.world.advance()
 
     def _until(self, done: Callable[[], bool]) -> None:
-        end = self.world.now + PATIENCE
+        end = self.world.now + WAIT_MAX
         while not done() and self.world.now < end:
             self.world.advance()
 

@@ -115,10 +115,10 @@ def fork(value: Any) -> Any:
         return kind(map(fork, value))
     if kind is bytearray:
         return bytearray(value)
-    twin = object.__new__(kind)
+    clone = object.__new__(kind)
     for each in attrs.fields(kind):
-        setattr(twin, each.name, fork(getattr(value, each.name)))
-    return twin
+        setattr(clone, each.name, fork(getattr(value, each.name)))
+    return clone
 
 
 def digest(value: Any) -> Any:
@@ -142,32 +142,36 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool) -> None:
 
     Round numbers do make a difference with `rounds`.
     """
-    past, gate = state.gate.persisted, state.gate
-    gate.issued, gate.persisted, gate.hard = gate.issued - past, 0, max(0, gate.hard - past)
+    past, gate = state.gate.persisted_ticket, state.gate
+    gate.issued_ticket, gate.persisted_ticket, gate.hard_state_ticket = (
+        gate.issued_ticket - past,
+        0,
+        max(0, gate.hard_state_ticket - past),
+    )
     for write in gate._writes:
         write.ticket -= past
-    gate.held = deque((max(0, ticket - past), send) for ticket, send in gate.held)
+    gate.held_messages = deque((max(0, ticket - past), send) for ticket, send in gate.held_messages)
     disk.queue = [
         evolve(order, ticket=order.ticket - past) if isinstance(order, Persist) else order
         for order in disk.queue
     ]
     for peer in state.peers.values():
-        peer.told, peer.read_lease = 0, None
-        peer.contact = 0.0
+        peer.last_sent_round, peer.read_lease = 0, None
+        peer.last_contact = 0.0
         if not rounds:
-            peer.since = peer.acked = peer.match_round = 0
+            peer.first_round = peer.acked_round = peer.match_round = 0
             peer.stale_round = -1
     if not rounds:
         state.round = 0
-    state.fresh = (float("-inf"), 0)
-    state.election_deadline = state.heartbeat_deadline = state.commit_notice = float("inf")
+    state.last_confirmed_read = (float("-inf"), 0)
+    state.election_deadline = state.heartbeat_deadline = state.commit_notice_at = float("inf")
     if not state.config.tuning.check_quorum:
-        state.heard = float("-inf")
-    state.run = None
+        state.last_leader_contact = float("-inf")
+    state.cached_entries = None
     state.thrift.quick_rounds, state.thrift.deferred_until = 0, 0.0
 
 
-def _calm(message: Message) -> Message:
+def _normalise_message(message: Message) -> Message:
     """The message without its round."""
     match message:
         case AppendEntries() | AppendReply():
@@ -179,29 +183,31 @@ def _calm(message: Message) -> Message:
 class Servers:
     """Every local state that was met, and every local transition.
 
-    The cluster is founded by `founders`; with `rounds`, round numbers are part of a state.
+    `initial_voters` bootstrap the cluster; with `rounds`, round numbers are part of a state.
     """
 
     def __init__(
         self,
-        founders: tuple[NodeId, ...],
+        initial_voters: tuple[NodeId, ...],
         *,
         protected: bool = False,
         rounds: bool = False,
         thrifty: bool = False,
     ) -> None:
-        self.members = Members(voters=founders)
+        self.members = Members(voters=initial_voters)
         self._config = PROTECTED if protected else PLAIN
         if thrifty:
             self._config = tuned(self._config, thrifty_after=1)
         self._rounds = rounds
-        self._chance = Steady()
+        self._random = Steady()
         self._known: dict[Any, Local] = {}
 
     def boot(self, name: NodeId) -> Local:
         """A server that has never run."""
-        founder = name in self.members.voters
-        return self.restart(name, SimulatedDisk.bootstrap(self.members if founder else Members()))
+        initial_voter = name in self.members.voters
+        return self.restart(
+            name, SimulatedDisk.bootstrap(self.members if initial_voter else Members())
+        )
 
     def restart(self, name: NodeId, disk: SimulatedDisk) -> Local:
         """A server that starts on what its disk holds; writes under way are lost.
@@ -211,7 +217,7 @@ class Servers:
         """
         disk = fork(disk)
         disk.queue.clear()
-        raft = Raft(name, disk.load(), self._config, now=0.0, random=self._chance)
+        raft = Raft(name, disk.load(), self._config, now=0.0, random=self._random)
         raft.step((), now=0.0)
         return self._intern(raft._state, disk)
 
@@ -283,17 +289,19 @@ class Servers:
         if alarm:
             setattr(state, alarm, state.now)
         if silence:
-            state.heard = float("-inf")
+            state.last_leader_contact = float("-inf")
             for peer in state.peers.values():
-                peer.contact = float("-inf")
+                peer.last_contact = float("-inf")
         sends: list[Post] = []
         answers: list[tuple[Tag, Index]] = []
         applied = state.applied
         for effect in raft.step(events, now=0.0):
             match effect:
                 case Send(to, message):
-                    _check_said(before.name, disk, to, message)
-                    sends.append((before.name, to, message if self._rounds else _calm(message)))
+                    _check_sent(before.name, disk, to, message)
+                    sends.append(
+                        (before.name, to, message if self._rounds else _normalise_message(message))
+                    )
                 case Answer(tag, index):
                     answers.append((tag, index))
                 case Persist():
@@ -318,7 +326,7 @@ class Servers:
     def _intern(self, state: State, disk: SimulatedDisk) -> Local:
         _normalise(state, disk, rounds=self._rounds)
         state.log.check()
-        varying = ("random", "config", "because", "announced")
+        varying = ("random", "config", "role_change_reason", "last_announcement")
         key = (
             digest(disk),
             *(
@@ -345,7 +353,7 @@ class Servers:
         return len(self._known)
 
 
-def _check_said(name: NodeId, disk: SimulatedDisk, to: NodeId, message: Message) -> None:
+def _check_sent(name: NodeId, disk: SimulatedDisk, to: NodeId, message: Message) -> None:
     """Figure 2: state is "updated on stable storage before responding to RPCs"."""
     match message:
         case RequestVote(pre_vote=True) | VoteReply(pre_vote=True):

@@ -35,7 +35,7 @@ import quorum
 import rumor
 from catalog import AgentConfig, Subscription
 from catalog._config.autopilot import AutopilotConfig
-from catalog._node.local.difference import difference, stored_of
+from catalog._node.local.difference import catalog_state_of, difference
 from catalog._registry.services.checks import Status
 from quorum._config import Tuning
 from quorumkit._net.addresses import format_address
@@ -354,7 +354,7 @@ class Trial:
     def check_node(self, agent: Agent) -> None:
         """The catalog, gossip and the agent say the same of its node."""
         view, local = self.observer.node(agent.name), agent.registrar.local
-        todo = difference(local, stored_of(view, local.node.role), outputs=False)
+        todo = difference(local, catalog_state_of(view, local.node.role), outputs=False)
         zombies = [key for key in todo if local.in_raft(key) is None]
         if todo:
             raise Violation(

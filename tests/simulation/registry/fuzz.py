@@ -25,7 +25,7 @@ import catalog
 import quorum
 from catalog import AgentConfig, CatalogError, ReadOptions, Refused, Registry
 from catalog._config.access import AccessConfig
-from quorum._objects.commands import marked
+from quorum._objects.commands import command_or_none
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]
@@ -133,7 +133,9 @@ async def _send(
             is_offered, hints = hasattr(method, "offer"), get_type_hints(method)
             names = list(inspect.signature(method).parameters)[2 if is_offered else 1 :]
             arguments = {name: _quick(name, extremes.draw(hints[name])) for name in names}
-            send: Any = client.call if is_offered else client.do if marked(method) else client.read
+            send: Any = (
+                client.call if is_offered else client.do if command_or_none(method) else client.read
+            )
             try:
                 await send(method, **arguments)
             except (CatalogError, Refused, ValueError) as error:

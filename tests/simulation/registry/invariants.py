@@ -115,7 +115,7 @@ class Invariants(Replicas):
         self.index, now = call.at.index, self.now()
         if call.method is Keys.put:
             self._check_once(**call.arguments)
-        self._look_at_services(now)
+        self._observe_services(now)
         ended = self._ended(now)
         before, self._entries = self._entries, self.truth.keys.entries.scan()
         for key in {**before, **self._entries}:
@@ -131,7 +131,7 @@ class Invariants(Replicas):
             if first != self.index:
                 raise Violation("Once", f"command {first} is applied again at {self.index}")
 
-    def _look_at_services(self, now: float) -> None:
+    def _observe_services(self, now: float) -> None:
         nodes, rows = self.truth.services.node_rows.scan(), self.truth.services.instance_rows.scan()
         if self._rows == (nodes, rows):
             return
@@ -179,15 +179,15 @@ class Invariants(Replicas):
         stamp: float,
         ended: dict[str, SessionRecord],
     ) -> None:
-        holder, heir = (one.session if one is not None else "" for one in (old, new))
-        if holder == heir:
+        holder, next_holder = (one.session if one is not None else "" for one in (old, new))
+        if holder == next_holder:
             return
         if holder in ended:
             delay = ended[holder].lock_delay
             self._delays[key] = Delay(stamp + delay, self.now(), delay)
-        elif holder and heir:
-            raise Violation("Exclusion", f"{key} went from {holder} to {heir}")
-        if not heir or new is None:
+        elif holder and next_holder:
+            raise Violation("Exclusion", f"{key} went from {holder} to {next_holder}")
+        if not next_holder or new is None:
             return
         self.counts["locks acquired"] += 1
         if new.lock_index <= self._locks.get(key, 0):

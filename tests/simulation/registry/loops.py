@@ -64,7 +64,7 @@ class Process:
         self.failure: BaseException | None = None
         """The exception of the main task."""
         self._main = main
-        self._mail: deque[Callable[[], object]] = deque()
+        self._inbox: deque[Callable[[], object]] = deque()
         self._wakeup: trio.Event | None = None
         self._scope = trio.CancelScope()
         self._nursery: trio.Nursery | None = None
@@ -95,7 +95,7 @@ class Process:
 
     def post(self, act: Callable[[], object]) -> None:
         """Have something done in this process when it next runs."""
-        self._mail.append(act)
+        self._inbox.append(act)
 
     def resume(self) -> float:
         """Run until all tasks wait; return for how many seconds of its clock they may sleep."""
@@ -107,7 +107,7 @@ class Process:
             if self._first:
                 self._first = False
                 next(self._loop)
-            if self._mail and self._wakeup is not None:
+            if self._inbox and self._wakeup is not None:
                 self._wakeup.set()
             events: Any = []
             for _ in range(ROUNDS_MAX):
@@ -126,7 +126,7 @@ class Process:
 
     def kill(self) -> None:
         """Kill the process; its later actions have no external effect."""
-        self._mail.clear()
+        self._inbox.clear()
         self.post(self._scope.cancel)
         while self.running:
             seconds = self.resume()
@@ -136,15 +136,15 @@ class Process:
         with self._scope:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                nursery.start_soon(self._read_mail)
+                nursery.start_soon(self._read_inbox)
                 await self._main(self)
                 nursery.cancel_scope.cancel()
 
-    async def _read_mail(self) -> None:
+    async def _read_inbox(self) -> None:
         while True:
             self._wakeup = trio.Event()
-            while self._mail:
-                self._mail.popleft()()
+            while self._inbox:
+                self._inbox.popleft()()
             await self._wakeup.wait()
 
 

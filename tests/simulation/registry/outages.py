@@ -189,7 +189,7 @@ class Users:
                     ) from None
             else:
                 self._counts[f"{way}: answered"] += 1
-                self._judge(way, name, found=found, was_dead=was_dead)
+                self._check_answer(way, name, found=found, was_dead=was_dead)
             if needs_no_server and trio.current_time() > begun + ANSWER_SECONDS:
                 raise Violation("NoServer", f"{way} of {name} has waited for the servers")
             await trio.sleep(agent.random.uniform(0.5, 2.0))
@@ -200,9 +200,11 @@ class Users:
                 await trio.sleep(0.5)
                 if one.known:
                     found = bool(one.lookup(healthy=name in MORTAL).instances)
-                    self._judge("subscription", name, found=found, was_dead=name in self.dead)
+                    self._check_answer(
+                        "subscription", name, found=found, was_dead=name in self.dead
+                    )
 
-    def _judge(self, way: str, name: str, *, found: bool, was_dead: bool) -> None:
+    def _check_answer(self, way: str, name: str, *, found: bool, was_dead: bool) -> None:
         if name in LIVING and not found:
             raise Violation("NotKnown", f"{way} reports that {name} has no instances")
         if was_dead and found:

@@ -48,7 +48,7 @@ WEAKER: Final = (
     evolve(STRICT, primary_datacenter=""),
 )
 PRIMARY, SECONDARY = Lan("dc1", clients=("c1",)), Lan("dc2", clients=("c1",))
-PATIENCE_SECONDS: Final = 120.0
+TIMEOUT_SECONDS: Final = 120.0
 SETTLE_SECONDS: Final = 4.0
 """The time in which a harmful change would reach all agents."""
 
@@ -81,7 +81,7 @@ class Operator:
     def play(self, steps: int) -> None:
         """Take each everyday step, and `steps` more. Then rebuild `dc1` twice, and close it."""
         for site in self._sites:
-            site.scripts += [self._work, _intrude]
+            site.scripts += [self._work, _try_unauthorized_access]
             self._world.start(site)
         self._do(self._client(PRIMARY), _create_shop)
         self._do(self._client(SECONDARY), partial(_wait_for_copy, SHOP))
@@ -161,7 +161,7 @@ class Operator:
 
     def _do(self, site: Site, job: Callable[[Agent], Awaitable[object]]) -> None:
         """Let a machine repeat a job until it succeeds."""
-        self._jobs[site.id], deadline = job, self._world.now + PATIENCE_SECONDS
+        self._jobs[site.id], deadline = job, self._world.now + TIMEOUT_SECONDS
         while self._jobs:
             if self._world.now > deadline:
                 raise Violation("Progress", f"{site.id} does not finish {job}")
@@ -181,7 +181,7 @@ class Operator:
 
 
 async def _expect_denials(agent: Agent) -> None:
-    """Raise `Violation` if a stranger gets in, or the error of an outage."""
+    """Raise `Violation` if an unauthorized caller gets in, or the error of an outage."""
     attempts: tuple[tuple[str, Callable[[], Awaitable[object]]], ...] = (
         ("Open", partial(agent.call, AgentStatus.inspect)),
         ("Open", partial(agent.register, Service("intruder"))),
@@ -194,7 +194,7 @@ async def _expect_denials(agent: Agent) -> None:
             raise Violation(promise, f"{agent.site.id} allows {attempt}")
 
 
-async def _intrude(agent: Agent) -> None:
+async def _try_unauthorized_access(agent: Agent) -> None:
     # These machines have no directory. One without a table needs a server to hear of the tokens.
     while not (agent.site.is_server or agent.node.agents.servers):
         await agent.node.agents.wait_change()

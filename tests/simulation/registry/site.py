@@ -115,7 +115,7 @@ class Sockets:
     """The transports of an agent at one address; see `catalog._rpc.network`."""
 
     expects_call = False
-    """A sole founder starts at once."""
+    """A sole initial voter starts at once."""
 
     def __init__(self, site: Site, address: Address, nursery: trio.Nursery, random: Random) -> None:
         config = site.config

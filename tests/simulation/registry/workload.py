@@ -38,7 +38,7 @@ __all__ = ["LOCK_DELAY", "SERVICES", "TTL", "Workload"]
 SERVICES = ("web", "db")
 IDS = 3
 KEYS = ("list/a", "list/b", "list/c")
-KEY_LIFE = 60
+OPERATIONS_PER_KEY = 60
 """Appends to a list before the next list takes its place, so that histories stay short."""
 WAIT = 2.0
 """The timeout of blocking queries, in seconds."""
@@ -77,7 +77,7 @@ class Workload:
         """Start users of this data centre at an agent of another."""
         followers = (self.follower(service) for service in SERVICES)
         for script in (self.write_and_read, self.follow_keys, self.lock, *followers):
-            site.scripts.append(partial(_afar, script, datacenter))
+            site.scripts.append(partial(_in_remote_datacenter, script, datacenter))
 
     # Services.
 
@@ -166,7 +166,7 @@ class Workload:
         random = agent.random
         while True:
             await trio.sleep(random.uniform(0.1, 1.5))
-            generation = self._appends // KEY_LIFE
+            generation = self._appends // OPERATIONS_PER_KEY
             key = f"{random.choice(KEYS)}{generation}"
             try:
                 chance = random.random()
@@ -274,7 +274,9 @@ class Workload:
             await agent.destroy_session(mine)
 
 
-async def _afar(script: Callable[[Agent], Awaitable[None]], datacenter: str, agent: Agent) -> None:
+async def _in_remote_datacenter(
+    script: Callable[[Agent], Awaitable[None]], datacenter: str, agent: Agent
+) -> None:
     await script(agent.at(datacenter))
 
 

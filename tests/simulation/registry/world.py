@@ -139,9 +139,9 @@ class World:
         due = inf if seconds == inf else self.now + max(seconds / process.clock.rate, LEAST_SECONDS)
         if self._alarms.get(site.id, 0.0) <= self.now or due < self._alarms[site.id]:
             self._alarms[site.id] = due
-            self.after(due - self.now, self._ring, site, due)
+            self.after(due - self.now, self._on_timer, site, due)
 
-    def _ring(self, site: Site, due: float) -> None:
+    def _on_timer(self, site: Site, due: float) -> None:
         if self._alarms[site.id] == due:
             self._alarms[site.id] = 0.0
             self._wake(site)

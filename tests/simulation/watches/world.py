@@ -20,7 +20,7 @@ from tests.simulation.watches.application import Design, Model, describe, mutate
 SERVERS = ("s1", "s2", "s3")
 HOME = "s1"
 """The server that has readers in its own process."""
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 POLL_SECONDS = 0.05
 
 
@@ -50,7 +50,7 @@ class Reader:
     async def check(self, history: list[str]) -> None:
         """The watch arrives at the model's result by way of earlier ones, and a read agrees."""
         seen, expected = self._seen, history[-1]
-        with trio.move_on_after(PATIENCE_SECONDS):
+        with trio.move_on_after(TIMEOUT_SECONDS):
             while seen[-1:] != [expected]:  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
         self._held["read"] = await self._handle.read(self._query)
@@ -135,10 +135,10 @@ class World:
             await reader.check(self._model.history)
 
 
-def _patient(config: AgentConfig) -> AgentConfig:
+def _with_long_timeouts(config: AgentConfig) -> AgentConfig:
     """Large results keep the one event loop of all servers busy."""
     raft = evolve(config.raft, heartbeat=0.3, election_timeout=2.0)
-    return evolve(config, hold=PATIENCE_SECONDS, raft=raft)
+    return evolve(config, hold=TIMEOUT_SECONDS, raft=raft)
 
 
 @asynccontextmanager
@@ -146,8 +146,8 @@ async def open_world(design: Design, *, mutates: bool) -> AsyncIterator[World]:
     """With `mutates`, each watcher mutates a result before it asks for the next one."""
     registry = registry_for(design)
     async with (
-        open_cluster(registry, clients=0, configure=_patient) as cluster,
-        cluster.connect(*SERVERS, hold=PATIENCE_SECONDS) as remote,
+        open_cluster(registry, clients=0, configure=_with_long_timeouts) as cluster,
+        cluster.connect(*SERVERS, hold=TIMEOUT_SECONDS) as remote,
         trio.open_nursery() as nursery,
     ):
         world = World(cluster, registry, Model(design), nursery, mutates=mutates)
@@ -155,7 +155,7 @@ async def open_world(design: Design, *, mutates: bool) -> AsyncIterator[World]:
             list(world.addresses),
             registry,
             open_stream=world.open_stream,
-            timeout=PATIENCE_SECONDS,
+            timeout=TIMEOUT_SECONDS,
             random=Random(0),
         ) as world.writer:
             # Two watches of one client may share a decoded result.

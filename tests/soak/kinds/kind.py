@@ -75,7 +75,7 @@ class Kind(ABC):
         return ""
 
     def expect_protection(self, machine: Machine) -> None:  # noqa: B027 - most check no tokens
-        """Raise `Failure` if a stranger gets in, and `NotYet` unless the application does."""
+        """Raise `Failure` if a anonymous gets in, and `NotYet` unless the application does."""
 
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:  # noqa: B027 - optional
         """Run a troublesome program. All machines do so at once, and share the empty folder."""

@@ -49,12 +49,12 @@ class Registry(Kind):
 
     def server_command(self, machine: Machine) -> str:
         seeds = [address for name, address in machine.members.items() if name != machine.name]
-        founders = 3 if seeds else 1
-        arguments = f"{machine} {machine.address} {machine.data} {founders} {' '.join(seeds)}"
+        initial_voters = 3 if seeds else 1
+        arguments = f"{machine} {machine.address} {machine.data} {initial_voters} {' '.join(seeds)}"
         return f"python warehouse.py {arguments}"
 
     def init(self, machine: Machine, run: Run) -> None:
-        """Do nothing, because `bootstrap_expect` founds a registry."""
+        """Do nothing, because `bootstrap_expect` bootstraps a registry."""
 
     def web_command(self, machine: Machine) -> str:
         return uvicorn_command(machine, "--factory warehouse:registered_app")
@@ -76,18 +76,18 @@ class Registry(Kind):
 
     def expect_protection(self, machine: Machine) -> None:
         try:
-            with catalog.blocking.connect(machine.address, secret=SECRET) as stranger:
+            with catalog.blocking.connect(machine.address, secret=SECRET) as anonymous:
                 attempts: dict[str, Callable[[], object]] = {
-                    "write a key": partial(stranger.put, "intruder", b""),
-                    "register a service": partial(stranger.register, Service("intruder")),
-                    "inspect the agent": partial(stranger.call, AgentStatus.inspect),
-                    "bootstrap a token": partial(stranger.call, AccessServer.bootstrap),
+                    "write a key": partial(anonymous.put, "intruder", b""),
+                    "register a service": partial(anonymous.register, Service("intruder")),
+                    "inspect the agent": partial(anonymous.call, AgentStatus.inspect),
+                    "bootstrap a token": partial(anonymous.call, AccessServer.bootstrap),
                 }
                 for what, attempt in attempts.items():
                     with suppress(PermissionDenied):
                         attempt()
                         raise Failure(f"A caller without a token can {what} at {machine}.")
-                stranger.with_token(APPLICATION_TOKEN).lookup("warehouse")
+                anonymous.with_token(APPLICATION_TOKEN).lookup("warehouse")
         except PermissionDenied as error:
             raise Failure(f"{machine} denies the application's token: {error}") from None
         except ProposalError as error:

@@ -74,7 +74,7 @@ def parse_filter(expression: str, fields: Fields = None) -> Filter:
         raise FilterError(
             f"a filter has at most {EXPRESSION_CHARS_MAX} characters, not {len(expression)}"
         )
-    return Filter(Parser(list(_tokens(expression)), fields).parse())
+    return Filter(Parser(list(_tokenize(expression)), fields).parse())
 
 
 @frozen
@@ -112,7 +112,7 @@ class Match:
             return any(self._accepts(one, element, depth) for one in value or ())
         name = self.selector[depth]
         if isinstance(value, Mapping) and name in value:
-            return self._accepts(value[name], _inner(fields, name), depth + 1)
+            return self._accepts(value[name], _field_type(fields, name), depth + 1)
         if isinstance(fields, dict) and ANY_KEY not in fields:
             # A field that JSON leaves out is there, and empty.
             return self._accepts(None, fields[name], depth + 1)
@@ -171,7 +171,7 @@ class Token:
     """Its position in the expression."""
 
 
-def _tokens(expression: str) -> Iterator[Token]:
+def _tokenize(expression: str) -> Iterator[Token]:
     at, end = 0, len(expression.rstrip())
     while at < end:
         match = TOKEN.match(expression, at)
@@ -200,7 +200,7 @@ class Parser:
 
     def parse(self) -> Term:
         """Return the term of the whole expression."""
-        term = self._or()
+        term = self._parse_or()
         if self._next.kind != "end":
             raise self._error("'and', 'or' or the end")
         return term
@@ -214,7 +214,7 @@ class Parser:
         found = repr(token.text) if token.kind != "end" else "the end"
         return FilterError(f"expected {expected} at position {token.at}, found {found}")
 
-    def _take(self, *texts: str) -> bool:
+    def _accept(self, *texts: str) -> bool:
         """Step over these words or signs if they come next."""
         coming = self.tokens[self.at : self.at + len(texts)]
         if [token.text for token in coming if token.kind in ("name", "sign")] != list(texts):
@@ -222,48 +222,48 @@ class Parser:
         self.at += len(texts)
         return True
 
-    def _or(self) -> Term:
-        terms = [self._and()]
-        while self._take("or"):
-            terms.append(self._and())
+    def _parse_or(self) -> Term:
+        terms = [self._parse_and()]
+        while self._accept("or"):
+            terms.append(self._parse_and())
         return terms[0] if len(terms) == 1 else Combination(tuple(terms), every=False)
 
-    def _and(self) -> Term:
-        terms = [self._not()]
-        while self._take("and"):
-            terms.append(self._not())
+    def _parse_and(self) -> Term:
+        terms = [self._parse_not()]
+        while self._accept("and"):
+            terms.append(self._parse_not())
         return terms[0] if len(terms) == 1 else Combination(tuple(terms), every=True)
 
-    def _not(self) -> Term:
+    def _parse_not(self) -> Term:
         self.depth += 1
         if self.depth > DEPTH_MAX:
             raise FilterError(f"more than {DEPTH_MAX} levels at position {self._next.at}")
         term: Term
-        if self._take("not"):
-            term = Not(self._not())
-        elif self._take("("):
-            term = self._or()
-            if not self._take(")"):
+        if self._accept("not"):
+            term = Not(self._parse_not())
+        elif self._accept("("):
+            term = self._parse_or()
+            if not self._accept(")"):
                 raise self._error("')'")
         else:
-            term = self._match()
+            term = self._parse_match()
         self.depth -= 1
         return term
 
-    def _match(self) -> Match:
+    def _parse_match(self) -> Match:
         start = self.at
         if self._next.kind in ("text", "number", "name"):
-            value = self._value()
-            if self._take("in"):
-                return self._compared(self._selector(), "in", value, negated=False)
-            if self._take("not", "in"):
-                return self._compared(self._selector(), "in", value, negated=True)
+            value = self._parse_value()
+            if self._accept("in"):
+                return self._build_comparison(self._parse_selector(), "in", value, negated=False)
+            if self._accept("not", "in"):
+                return self._build_comparison(self._parse_selector(), "in", value, negated=True)
         self.at = start
-        selector = self._selector()
-        if self._take("is", "empty"):
-            return Match(selector, "empty", None, False, self._checked(selector, "empty"))
-        if self._take("is", "not", "empty"):
-            return Match(selector, "empty", None, True, self._checked(selector, "empty"))
+        selector = self._parse_selector()
+        if self._accept("is", "empty"):
+            return Match(selector, "empty", None, False, self._check_selector(selector, "empty"))
+        if self._accept("is", "not", "empty"):
+            return Match(selector, "empty", None, True, self._check_selector(selector, "empty"))
         operators: tuple[tuple[tuple[str, ...], str], ...] = (
             (("==",), "=="),
             (("!=",), "=="),
@@ -273,15 +273,17 @@ class Parser:
             (("not", "matches"), "matches"),
         )
         for words, operator in operators:
-            if self._take(*words):
+            if self._accept(*words):
                 negated = words[0] in ("not", "!=")
-                return self._compared(selector, operator, self._value(), negated=negated)
+                return self._build_comparison(
+                    selector, operator, self._parse_value(), negated=negated
+                )
         raise self._error("an operator (==, !=, in, contains, is empty, matches)")
 
-    def _compared(
+    def _build_comparison(
         self, selector: tuple[str, ...], operator: str, value: Token, *, negated: bool
     ) -> Match:
-        fields = self._checked(selector, operator)
+        fields = self._check_selector(selector, operator)
         self.patterns += operator == "matches"
         if self.patterns > PATTERNS_MAX:
             raise FilterError(f"more than {PATTERNS_MAX} patterns at position {value.at}")
@@ -290,12 +292,12 @@ class Parser:
             if operator == "matches":
                 operand = Pattern(value.text)
             elif fields is not None:
-                operand = _converted(value.text, _type_of(fields, selector))
+                operand = _coerce(value.text, _type_of(fields, selector))
         except ValueError as error:
             raise FilterError(f"{'.'.join(selector)}, position {value.at}: {error}") from error
         return Match(selector, operator, operand, negated, fields)
 
-    def _checked(self, selector: tuple[str, ...], operator: str) -> Fields:
+    def _check_selector(self, selector: tuple[str, ...], operator: str) -> Fields:
         """Return the description of the values, after a check that it has this selector."""
         if self.fields is None:
             return None
@@ -310,42 +312,42 @@ class Parser:
             raise FilterError(f"the operator {operator!r} cannot be used with {name!r}")
         return self.fields
 
-    def _value(self) -> Token:
+    def _parse_value(self) -> Token:
         first = self._next
         if first.kind not in ("text", "number", "name"):
             raise self._error("a value")
         self.at += 1
         path = [first.text]
-        while first.kind == "name" and self._take("."):
-            path.append(self._name())
+        while first.kind == "name" and self._accept("."):
+            path.append(self._parse_name())
         return Token(first.kind, ".".join(path), first.at)
 
-    def _name(self) -> str:
+    def _parse_name(self) -> str:
         token = self._next
         if token.kind != "name":
             raise self._error("a name")
         self.at += 1
         return token.text
 
-    def _selector(self) -> tuple[str, ...]:
+    def _parse_selector(self) -> tuple[str, ...]:
         if self._next.text in KEYWORDS:
             raise self._error("a name")
-        path = [self._name()]
+        path = [self._parse_name()]
         while True:
-            if self._take("."):
-                path.append(self._name())
-            elif self._take("["):
+            if self._accept("."):
+                path.append(self._parse_name())
+            elif self._accept("["):
                 if self._next.kind != "text":
                     raise self._error("a text in quotes")
                 path.append(self._next.text)
                 self.at += 1
-                if not self._take("]"):
+                if not self._accept("]"):
                     raise self._error("']'")
             else:
                 return tuple(path)
 
 
-def _inner(fields: Fields, name: str) -> Fields:
+def _field_type(fields: Fields, name: str) -> Fields:
     """Return the description of one field of a value."""
     return fields.get(name, fields.get(ANY_KEY)) if isinstance(fields, dict) else None
 
@@ -355,7 +357,7 @@ def _type_of(fields: Fields, selector: tuple[str, ...]) -> Fields:
     for depth, name in enumerate(selector, 1):
         while isinstance(fields, list):
             fields = fields[0]
-        fields = _inner(fields, name)
+        fields = _field_type(fields, name)
         if fields is None:
             raise FilterError(f"Selector {'.'.join(selector[:depth])!r} is not valid")
     return fields
@@ -367,7 +369,7 @@ def _is_list(value: Any, fields: Fields) -> bool:
     return isinstance(value, Sequence) and not isinstance(value, str)
 
 
-def _converted(text: str, kind: Fields) -> object:
+def _coerce(text: str, kind: Fields) -> object:
     """Return the text of an expression as a value of a field's type."""
     if kind is int:
         return int(text, 0)

@@ -70,7 +70,7 @@ def archived(index: int, data: bytes) -> bytes:
 
 def describe(data: bytes) -> dict[str, Any]:
     """Return the origin of a snapshot, and the numbers of some rows; see `unpack` for errors."""
-    backup = _checked(unpack(data))
+    backup = _parse_backup(unpack(data))
     fields = backup.fields()
     counts = {
         name: len(fields[part][table]["_rows"]) if table in fields.get(part, ()) else 0
@@ -83,8 +83,8 @@ def describe(data: bytes) -> dict[str, Any]:
 def unpack(data: bytes) -> bytes:
     """Extract the backup file from a snapshot; raise `ProtocolError` if it is invalid."""
     if data.startswith(GZIP_MARK):
-        data = _from_archive(_decompressed(data))
-    _checked(data)
+        data = _from_archive(_decompress(data))
+    _parse_backup(data)
     return data
 
 
@@ -128,7 +128,7 @@ async def _wait_for_last_restore(catalog: BaseCatalog) -> int:
     return 0
 
 
-def _checked(data: bytes) -> Backup:
+def _parse_backup(data: bytes) -> Backup:
     try:
         return Backup.from_bytes(data)
     except StorageError as error:
@@ -145,7 +145,7 @@ def _from_archive(data: bytes) -> bytes:
     return data[entry.offset_data : entry.offset_data + entry.size]
 
 
-def _decompressed(data: bytes) -> bytes:
+def _decompress(data: bytes) -> bytes:
     unpacker = zlib.decompressobj(wbits=GZIP_BITS)
     try:
         found = unpacker.decompress(data, RESTORE_BYTES_MAX)

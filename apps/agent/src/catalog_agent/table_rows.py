@@ -20,7 +20,7 @@ async def watch_rows(
 ) -> AsyncIterator[dict[str, Any]]:
     """Yield the result of `TableListing.rows` with decoded rows, and again after each change."""
     async for rows in catalog.watch(TableListing.rows, name, field, value):
-        yield _decoded(rows)
+        yield _decode_rows(rows)
 
 
 async def read_rows(  # noqa: PLR0917
@@ -32,15 +32,15 @@ async def read_rows(  # noqa: PLR0917
     wait: float = 0,
 ) -> tuple[list[Any], int]:
     """Return the rows and their checksum, waiting up to `wait` seconds while it equals `after`."""
-    rows = await catalog.look(TableListing.rows, name, field, value)
+    rows = await catalog.read_stale(TableListing.rows, name, field, value)
     results = catalog.watch(TableListing.rows, name, field, value)
     with trio.move_on_after(wait):
         while _checksum(rows) == after:
             rows = await anext(results)
-    return list(_decoded(rows).values()), _checksum(rows)
+    return list(_decode_rows(rows).values()), _checksum(rows)
 
 
-def _decoded(rows: Mapping[str, bytes]) -> dict[str, Any]:
+def _decode_rows(rows: Mapping[str, bytes]) -> dict[str, Any]:
     return {key: for_json(cbor2.loads(row)) for key, row in rows.items()}
 
 

@@ -126,7 +126,7 @@ async def test_a_change_keeps_the_restriction_to_data_centres(run, agent, tmp_pa
     assert "does not permit" in (await run("acl", "explain", "service", "write", "web"))[2]
 
 
-async def test_a_new_description_takes_no_rights_from_a_token(run):
+async def test_a_new_description_takes_no_permissions_from_a_token(run):
     """An update without any flag does."""
     accessor = json.loads((await run("acl", "create", "--service", "web", "--json"))[1])["accessor"]
     assert 2 == (await run("acl", "update", accessor, "--description", "new"))[0]
@@ -136,7 +136,7 @@ async def test_a_new_description_takes_no_rights_from_a_token(run):
 
 
 async def test_a_change_of_a_role_keeps_what_it_does_not_name(run):
-    """A new description takes no rights, and new rights leave the description."""
+    """A new description takes no permissions, and new permissions leave the description."""
     await run("acl", "set-role", "team", "--service", "web", "--description", "for people")
     assert 2 == (await run("acl", "set-role", "team", "--description", "new"))[0]
     assert 0 == (await run("acl", "set-role", "team", "--service", "api"))[0]
@@ -165,8 +165,8 @@ async def test_an_agent_gets_a_token_of_its_own(run, agent, monkeypatch):
     assert 0 == (await run("acl", "agent-token", "default", ""))[0]
 
 
-async def test_the_first_token_is_refused_with_the_way_to_reset_it(run):
-    """This cluster has one from its configuration."""
+async def test_a_second_acl_bootstrap_is_refused_with_reset_instructions(run):
+    """This cluster has a management token from its configuration."""
     status, _, errors = await run("acl", "bootstrap")
 
     assert status == 1
@@ -186,7 +186,7 @@ async def test_the_anonymous_token_gets_a_policy(run, agent):
     assert await agent.get("a") is None
 
 
-async def test_the_mode_is_shown_and_changed(run):
+async def test_the_acl_mode_is_shown_and_changed(run):
     """What the command line does not name stays as it is."""
     for arguments, expected in (
         ((), "enforced (default deny)"),
@@ -202,7 +202,7 @@ async def test_the_mode_is_shown_and_changed(run):
     assert "copies no tokens" in errors
 
 
-async def test_a_reload_changes_no_mode_and_names_the_command(agent):
+async def test_a_reload_changes_no_acl_mode_and_names_the_command(agent):
     """A restart would not help either, so it asks for none."""
     table = 'name = "n1"\n[acl]\nenabled = true\ndefault_policy = "deny"\n'
     configured = Configured(agent, parse_settings(table))

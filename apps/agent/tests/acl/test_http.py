@@ -66,7 +66,7 @@ async def test_tokens_and_snapshots_are_closed_to_anonymous_callers(web, method,
     assert answer.text.startswith("Permission denied: anonymous token lacks permission")
 
 
-async def test_the_refusal_has_consuls_words(web):
+async def test_a_denial_has_the_same_text_as_in_consul(web):
     """The Go client's tests compare them letter by letter."""
     answer = await web.get("acl/tokens")
 
@@ -98,7 +98,7 @@ async def test_at_first_there_are_two_tokens_with_their_secrets(root):
     assert found["root"]["Policies"] == [{"ID": MANAGEMENT, "Name": "global-management"}]
 
 
-async def test_a_token_comes_back_as_it_was_written(root):
+async def test_a_token_round_trips(root):
     """The case of its IDs is kept, and links may be given by name."""
     created = await put(
         root,
@@ -206,7 +206,7 @@ async def test_tokens_are_listed_by_one_property(root):
     assert "can only filter by one of" in (await root.get("acl/tokens?policy=a&role=b")).text
 
 
-async def test_the_rights_of_a_token_can_be_asked_for(web):
+async def test_the_permissions_of_a_token_can_be_queried(web):
     """The request needs no further permission."""
     questions = [{"Resource": "key", "Segment": "a", "Access": "write"}]
     answer = await web.post("internal/acl/authorize?token=root", json=questions)
@@ -226,7 +226,7 @@ async def test_a_template_shows_what_it_grants(root):
     assert 'service "web"' in answer.json()["Rules"]
 
 
-async def test_a_response_says_that_it_is_not_complete(root, web):
+async def test_a_response_says_that_it_was_filtered_by_acls(root, web):
     """Anonymous callers do not get the header, because it reveals hidden results."""
     await root.put("kv/a", content=b"1")
     secret = (await put(root, "acl/token"))["SecretID"]
@@ -272,7 +272,7 @@ async def test_the_agents_own_tokens_can_be_set(root, web):
 
 
 @pytest.mark.parametrize("acl", [AccessConfig(enabled=True, default_policy="deny")])
-async def test_the_first_token_is_created_by_anyone_and_once(web):
+async def test_acl_bootstrap_is_open_to_anyone_but_only_once(web):
     """Before the bootstrap, the error for an unknown token says that it is needed."""
     unknown = await web.get("acl/tokens?token=x")
     assert unknown.text == (

@@ -36,7 +36,9 @@ async def root(autojump_clock, acl):
 
 
 @REVOCATIONS
-async def test_the_log_stream_ends_with_its_permission(autojump_clock, root, revocation, nursery):
+async def test_the_log_stream_closes_when_its_permission_is_revoked(
+    autojump_clock, root, revocation, nursery
+):
     """It has no line from after that."""
 
     async def revoke() -> None:

@@ -16,7 +16,7 @@ PATH = "catalog/service/db"
 @pytest.mark.parametrize(
     ("event", "expected"), [("revoke", 403), ("deny", []), ("restore", [1]), ("write", [3])]
 )
-async def test_readers_that_share_a_wait_see_what_happened_meanwhile(agent, event, expected):
+async def test_readers_that_share_a_blocking_query_see_intervening_changes(agent, event, expected):
     """The first of them has disconnected; a later reader gets the same as those that waited."""
     transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1", "deny")))
     web = httpx.AsyncClient(transport=transport, base_url="http://agent/v1/")

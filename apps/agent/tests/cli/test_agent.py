@@ -106,7 +106,7 @@ async def test_a_key_as_json_has_its_indexes(run: Run) -> None:
     assert (await run("kv", "put", "k", "w", "--cas", str(written["index"])))[0] == 0
 
 
-async def test_a_comparison_that_fails_writes_nothing(run: Run) -> None:
+async def test_a_failed_cas_writes_nothing(run: Run) -> None:
     """The command prints the reason in one line and exits with status 1."""
     await run("kv", "put", "k", "first")
     status, out, err = await run("kv", "put", "k", "second", "--cas", "0")

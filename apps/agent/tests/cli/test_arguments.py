@@ -79,7 +79,7 @@ COMMANDS = (
         ("demo --servers 4", "Choose from: 3, 5"),
     ],
 )
-def test_a_wrong_line_is_refused_with_one_line_and_status_2(
+def test_an_invalid_command_line_is_refused_with_one_line_and_status_2(
     line: str, words: str, capsys: Capture
 ) -> None:
     """Standard output stays empty, the sentence says what is wrong, and nothing was done."""
@@ -93,7 +93,7 @@ def test_a_wrong_line_is_refused_with_one_line_and_status_2(
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_explains_itself(command: str, capsys: Capture) -> None:
+def test_every_command_has_help_text(command: str, capsys: Capture) -> None:
     """`--help` ends with status 0 and says what the command does."""
     assert 0 == main([command, "--help"])
 
@@ -120,7 +120,7 @@ def test_subcommands_have_a_heading_of_their_own(capsys: Capture) -> None:
 
 
 @pytest.mark.long
-def test_the_module_is_the_command() -> None:
+def test_running_the_module_runs_the_cli() -> None:
     """`python -m catalog_agent` ends with the status that the command gives."""
     done = subprocess.run(
         [sys.executable, "-m", "catalog_agent", "kv"], capture_output=True, text=True, check=False
@@ -174,7 +174,7 @@ def test_a_dev_agent_is_one_server_in_memory() -> None:
     assert (config.server, config.bootstrap_expect, config.data_dir) == (True, 1, None)
 
 
-def test_a_table_is_aligned_and_its_numbers_stand_to_the_right() -> None:
+def test_a_table_is_aligned_and_its_numbers_are_right_justified() -> None:
     """Columns are as wide as their widest cell, and no line ends in spaces."""
     lines = table(("name", "count"), [("a", 7), ("longer", 1234)])
 
@@ -242,7 +242,7 @@ def test_the_flags_of_a_locked_program_are_its_own(flags: str, key: str) -> None
 
 
 @pytest.mark.parametrize("text", ["none", "null", "true", "[1]", "{}", "-5", "@x", ""])
-def test_texts_arrive_unchanged(text: str) -> None:
+def test_string_arguments_are_passed_unchanged(text: str) -> None:
     """The parser gives no meaning to a value or a tag."""
     assert text == parse(["kv", "put", "key", text])["value"]
     assert text == parse(["lookup", "web", "--tag", text])["tag"]

@@ -105,7 +105,7 @@ def test_an_invalid_setting_is_named(text, says):
         parse_settings(text)
 
 
-def test_the_file_is_named(tmp_path: Path):
+def test_an_unreadable_config_file_is_named_in_the_error(tmp_path: Path):
     """The error names a file that is missing, not TOML, or not text."""
     for content in (None, b"name =", b"\xff"):
         path = tmp_path / "agent.toml"
@@ -123,7 +123,7 @@ def test_what_needs_a_restart_is_listed():
     assert ("hold", "http") == old.fixed(new)
 
 
-def test_gossip_between_data_centres_begins_with_settings_of_its_own():
+def test_wan_gossip_has_its_own_defaults():
     """Omitted settings get the WAN defaults, not the LAN ones."""
     config = parse_settings('name = "s1"\n[gossip_wan]\nprobe_interval = 4.5').config
 
@@ -133,7 +133,7 @@ def test_gossip_between_data_centres_begins_with_settings_of_its_own():
         parse_settings('name = "s1"\ngossip_wan = 3')
 
 
-def test_servers_stop_and_clients_leave():
+def test_on_a_signal_servers_stop_and_clients_leave_the_cluster():
     """This is the default at a signal, and a setting overrides it."""
     server, client = 'name = "a"\nserver = true\nbootstrap_expect = 1\n', 'name = "a"\n'
 

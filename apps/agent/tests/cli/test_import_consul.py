@@ -119,7 +119,9 @@ async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock
     assert ALL == (await run())["unchanged"]
 
 
-async def test_a_copy_that_reads_differently_is_a_failure(autojump_clock, run, root, monkeypatch):
+async def test_an_import_fails_if_verification_reads_other_data(
+    autojump_clock, run, root, monkeypatch
+):
     """Here each key is lost after it was written."""
 
     async def forget(_key):
@@ -200,7 +202,9 @@ def test_a_token_that_may_not_see_everything_is_refused(answers, holder, capsys)
     assert "global-management" in capsys.readouterr().err
 
 
-async def test_a_repeated_import_names_all_that_consul_has_lost(autojump_clock, run, answers, root):
+async def test_a_repeated_import_names_all_that_was_deleted_in_consul(
+    autojump_clock, run, answers, root
+):
     """It deletes none of it, and exits with 7. The first import does not even name its token."""
     assert [] == (await run())["only_here"]
     for path in ("acl/tokens", "acl/roles", "acl/policies", "catalog/nodes", "query", "kv/?keys"):
@@ -219,7 +223,7 @@ async def test_a_repeated_import_names_all_that_consul_has_lost(autojump_clock, 
 
 
 async def test_lost_services_and_checks_of_a_remaining_node_are_named(autojump_clock, run, answers):
-    """They would stay healthy for ever, because nobody updates them."""
+    """They would stay healthy forever, because nobody updates them."""
     await run()
     for path, (_, body) in answers.items():
         if path.startswith("/v1/catalog/node/"):
@@ -233,8 +237,8 @@ async def test_lost_services_and_checks_of_a_remaining_node_are_named(autojump_c
     assert [True] == [one["name"].endswith("/ping") for one in lost if one["kind"] == "checks"]
 
 
-async def test_a_key_that_ends_with_its_session_is_not_copied(autojump_clock, run, answers, root):
-    """Here it would have no session, and stay for ever."""
+async def test_an_ephemeral_key_is_not_imported(autojump_clock, run, answers, root):
+    """Here it would have no session, and stay forever."""
     answers["/v1/session/list"][1][0]["Behavior"] = "delete"
     report = await run()
 

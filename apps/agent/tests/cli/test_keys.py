@@ -73,7 +73,7 @@ async def test_keys_are_exported_and_imported(run: Run, agent: Agent, tmp_path: 
     assert [("a/1", b"\x00\xff", 7), ("a/2", b"", 0)] == [(o.key, o.value, o.flags) for o in found]
 
 
-async def test_many_large_keys_are_imported_in_parts(
+async def test_many_large_keys_are_imported_in_batches(
     run: Run, agent: Agent, tmp_path: Path
 ) -> None:
     """None of the writes is larger than the servers take."""
@@ -114,7 +114,9 @@ async def test_values_come_from_files_and_as_base64(run: Run, agent: Agent, tmp_
     assert "a/1" in (await run("kv", "get", "a/1", "--detailed"))[1].splitlines()[1]
 
 
-async def test_a_session_is_begun_listed_renewed_used_and_ended(run: Run, agent: Agent) -> None:
+async def test_a_session_is_created_listed_renewed_used_and_destroyed(
+    run: Run, agent: Agent
+) -> None:
     """The session holds a key exclusively until it ends."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     first, second = [
@@ -162,7 +164,7 @@ async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_pa
 
 
 @pytest.mark.long
-async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: Path) -> None:
+async def test_a_program_is_terminated_when_its_lock_is_lost(agent: Agent, tmp_path: Path) -> None:
     """Its children are ended too, and the status is 6."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     came, ended = tmp_path / "came", tmp_path / "ended"
@@ -232,7 +234,7 @@ async def test_the_holder_of_a_lock_cannot_be_suspended(agent: Agent) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs the program setsid")
 async def test_a_program_under_a_lock_reads_from_the_terminal(agent: Agent) -> None:
-    """In the background of that terminal it would be stopped, and keep the lock for ever."""
+    """In the background of that terminal it would be stopped, and keep the lock forever."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     line = ["setsid", "--ctty", sys.executable, "-m", "catalog_agent", "lock", "--pass-stdin"]
     line += ["--agent", agent.address, "jobs/1", "head", "-n", "1"]
@@ -340,7 +342,7 @@ async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) 
 
 
 @pytest.mark.parametrize("kind", ["services", "event"])
-async def test_a_watch_outlasts_an_absent_agent(
+async def test_a_watch_survives_an_absent_agent(
     run: Run, agent: Agent, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """Each request that waits fails, and the change happens meanwhile."""

@@ -131,7 +131,7 @@ async def test_events_are_fired_and_listed(run: Run, agent: Agent) -> None:
     ]
 
 
-async def test_keys_are_rotated(run: Run) -> None:
+async def test_gossip_keys_are_rotated(run: Run) -> None:
     """One key is held and used before, another after."""
     before = json.loads((await run("keyring", "list", "--json"))[1])
     assert 0 == (await run("keyring", "rotate", KEYS[1]))[0]

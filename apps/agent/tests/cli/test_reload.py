@@ -15,7 +15,7 @@ from catalog._node.reconcile import SERVERS
 from catalog.operator import AgentControl
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret
-from tests.catalog.conftest import PATIENCE
+from tests.catalog.conftest import TEST_TIMEOUT
 
 
 def write(path: Path, address: str, services: str, *, more: str = "") -> None:
@@ -33,7 +33,7 @@ def start(path: Path) -> subprocess.Popen[str]:
 
 
 @pytest.mark.long
-async def test_services_follow_the_file(tmp_path, eventually):
+async def test_services_are_reloaded_from_the_config_file(tmp_path, eventually):
     """SIGHUP or a request reloads it; restart-only settings are named, invalid ones refused."""
     path, address = tmp_path / "agent.toml", f"127.0.0.1:{free_ports(1)[0]}"
     write(path, address, "web db")
@@ -63,7 +63,7 @@ async def test_services_follow_the_file(tmp_path, eventually):
                     await client.call(AgentControl.reload)
                 assert await has("web")
                 await client.call(AgentControl.leave)
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TEST_TIMEOUT):
                 out, err = await trio.to_thread.run_sync(process.communicate)
         finally:
             process.kill()

@@ -21,7 +21,7 @@ from catalog_agent.exit_status import Failure
 
 
 def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
-    """Keys are private and survive a renewal; the authority is never overwritten."""
+    """Keys are private and survive a renewal; the CA is never overwritten."""
     monkeypatch.chdir(tmp_path)
     create = lambda line: main(["tls", "create", *line.split()])
     config = AgentConfig("c1", tls_ca="ca.pem", tls_cert="c1.pem", tls_key="c1.key")

@@ -90,7 +90,7 @@ async def test_tables_and_their_rows_are_listed(run):
     assert row["since"] == Model("", "").since.timestamp()
 
 
-def test_numbers_that_json_lacks_become_texts():
+def test_numbers_that_json_lacks_become_strings():
     """A strict parser would refuse the whole output for one `Infinity`."""
     assert ["inf", "nan", 1.5] == for_json([float("inf"), float("nan"), 1.5])
 
@@ -115,7 +115,7 @@ async def test_a_mistake_is_explained(run, arguments, text):
 
 
 @pytest.mark.long
-async def test_a_table_that_is_too_large_is_shown_in_parts(run):
+async def test_a_table_that_is_too_large_is_shown_in_pages(run):
     """The error says how."""
     async with open_registry() as node:
         for number in range(34):

@@ -57,7 +57,7 @@ async def test_a_lost_or_altered_write_is_counted(agent: Agent, count, nursery) 
     assert await count({"kept": value_of("kept")}, address) == 0
 
 
-async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> None:
+async def test_a_writer_records_exactly_what_was_acknowledged(agent: Agent) -> None:
     """It switches to the next agent if one does not answer, and stops on request."""
     ledger = Ledger()
     nobody = f"{HOST}:{free_ports(1)[0]}"
@@ -82,10 +82,10 @@ async def test_a_port_that_was_taken_meanwhile_is_replaced(
     supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All agents restart on other ports, and the cluster forms."""
-    with socket.socket() as stranger:
-        stranger.bind((HOST, 0))
-        stranger.listen()
-        taken = stranger.getsockname()[1]
+    with socket.socket() as foreign:
+        foreign.bind((HOST, 0))
+        foreign.listen()
+        taken = foreign.getsockname()[1]
         ports = [free_ports(1)[0], taken]
         monkeypatch.setattr(
             site, "free_ports", lambda n: [ports.pop(0)] if ports else free_ports(n)

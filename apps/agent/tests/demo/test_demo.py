@@ -107,7 +107,7 @@ def summary_of(
 
 
 @pytest.mark.long
-def test_two_data_centres_stand_in_for_each_other(
+def test_two_data_centres_fail_over_to_each_other(
     summary_of: Callable[..., dict[str, Any]],
 ) -> None:
     """During a partition each continues on its own."""
@@ -206,7 +206,7 @@ def test_both_sides_of_a_partition_work_and_then_agree(environment: Mapping[str,
 
 
 @pytest.mark.long
-def test_the_demo_kills_the_server_that_leads_by_then(environment, started) -> None:
+def test_the_demo_kills_the_current_leader(environment, started) -> None:
     """The leadership moves while the demo runs, and all checks still pass."""
     process = subprocess.Popen(
         demo("--seconds", "5"), env=environment, stdout=subprocess.PIPE, text=True

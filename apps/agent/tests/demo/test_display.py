@@ -48,7 +48,7 @@ async def test_the_panel_fits_the_terminal_and_shows_the_newest(
     assert "thing 00" not in text
 
 
-async def test_a_demo_that_stays_says_how_to_look_at_it(scene: Scene) -> None:
+async def test_a_demo_left_running_prints_how_to_access_it(scene: Scene) -> None:
     """Its agents have random ports, and `--partition` has no web page."""
     scene.agent = "127.0.0.1:12345"
     scene.stay()
@@ -56,7 +56,9 @@ async def test_a_demo_that_stays_says_how_to_look_at_it(scene: Scene) -> None:
     assert scene.timeline[-1].text.endswith("catalog top --agent 127.0.0.1:12345")
 
 
-async def test_lines_say_each_thing_once(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_line_display_prints_each_event_once(
+    scene: Scene, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Repainting repeats nothing, and the lines have no terminal control codes."""
     async with showing(Lines(), scene):
         scene.tell("the end")

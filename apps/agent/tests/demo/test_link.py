@@ -7,7 +7,7 @@ from random import Random
 from catalog_agent.demo.relay import Link
 
 
-def test_a_link_loses_the_share_that_it_should() -> None:
+def test_a_link_drops_the_configured_fraction_of_packets() -> None:
     """A cut link loses all packets, and a perfect one none."""
     link = Link(loss=0.1, random=Random(7))
 

@@ -62,7 +62,7 @@ async def test_a_child_imports_nothing_from_the_current_directory(
 
 
 @pytest.mark.long
-async def test_a_child_that_ends_by_itself_ends_the_watch(
+async def test_an_unexpected_child_exit_fails_the_supervisor(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """The error names the child, its status and its last log line."""
@@ -74,7 +74,7 @@ async def test_a_child_that_ends_by_itself_ends_the_watch(
 
 
 @pytest.mark.long
-async def test_a_killed_child_does_not_end_the_watch(
+async def test_a_killed_child_does_not_fail_the_supervisor(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """A deliberate kill is not reported as a crash."""

@@ -59,7 +59,7 @@ async def places(relay: Relay) -> AsyncIterator[tuple[Place, Place]]:
         await place.port.listener.aclose()
 
 
-async def test_a_datagram_comes_from_its_senders_gate(places: tuple[Place, Place]) -> None:
+async def test_a_datagram_comes_from_its_senders_relay_port(places: tuple[Place, Place]) -> None:
     """It is delayed, and a reply to its source address takes the same path back."""
     here, there = places
     began = trio.current_time()
@@ -87,10 +87,10 @@ async def test_a_full_relay_drops_datagrams(
     assert (b"later", here.gate) == await there.hear()
 
 
-async def test_a_cut_loses_datagrams_until_it_is_healed(
+async def test_a_partition_drops_datagrams_until_it_is_healed(
     relay: Relay, places: tuple[Place, Place]
 ) -> None:
-    """A cut can affect a single direction."""
+    """A partition can affect a single direction."""
     here, there = places
     relay.links["dc1", "dc2"].cut = True
     here.port.send_nowait(b"lost", there.gate)
@@ -102,7 +102,7 @@ async def test_a_cut_loses_datagrams_until_it_is_healed(
     assert (b"found", here.gate) == await there.hear()
 
 
-async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
+async def test_a_relayed_connection_preserves_data_and_half_close(
     places: tuple[Place, Place],
 ) -> None:
     """The data exceeds the relay's buffer, flows both ways, and one end is half-closed."""
@@ -121,8 +121,8 @@ async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
             assert text == b"".join([chunk async for chunk in stream])
 
 
-async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Place]) -> None:
-    """Data that is sent during the cut arrives afterwards."""
+async def test_a_connection_survives_a_partition(relay: Relay, places: tuple[Place, Place]) -> None:
+    """Data that is sent during the partition arrives afterwards."""
     _, there = places
     async with await there.dial() as near, await there.port.listener.accept() as far:
         relay.links["dc1", "dc2"].cut = True
@@ -136,14 +136,14 @@ async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Pl
 
 
 async def test_a_stopped_server_closes_the_connection(places: tuple[Place, Place]) -> None:
-    """Its gate still accepts connections."""
+    """Its relay port still accepts connections."""
     _, there = places
     await there.port.listener.aclose()
     async with await there.dial() as stream:
         assert await stream.receive_some() == b""
 
 
-async def test_what_leaves_a_data_centre_is_counted(
+async def test_outbound_traffic_of_a_data_centre_is_counted(
     relay: Relay, places: tuple[Place, Place]
 ) -> None:
     """Traffic counts for its sender even if it is lost; local traffic does not count."""

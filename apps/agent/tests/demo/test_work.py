@@ -99,20 +99,20 @@ async def test_a_consumer_counts_right_answers_wrong_ones_and_failures() -> None
     assert "503 Service Unavailable" in counts.why
 
 
-def test_there_are_real_texts_to_count() -> None:
+def test_the_demo_has_real_documents_to_count() -> None:
     """The standard library has them, wherever Python is."""
     assert all(isinstance(text, str) and text for text in texts())
 
 
-async def test_only_a_write_begun_after_a_moment_ends_the_wait_for_one() -> None:
+async def test_waiting_for_a_write_ignores_writes_begun_earlier() -> None:
     """The answer to an older one may have been on its way already."""
     ledger = Ledger()
     moment = trio.current_time()
 
     async def acknowledge() -> None:
-        ledger.acknowledge("old", b"", begun=moment - 1, now=moment + 1)
+        ledger.acknowledge("old", b"", started_at=moment - 1, now=moment + 1)
         await trio.testing.wait_all_tasks_blocked()
-        ledger.acknowledge("new", b"", begun=moment, now=moment + 2)
+        ledger.acknowledge("new", b"", started_at=moment, now=moment + 2)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(acknowledge)
@@ -125,18 +125,18 @@ def test_values_differ_from_key_to_key() -> None:
     assert len({value_of(f"demo/w0/{number}") for number in range(100)}) == 100
 
 
-def said(providers: str, **changes: object) -> dict[str, object]:
+def consumer_report(providers: str, **changes: object) -> dict[str, object]:
     """A line of the consumer; each letter is a provider."""
     counts = {"calls": 9, "wrong": 0, "failed": 0, "why": "", "errors": {}}
     return {"providers": list(providers), "reserve": [], "ejected": [], **counts, **changes}
 
 
-async def test_a_monitor_knows_the_list_and_the_counts() -> None:
+async def test_a_monitor_tracks_providers_and_call_counts() -> None:
     """It keeps the latest list and counts, and computes the rate from two reports."""
     monitor = ConsumerMonitor(ConsumerReport())
-    monitor.take(said("ab", calls=10, ejected=["a"], errors={"a": 1}), now=1.0)
+    monitor.take(consumer_report("ab", calls=10, ejected=["a"], errors={"a": 1}), now=1.0)
     await monitor.wait_unused(frozenset("a"))
-    monitor.take(said("b", calls=30), now=3.0)
+    monitor.take(consumer_report("b", calls=30), now=3.0)
 
     await monitor.wait_list(has=frozenset("b"), lacks=frozenset("a"))
     report = monitor.report
@@ -146,11 +146,11 @@ async def test_a_monitor_knows_the_list_and_the_counts() -> None:
 async def test_a_monitor_waits_until_the_consumer_can_fail_over(autojump_clock) -> None:
     """The consumer learns of distant providers later than of near ones."""
     monitor = ConsumerMonitor(ConsumerReport())
-    monitor.take(said("ab", reserve=["x"]), now=1.0)
+    monitor.take(consumer_report("ab", reserve=["x"]), now=1.0)
     with pytest.raises(trio.TooSlowError), trio.fail_after(1):
         await monitor.wait_reserve(frozenset("xy"))
 
-    monitor.take(said("ab", reserve=["x", "y"]), now=2.0)
+    monitor.take(consumer_report("ab", reserve=["x", "y"]), now=2.0)
     await monitor.wait_reserve(frozenset("xy"))
 
 
@@ -158,12 +158,14 @@ async def test_a_monitor_reports_unexpected_errors() -> None:
     """It reports failed calls, errors of live providers, wrong answers and a wrong list."""
     scene = Scene()
     monitor = ConsumerMonitor(scene.consumer)
-    monitor.take(said("a", errors={"killed": 3}), now=1.0)
+    monitor.take(consumer_report("a", errors={"killed": 3}), now=1.0)
     monitor.check(scene, sees=frozenset("a"), blameless=frozenset("a"))
     assert scene.summary.failed == []
     assert (9, 3) == (scene.summary.consumer_calls, scene.summary.consumer_errors)
 
-    monitor.take(said("a", wrong=1, failed=2, why="none is left", errors={"a": 1}), now=2.0)
+    monitor.take(
+        consumer_report("a", wrong=1, failed=2, why="none is left", errors={"a": 1}), now=2.0
+    )
     monitor.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
     assert scene.summary.failed == [
         "1 answers of providers were wrong",
@@ -173,7 +175,7 @@ async def test_a_monitor_reports_unexpected_errors() -> None:
     ]
 
 
-def test_a_verdict_says_how_long_each_recovery_took() -> None:
+def test_the_summary_says_how_long_each_recovery_took() -> None:
     """A successful run prints five lines, and omits the phases that did not run."""
     summary = Summary(
         ok=True, failover_s=1.5, provider_removed_s=2.5, node_removed_s=3.5, catch_up_s=0.5
@@ -185,7 +187,7 @@ def test_a_verdict_says_how_long_each_recovery_took() -> None:
     assert "WAN" not in text
 
 
-def test_a_verdict_says_what_failed_and_where_the_files_are() -> None:
+def test_the_summary_says_what_failed_and_where_the_files_are() -> None:
     """A failed check is a sentence."""
     summary = Summary(failed=["2 of 9 acknowledged writes are lost"])
 

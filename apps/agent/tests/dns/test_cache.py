@@ -74,7 +74,7 @@ async def cluster(autojump_clock):
         yield cluster
 
 
-def test_the_least_recently_used_values_make_room():
+def test_the_least_recently_used_values_are_evicted():
     """The limit counts bytes, and holds also for a single value."""
     cache = Cache(100)
     for key in "abc":
@@ -198,7 +198,7 @@ class Flood:
 
 
 @pytest.mark.parametrize(("names", "sent_max"), [(1, 2 * DATAGRAMS_MAX), (500, 4)])
-async def test_a_flood_leaves_other_tasks_their_turn(
+async def test_a_query_flood_does_not_starve_other_tasks(
     autojump_clock, cluster, nursery, names, sent_max
 ):
     """Between two steps of a task such as Raft's, only a few different queries are answered."""

@@ -52,7 +52,7 @@ def parse(name: str) -> tuple[Meaning, str]:
         ("1." + "0." * 27 + "0.8.e.f.ip6.arpa", ReverseName(ip_address("fe80::1"))),
     ],
 )
-def test_each_kind_of_name_has_a_meaning(name, meaning):
+def test_each_kind_of_dns_name_is_parsed(name, meaning):
     """The registry's own names keep their case."""
     assert (meaning, "") == parse(name)
 
@@ -73,7 +73,7 @@ def test_each_kind_of_name_has_a_meaning(name, meaning):
         ("x.", UnknownName()),
     ],
 )
-def test_a_data_centre_may_follow_the_kind(form, name, meaning):
+def test_a_data_centre_label_may_follow_the_lookup_type(form, name, meaning):
     """It may be marked with `dc`, and stand behind the default namespace and partition."""
     assert (meaning, "dc2") == parse(f"{name}{form.format('dc2')}.consul")
     assert (meaning, "DC2") == parse(f"{name}{form.format('DC2')}.sd.local")
@@ -89,7 +89,7 @@ def test_a_data_centre_may_be_called_dc():
     "name",
     ["service.consul", "_tcp.service.consul", "_tcp.query.consul", "dc.consul", "ap.consul"],
 )
-def test_names_above_others_exist(name):
+def test_empty_non_terminal_names_exist(name):
     """Resolvers that ask label by label would otherwise stop there."""
     assert (EmptyNonTerminal(), "") == parse(name)
 

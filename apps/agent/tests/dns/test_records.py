@@ -52,8 +52,8 @@ def test_a_message_that_fits_is_complete():
     assert not found.flags & dns.flags.TC
 
 
-def test_the_flag_can_be_left_out():
-    """Some clients are content with a part."""
+def test_the_truncation_flag_can_be_disabled():
+    """Some clients accept a partial answer."""
     message = Message(0x8000, QUESTION, map(srv, range(2000)))
 
     assert (

@@ -58,12 +58,12 @@ def test_a_response_matches_its_query():
     assert reread(response(query())).edns < 0
 
 
-def test_an_extended_code_is_split():
+def test_an_extended_rcode_is_split():
     """Its upper bits are in the OPT record."""
     assert Rcode.BADVERS == reread(response(query(use_edns=0), code=Rcode.BADVERS)).rcode()
 
 
-def test_unsupported_queries_have_codes():
+def test_unsupported_queries_get_error_rcodes():
     """The name and the type do not matter."""
     assert refusal_of(query()) is None
     assert Rcode.BADVERS == refusal_of(query(use_edns=1))
@@ -71,7 +71,7 @@ def test_unsupported_queries_have_codes():
 
 
 def test_responses_and_fragments_get_no_response():
-    """Two servers would otherwise respond to each other for ever."""
+    """Two servers would otherwise respond to each other forever."""
     assert read_query(b"") is None
     assert read_query(query().to_wire()[:11]) is None
     assert read_query(dns.message.make_response(query()).to_wire()) is None
@@ -93,7 +93,7 @@ def counts(data: bytes, *numbers: int) -> bytes:
     ],
     ids=["truncated", "no question", "many questions", "many records", "other opcode"],
 )
-def test_an_invalid_message_gets_a_code(data, code):
+def test_an_invalid_message_gets_an_error_rcode(data, code):
     """The response has the message's ID, and nothing else."""
     with pytest.raises(Rejected) as caught:
         read_query(data)
@@ -122,7 +122,7 @@ def test_every_message_is_a_query_or_rejected(data):
             )
 
 
-def test_records_of_other_servers_are_passed_on():
+def test_records_of_other_servers_are_forwarded():
     """Names in them are complete."""
     sent = dns.rrset.from_text("a.org.", 9, "IN", "MX", "10 mail.a.org.", "20 b.org.")
 

@@ -195,7 +195,7 @@ async def test_a_missing_name_is_nxdomain_and_a_missing_type_nodata(agent, serve
     assert Rcode.REFUSED == (await ask(address, "example.org", "A")).rcode()
 
 
-async def test_prepared_queries_have_names(agent, serve):
+async def test_prepared_queries_have_dns_names(agent, serve):
     """They have their own TTL, and a name in the notation of RFC 2782."""
     address = await serve()
     await agent.register(instance(1))
@@ -238,7 +238,7 @@ async def test_recursors_resolve_names_of_other_domains(agent, serve):
 
 
 async def test_an_alias_comes_with_the_records_of_its_target(agent, serve):
-    """The target may be in another domain. Aliases of each other do not loop for ever."""
+    """The target may be in another domain. Aliases of each other do not loop forever."""
     await agent.register(instance(1))
     other = await serve(domain="elsewhere")
     address = await serve(recursors=(f"127.0.0.1:{other[1]}",))
@@ -347,7 +347,7 @@ async def has_failed(agent, name: str) -> bool:
     return any(one.name == name and not one.health.alive for one in await agent.members())
 
 
-async def test_a_prepared_query_has_a_constant_selection_too(agent, serve):
+async def test_a_prepared_query_returns_a_stable_subset_too(agent, serve):
     """The server shuffles its result each time."""
     address = await serve()
     for number in range(1, 21):

@@ -39,6 +39,6 @@ def test_an_invalid_setting_is_refused(wrong):
         DnsSettings(**wrong)
 
 
-def test_recursors_may_be_one_text_with_commas():
+def test_recursors_may_be_a_comma_separated_string():
     """They have the form of all lists of addresses."""
     assert ("a:53", "b:53") == DnsSettings(recursors="a:53, b:53").recursors

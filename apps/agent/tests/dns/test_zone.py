@@ -102,7 +102,7 @@ def test_metadata_of_a_node_are_txt_records(zone):
     assert {b'a=q"', b"v=spf1"} == {text for one in found.answer[0] for text in one.strings}
 
 
-def test_pointers_lead_to_names_that_resolvers_can_look_up(zone):
+def test_ptr_records_lead_to_names_that_resolvers_can_look_up(zone):
     """Other names are left out."""
     found = zone.pointers([("n1", "node"), ("\u00fc", "node"), ("a b", "service")])
 

@@ -112,7 +112,7 @@ async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
 
         async def chunks() -> list[int]:
             return [
-                await one.replica.look(lambda it: len(it.restores.chunks))
+                await one.replica.read_stale(lambda it: len(it.restores.chunks))
                 for one in cluster.servers
             ]
 
@@ -123,7 +123,7 @@ async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
         assert [0, 0, 0] == await chunks()
 
 
-async def test_only_the_last_chunk_leaves_a_restore_in_doubt(store, backup):
+async def test_only_the_last_chunk_leaves_a_restore_indeterminate(store, backup):
     """If an earlier one gets no answer, the caller learns that nothing has changed."""
 
     async def do(*_args, **_kwargs):

@@ -68,7 +68,7 @@ def new(store):
     return store
 
 
-def test_everything_is_as_it_was_and_counts_as_written_now(old, new):
+def test_a_restore_brings_back_all_values_with_new_indexes(old, new):
     """Values come back; indexes are those of the entry that restored them."""
     at = restore(new, old)
 
@@ -85,7 +85,7 @@ def test_everything_is_as_it_was_and_counts_as_written_now(old, new):
     assert at == new.read(Indexes.latest)
 
 
-def test_a_snapshot_of_a_restored_registry_is_its_own(old, new):
+def test_a_snapshot_of_a_restored_registry_round_trips(old, new):
     """A replica that starts from it is equal."""
     restore(new, old)
 
@@ -112,7 +112,7 @@ def test_fencing_tokens_keep_growing_after_a_restore(old, new):
     assert new.do(Keys.acquire, "a", b"", "v").lock_index > 3
 
 
-def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
+def test_the_clock_continues_and_lock_delays_keep_their_remaining_time(old, new):
     """The clocks of two logs have nothing to do with each other."""
     old.time, new.time = 90.0, 2.0
     old.do(Sessions.create, session("d", lock_delay=5.0))
@@ -127,7 +127,7 @@ def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
     assert refusal(new, Keys.acquire, "slow", b"", "w") is None
 
 
-def test_a_session_gets_its_whole_time(old, new):
+def test_a_restored_session_gets_its_full_ttl(old, new):
     """Its holder could not renew it in this cluster before."""
     old.pass_time(10)
     old.pass_time(9)
@@ -152,7 +152,7 @@ def test_only_a_management_token_restores_and_access_control_stays_on(old, new):
         restore(new, old)
 
 
-def test_the_history_lies_no_further_ahead_after_a_restore(old, new):
+def test_history_timestamps_are_not_in_the_future_after_a_restore(old, new):
     """It stays that of this cluster, whose clock is behind that of the backup."""
     for store, leader in ((old, "theirs"), (new, "ours")):
         store.do(History.record_leader, Leader(leader, (leader,), ()), 0)
@@ -204,7 +204,7 @@ def test_an_oversized_snapshot_is_refused(old, new, monkeypatch):
         add(new, *chunks_of(backup_of(old)[:100] + bytes(9000)))
 
 
-def test_replicas_are_equal_however_the_log_is_cut(old, new):
+def test_replicas_are_equal_wherever_a_snapshot_splits_the_log(old, new):
     """One replica restarts from its snapshot between the chunks and other commands."""
     other, random = new.copy(), Random(1)
     for chunk in chunks_of(backup_of(old), size=1000):

@@ -71,7 +71,7 @@ async def test_all_fields_of_a_service_are_returned(web):
     } == found
 
 
-async def test_a_read_with_the_hash_waits_for_a_change_of_the_service(web, nursery):
+async def test_a_hash_based_blocking_query_waits_for_a_change_of_the_service(web, nursery):
     """A change of something else, such as a check, does not end it. An old hash does not wait."""
     await register(web, name="web", port=1)
     before = (await web.get("agent/service/web")).json()
@@ -97,7 +97,7 @@ async def test_a_read_with_the_hash_waits_for_a_change_of_the_service(web, nurse
     assert before["ContentHash"] != again.json()["ContentHash"]
 
 
-async def test_a_read_with_the_hash_ends_with_its_time_or_with_the_service(web):
+async def test_a_hash_based_blocking_query_returns_on_timeout_or_deregistration(web):
     """The response is the unchanged service, or 404."""
     await register(web, name="web")
     before = (await web.get("agent/service/web")).json()
@@ -211,7 +211,7 @@ async def test_maintenance_mode_of_the_node_affects_all_services(web):
     assert 1 == len((await web.get("health/service/web?passing")).json())
 
 
-async def test_the_status_of_a_health_response_is_the_health(web):
+async def test_the_http_status_reflects_the_service_health(web):
     """It is 200, 429, 503, or 404 for an unknown service."""
     await register(web, name="web", id="web1", check={"ttl": "10s"})
 

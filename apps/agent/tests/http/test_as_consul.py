@@ -52,7 +52,7 @@ async def test_names_are_found_in_any_case(web):
     assert 1 == len((await get(web, "query/find/execute"))["Nodes"])
 
 
-async def test_another_spelling_changes_or_removes_the_same_thing(web):
+async def test_names_are_case_insensitive_in_updates_and_deletions(web):
     """Only the list of services shows each spelling."""
     await register(web)
     await register(web, "host1", "orders", "up")
@@ -112,7 +112,7 @@ async def test_tags_that_others_may_override_follow_the_last_writer(web):
     assert ["replica"] == await tags()
 
 
-async def test_a_transaction_that_is_too_large_says_so(web):
+async def test_an_oversized_transaction_gets_consuls_error_text(web):
     """OpenTofu splits its state only after these words."""
     for sizes in ([530_000], [270_000, 270_000]):
         values = [base64.b64encode(bytes(size)).decode() for size in sizes]
@@ -177,7 +177,7 @@ async def test_the_agent_shows_its_version_and_its_dns_port(agent):
     assert ["tcp://127.0.0.1:8600", "udp://127.0.0.1:8600"] == own["DebugConfig"]["DNSAddrs"]
 
 
-async def test_the_health_of_a_local_service_can_be_one_word(web):
+async def test_the_health_of_a_local_service_can_be_plain_text(web):
     """Maintenance is a state of its own, and an unknown service has the usual form."""
     await put(web, "agent/service/register", {"Name": "shop"})
     path, text = "agent/health/service", {"Accept": "text/plain"}
@@ -207,7 +207,7 @@ async def test_a_long_lock_delay_is_accepted(web):
     await put(web, "session/create", {"Node": "Host1", "Checks": [], "LockDelay": "90s"})
 
 
-async def test_a_lock_delay_counts_before_other_errors(web):
+async def test_a_lock_delay_takes_precedence_over_other_errors(web):
     """Only for other keys the session is an error."""
     session = (await put(web, "session/create")).json()["ID"]
     await put(web, f"kv/a?acquire={session}")

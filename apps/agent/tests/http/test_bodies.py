@@ -53,8 +53,8 @@ def test_a_missing_field_is_empty():
         assert "y" not in fields.object("x")
 
 
-def test_each_type_has_its_method():
-    """A duration may be a text or a number of nanoseconds."""
+def test_each_json_type_has_an_accessor():
+    """A duration may be a string or a number of nanoseconds."""
     fields = Fields.of(
         {"n": 5.0, "t": ["a"], "p": {"K": "v"}, "d": "10s", "e": 10**9, "o": [{"N": 1}]}, ""
     )
@@ -103,7 +103,7 @@ def test_every_value_is_read_or_refused(value):
             getattr(Fields.of({"x": value}, ""), method)("x")
 
 
-async def test_a_body_is_joined_from_its_parts():
+async def test_a_body_is_joined_from_its_chunks():
     """The network may split it anywhere."""
     assert b"abc" == await read_bytes(request(b"a", b"bc"), limit=3)
 

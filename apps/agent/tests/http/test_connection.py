@@ -33,7 +33,7 @@ def connect():
 
 
 @pytest.mark.parametrize(("clients", "pipelined"), [(300, 1), (2, 150)])
-async def test_a_flood_of_requests_leaves_room_for_other_tasks(connect, clients, pipelined):
+async def test_a_flood_of_requests_does_not_starve_other_tasks(connect, clients, pipelined):
     """Few requests are handled between two rounds of the event loop."""
     work = []
 
@@ -56,7 +56,7 @@ async def test_a_flood_of_requests_leaves_room_for_other_tasks(connect, clients,
     assert max(pauses) <= 4 * TURNS_PER_ROUND
 
 
-async def test_slow_headers_do_not_extend_the_idle_time(connect, autojump_clock):
+async def test_slow_headers_do_not_extend_the_idle_timeout(connect, autojump_clock):
     """A client cannot keep its connection by sending a byte now and then."""
     client, serve = connect(Response(b""))
 
@@ -73,7 +73,7 @@ async def test_slow_headers_do_not_extend_the_idle_time(connect, autojump_clock)
     assert trio.current_time() == IDLE_SECONDS
 
 
-async def test_the_idle_time_begins_after_the_response(connect, autojump_clock):
+async def test_the_idle_timeout_begins_after_the_response(connect, autojump_clock):
     """A request may take longer than that time."""
 
     async def app(scope, receive, send):

@@ -25,7 +25,7 @@ from catalog_agent.http.durations import format_duration, nanoseconds, parse_dur
         ("20\u03bcs", 2e-5),
     ],
 )
-def test_texts_have_the_same_value_as_in_go(text, seconds):
+def test_duration_strings_parse_as_in_go(text, seconds):
     """They have any units, fractions and a sign."""
     assert seconds == pytest.approx(parse_duration(text))
 
@@ -39,7 +39,7 @@ def test_a_number_is_in_nanoseconds():
     "value",
     ["", "s", "15", "1d", "-", "1s ", "1e3s", "s" * 99, None, True, [], float("nan"), 10**400],
 )
-def test_other_values_are_refused(value):
+def test_invalid_durations_are_refused(value):
     """The error names the field."""
     with pytest.raises(ValueError, match=r"^Interval: "):
         parse_duration(value, what="Interval")
@@ -73,7 +73,7 @@ def test_a_formatted_duration_has_the_same_value(count):
 
 
 @given(st.text(max_size=80))
-def test_every_text_is_a_duration_or_a_value_error(text):
+def test_every_string_is_a_duration_or_a_value_error(text):
     """No other exception leaves the parser."""
     with suppress(ValueError):
         parse_duration(text)

@@ -98,7 +98,7 @@ def test_weights_of_zero_mean_that_none_were_set():
         service_of(Fields.of(body, ""))
 
 
-def test_settings_without_a_use_here_are_stored():
+def test_unused_consul_settings_are_stored():
     """They are returned as they were sent; empty ones are left out."""
     proxy = {"DestinationServiceName": "web", "Upstreams": [{"LocalBindPort": 9191}]}
     body = {"Name": "p", "Proxy": proxy, "SocketPath": "/s", "Locality": None, "Connect": {}}

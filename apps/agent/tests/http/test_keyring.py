@@ -19,7 +19,7 @@ KEY = "AAAAAAAAAAAAAAAAAAAAAA=="
         ({"bind_wan": "127.0.0.1:0", "encrypt_wan": KEY}, [True, False]),
     ],
 )
-async def test_the_list_has_each_encrypted_pool(agents, wan, pools):
+async def test_the_keyring_list_has_each_encrypted_pool(agents, wan, pools):
     """A data centre without a WAN pool has a keyring too, on servers and on client agents."""
     server = await agents.start("s", server=True, bootstrap_expect=1, encrypt=KEY, **wan)
     edge = await agents.start("c", join=[server.address], encrypt=KEY)

@@ -161,7 +161,7 @@ async def test_a_blocking_query_without_a_change_returns_the_same_index(web):
 
 
 async def test_an_index_from_before_a_loss_of_data_does_not_wait(web):
-    """The client gets the lower index at once, and goes on with that."""
+    """The client gets the lower index at once, and continues with that."""
     await put(web, "kv/a", b"1")
     index = int((await web.get("kv/a")).headers["X-Consul-Index"])
 
@@ -172,7 +172,7 @@ async def test_an_index_from_before_a_loss_of_data_does_not_wait(web):
             assert int(response.headers["X-Consul-Index"]) <= index + 100
 
 
-async def test_a_prefix_without_keys_wakes_with_its_neighbours(web):
+async def test_a_blocking_query_on_an_empty_prefix_wakes_on_neighbouring_writes(web):
     """Spring polls several prefixes in turn, of which most are empty."""
     await put(web, "kv/config/app/a", b"1")
     index = (await web.get("kv/config/other/?recurse")).headers["X-Consul-Index"]

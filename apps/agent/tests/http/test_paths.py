@@ -35,7 +35,7 @@ async def test_a_read_is_redirected_with_its_parameters(agent, path, location):
     assert f"{location}?raw".encode() == dict(start["headers"])[b"location"]
 
 
-async def test_a_client_that_follows_writes_and_reads_the_plain_key(web, agent):
+async def test_a_client_that_follows_redirects_writes_and_reads_the_plain_key(web, agent):
     """The write keeps its method and its value."""
     await web.put("kv/config//color", content=b"red", follow_redirects=True)
 

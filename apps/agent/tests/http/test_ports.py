@@ -77,7 +77,7 @@ async def test_https_uses_a_renewed_certificate_without_a_restart(nursery, tmp_p
 
 
 async def test_https_can_require_client_certificates(nursery, tmp_path):
-    """Only the configured authority counts, and plain HTTP gets no response."""
+    """Only the configured CA counts, and plain HTTP gets no response."""
     servers, users, path = trustme.CA(), trustme.CA(), tmp_path / "users.pem"
     users.cert_pem.write_to_path(path)
     files = issue(servers, tmp_path)

@@ -47,7 +47,7 @@ def test_the_number_of_remembered_clients_is_limited(monkeypatch):
 
 
 @pytest.mark.parametrize("limit", ["rate", "rate_per_client"])
-async def test_a_flood_costs_no_lock(mock_clock, limit):
+async def test_a_request_flood_does_not_make_a_holder_lose_its_lock(mock_clock, limit):
     """The flood even has the holder's address. Neither it nor the holder is without a limit."""
     rates: dict[str, Any] = {f"read_{limit}": 1, f"write_{limit}": 1}
     settings = HttpSettings(**rates)
@@ -111,7 +111,9 @@ async def admitted(web, clock, method: str, path: str) -> int:
         ("PUT", "session/renew/s", '[{"ID":"s"}]', Response(status_code=404)),
     ],
 )
-async def test_a_reserve_ends_with_its_lock(mock_clock, web, backend, method, path, held, gone):
+async def test_reserved_rate_capacity_is_released_with_its_lock(
+    mock_clock, web, backend, method, path, held, gone
+):
     """Neither time nor an outage ends it."""
     await web.put("kv/jobs/lock?acquire=s")
     counts = []
@@ -122,7 +124,7 @@ async def test_a_reserve_ends_with_its_lock(mock_clock, web, backend, method, pa
     assert [15, 15, rate_limits.DOUBTS_MAX, 0] == counts
 
 
-async def test_other_requests_for_the_key_do_not_end_the_reserve(mock_clock, web):
+async def test_other_requests_for_the_key_do_not_release_the_reserved_capacity(mock_clock, web):
     """They have a few requests of their own at most."""
     await web.put("kv/lock?acquire=s")
 
@@ -132,7 +134,7 @@ async def test_other_requests_for_the_key_do_not_end_the_reserve(mock_clock, web
     assert (await web.put("kv/lock?release=s")).is_success
 
 
-async def test_a_failed_attempt_to_lock_earns_no_reserve(mock_clock, web, backend):
+async def test_a_failed_attempt_to_lock_reserves_no_capacity(mock_clock, web, backend):
     """Its status is 200 too."""
     backend.response = Response("false")
     await web.put("kv/lock?acquire=s")

@@ -92,7 +92,7 @@ async def test_the_log_is_streamed(address, query):
 
 
 @pytest.mark.long
-async def test_a_connection_is_closed_after_its_idle_time(agent, nursery, monkeypatch):
+async def test_a_connection_is_closed_after_its_idle_timeout(agent, nursery, monkeypatch):
     """The time starts after the last response: a blocking query is not idle."""
     monkeypatch.setattr(catalog_agent.http.connection, "IDLE_SECONDS", 0.3)
     address = await nursery.start(serve_http, build_app(Site(agent, "n1", "dc1")), "127.0.0.1:0")
@@ -306,7 +306,7 @@ async def _entered(web: httpx.AsyncClient) -> httpx.AsyncClient:
     return web
 
 
-async def test_a_unix_socket_serves_the_same(agent, socket_path):
+async def test_a_unix_socket_serves_the_same_api(agent, socket_path):
     """A file that a stopped process left behind is replaced, and the socket's is removed."""
     path = socket_path
     app = build_app(Site(agent, "n1", "dc1"))
@@ -332,7 +332,7 @@ async def test_all_addresses_include_ipv4(agent, nursery):
 
 
 async def test_a_client_that_stops_reading_is_disconnected(address, monkeypatch, caplog):
-    """Its response would otherwise stay in memory for ever."""
+    """Its response would otherwise stay in memory forever."""
     monkeypatch.setattr(catalog_agent.http.connection, "SEND_SECONDS_MAX", 0.5)
     async with client(address) as web:
         for number in range(16):

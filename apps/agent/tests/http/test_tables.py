@@ -11,7 +11,7 @@ from catalog_agent.http.endpoint import Site
 from examples.gpus import Gpus, Worker
 
 
-async def test_the_rows_of_an_application_are_listed_and_followed(autojump_clock):
+async def test_the_rows_of_an_application_are_listed_and_watched(autojump_clock):
     """The registry's own tables are not among them."""
     async with open_cluster(Gpus, servers=1, clients=0) as cluster:
         agent = cluster.nodes["s1"]

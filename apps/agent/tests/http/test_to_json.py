@@ -100,7 +100,7 @@ SERVICE_JSON = {
 }
 
 
-def test_a_key():
+def test_a_key_is_encoded_as_in_consul():
     """The value is base64 or null; a session is there only if it holds the key."""
     item = KeyValue("k", b"v", 7, create_index=1, modify_index=2, lock_index=3, session="s")
 
@@ -117,7 +117,7 @@ def test_a_key():
     assert "Session" not in to_json.key_value(KeyValue("k", b""))
 
 
-def test_a_session():
+def test_a_session_is_encoded_as_in_consul():
     """The lock delay is in nanoseconds, the TTL a text; no service checks are null."""
     one = SessionRecord("s", "n1", ttl=90.0, lock_delay=1.5, service_checks=("c",))
 
@@ -136,7 +136,7 @@ def test_a_session():
     assert to_json.session(SessionRecord("s", "n1"))["ServiceChecks"] is None
 
 
-def test_a_health_entry():
+def test_a_health_entry_is_encoded_as_in_consul():
     """It has the node, the service, and the checks of both, that of gossip first."""
     found = to_json.health_entry(INSTANCE)
 
@@ -208,7 +208,7 @@ def test_extensions_are_returned_as_they_were_sent():
     assert {"TCP": "h:1"} == to_json.check(check, "n1", None)["Definition"]
 
 
-def test_the_checks_of_a_node():
+def test_node_checks_are_listed_before_service_checks():
     """The node's own checks come first, then those of its services."""
     disk = CheckState("disk", Status.CRITICAL)
     view = NodeView(NODE, GOSSIP, 4, 5, (INSTANCE,), (disk,))

@@ -19,7 +19,7 @@ async def commit(web, *operations, status: int = 200):
     return response.json()
 
 
-async def test_all_operations_are_done(web):
+async def test_a_transaction_applies_all_operations(web):
     """A key that was written is returned without its value, one that was read with it."""
     found = await commit(web, kv("set", "a", b"1"), kv("get", "a"), kv("check-not-exists", "b"))
 
@@ -38,7 +38,7 @@ async def test_a_failed_operation_undoes_the_others(web):
     assert 404 == (await web.get("kv/a")).status_code
 
 
-async def test_all_verbs_of_keys(web):
+async def test_a_transaction_supports_all_kv_verbs(web):
     """Operations see the effects of earlier ones; those that only compare have results as well."""
     session = (await web.put("session/create")).json()["ID"]
     await commit(web, kv("set", "t/a"), kv("set", "t/b"), kv("set", "c", b"x"))
@@ -63,7 +63,7 @@ async def test_all_verbs_of_keys(web):
     assert ["l"] == (await web.get("kv/?keys")).json()
 
 
-async def test_nodes_services_and_checks(web):
+async def test_a_transaction_supports_nodes_services_and_checks(web):
     """Each result has the form that the type has everywhere."""
     node = {"Node": "x", "Address": "10.0.0.1", "ID": "0f0f0f0f-1111-2222-3333-444444444444"}
     service = {"Service": "web", "ID": "web1", "Port": 80}
@@ -142,7 +142,7 @@ async def test_an_invalid_operation_is_an_error_of_its_own(web):
     ],
     ids=["no list", "operations", "bytes"],
 )
-async def test_a_body_that_is_no_transaction_is_refused(web, body, status):
+async def test_a_body_that_is_not_a_transaction_is_refused(web, body, status):
     """So is one with too many operations, or too much data."""
     assert status == (await web.put("txn", json=body)).status_code
 

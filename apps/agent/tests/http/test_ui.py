@@ -12,7 +12,7 @@ from apps.balancer.tests.conftest import wait_until
 from benchmarks.agent.browser import (
     CHROMIUM,
     NO_CHROMIUM,
-    PATIENCE_SECONDS,
+    TEST_TIMEOUT,
     PageAgent,
     open_browser,
     open_servers,
@@ -21,7 +21,7 @@ from catalog import AgentConfig, Service, TtlCheck, blocking
 from examples.gpus import Gpus, Worker
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
-expect.set_options(timeout=PATIENCE_SECONDS * 1000)
+expect.set_options(timeout=TEST_TIMEOUT * 1000)
 
 ACL = '[acl]\nenabled = true\ndefault_policy = "deny"\ninitial_management = "root"\n'
 
@@ -48,7 +48,7 @@ def visit(browser):
     def visit(agent, view, token="root", **options):
         page = browser.new_page(**options)
         pages.append(page)
-        page.set_default_timeout(PATIENCE_SECONDS * 1000)
+        page.set_default_timeout(TEST_TIMEOUT * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda one: errors.append(one.text) if "Policy" in one.text else None)
         if token:
@@ -177,7 +177,7 @@ def test_the_rows_of_a_custom_registry_are_live(visit, tmp_path):
         assert agent.api.get("tables/tokens.token_rows").status_code == 404
 
 
-def test_the_first_view_works_with_servers_of_the_library(visit, tmp_path):
+def test_the_overview_page_works_with_embedded_servers(visit, tmp_path):
     """They have no history, but the page follows their members and services."""
     config = AgentConfig(
         "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"

@@ -1,4 +1,4 @@
-"""Broken rules of the agent: `python -m apps.agent.tests.simulation.mutations`."""
+"""Mutations of the agent: `python -m apps.agent.tests.simulation.mutations`."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from apps.agent.tests.simulation.users import AgentWorkload
 from catalog.lowlevel import RunningNode
 from catalog_agent.features.queries import failover
 from tests.mutation.__main__ import main
+from tests.mutation.framework import Mutation, NamedTest, caught_by
 from tests.mutation.registry_runs import RegistryRuns
-from tests.mutation.rows import Named, Row, broken
 
 
 def across(promises: str) -> RegistryRuns:
-    """Return a watcher that simulates two data centres and expects one of these violations."""
+    """Return a detector that simulates two data centres and expects one of these violations."""
     return RegistryRuns(promises, datacenters=2, users=AgentWorkload)
 
 
-def named(test: str) -> Named:
-    """Return a watcher that runs one of the agent's tests."""
-    return Named(f"apps/agent/tests/{test}", rows="apps.agent.tests.simulation.mutations")
+def named(test: str) -> NamedTest:
+    """Return a detector that runs one of the agent's tests."""
+    return NamedTest(f"apps/agent/tests/{test}", table="apps.agent.tests.simulation.mutations")
 
 
-@broken(across("Crosstalk"))
+@caught_by(across("Crosstalk"))
 def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     """An agent fires an event for another data centre locally."""
     answer = RunningNode._answer
@@ -39,7 +39,7 @@ def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RunningNode, "_answer", mutated)
 
 
-@broken(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
+@caught_by(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
 def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
     """A query reports remote instances as local."""
     fail_over = failover._fail_over
@@ -51,13 +51,13 @@ def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(failover, "_fail_over", mutated)
 
 
-@broken(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
+@caught_by(named("test_datacenters.py::test_a_query_without_local_instances_fails_over"))
 def failover_not_followed(patch: pytest.MonkeyPatch) -> None:
     """A prepared query ignores its failover settings."""
     patch.setattr(failover, "candidates", lambda *_: [])
 
 
-@broken(
+@caught_by(
     named(
         "acl/test_monitoring.py::test_hidden_items_are_neither_listed_nor_counted",
     )
@@ -68,17 +68,17 @@ def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(f"catalog_agent.features.history.{module}.is_visible", lambda *_: True)
 
 
-@broken(
+@caught_by(
     named(
         "http/test_ports.py::test_other_addresses_check_the_host_only_on_request",
     )
 )
 def host_not_checked(patch: pytest.MonkeyPatch) -> None:
     """The HTTP port accepts any `Host`, so a web page can use it under its own domain name."""
-    patch.setattr("catalog_agent.http.guard.Guard._is_own", lambda *_: True)
+    patch.setattr("catalog_agent.http.guard.Guard._is_allowed_host", lambda *_: True)
 
 
-@broken(
+@caught_by(
     named(
         "http/test_ports.py::test_https_can_require_client_certificates",
     )
@@ -88,7 +88,7 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ssl, "CERT_REQUIRED", ssl.CERT_OPTIONAL)
 
 
-@broken(
+@caught_by(
     named(
         "http/test_encodings.py::test_cached_responses_equal_uncached_ones",
     )
@@ -101,13 +101,19 @@ def encoding_of_another_value(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(named("acl/test_lasting_requests.py::test_the_log_stream_ends_with_its_permission[token]"))
+@caught_by(
+    named(
+        "acl/test_lasting_requests.py::test_the_log_stream_closes_when_its_permission_is_revoked[token]"
+    )
+)
 def log_stream_checked_once(patch):
     """The stream of the log goes on after its token has ended."""
     patch.setattr("catalog_agent.http.monitor._while_permitted", lambda _, lines: lines)
 
 
-ROWS = {row.name: row for row in list(vars().values()) if isinstance(row, Row)}
+MUTATIONS = {
+    mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
+}
 
 if __name__ == "__main__":
-    sys.exit(main(rows=ROWS))
+    sys.exit(main(mutations=MUTATIONS))

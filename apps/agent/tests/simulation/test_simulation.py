@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from apps.agent.tests.simulation.mutations import ROWS
+from apps.agent.tests.simulation.mutations import MUTATIONS
 from apps.agent.tests.simulation.users import AgentWorkload, DnsUsers
-from tests.mutation.rows import rows_of_this_run
+from tests.mutation.framework import select_shard
 from tests.simulation.registry import outages
 from tests.simulation.registry.wan import federation
 
@@ -27,7 +27,7 @@ def test_events_and_queries_keep_to_their_data_centres(datacenters: int, seed: i
     assert [] == missing
 
 
-def test_fresh_seeds_find_nothing(fresh_seeds) -> None:
+def test_fresh_seeds_find_no_violation(fresh_seeds) -> None:
     """Each commit explores runs that no earlier one has."""
     for seed in fresh_seeds(1):
         report = federation.run(seed, datacenters=2, seconds=15.0, users=AgentWorkload)
@@ -42,7 +42,7 @@ def test_dns_is_right_during_outages(seed: int, datacenters: int) -> None:
     assert report.counts["DNS: failed"]
 
 
-@pytest.mark.parametrize("name", rows_of_this_run(ROWS))
-def test_a_broken_rule_is_noticed(name: str) -> None:
-    """Every watcher of the row detects it."""
-    assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
+@pytest.mark.parametrize("name", select_shard(MUTATIONS))
+def test_a_mutation_is_caught(name: str) -> None:
+    """Each of its detectors catches it."""
+    assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]

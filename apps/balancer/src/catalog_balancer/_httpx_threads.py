@@ -50,7 +50,7 @@ class ExclusiveTransports:
             transport.close()
 
     def _acquire(self) -> Any:
-        self._close_spares()
+        self._close_excess_idle()
         with suppress(IndexError):
             return self._idle.pop()[1]
         transport = self._make()
@@ -59,9 +59,9 @@ class ExclusiveTransports:
 
     def _release(self, transport: Any) -> None:
         self._idle.append((time.monotonic() + self._idle_seconds, transport))
-        self._close_spares()
+        self._close_excess_idle()
 
-    def _close_spares(self) -> None:
+    def _close_excess_idle(self) -> None:
         now = time.monotonic()
         with suppress(IndexError):  # none is idle any more
             while len(self._idle) > self._idle_max or self._idle[0][0] < now:

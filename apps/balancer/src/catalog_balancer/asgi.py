@@ -181,9 +181,9 @@ class _Registration:
         """True after the first SIGTERM."""
         self._has_left = False
         self._loop, self._listeners = EventLoop(), _Listeners(service.port)
-        self._serving = trio.CancelScope()
+        self._serve_scope = trio.CancelScope()
         self._background = Background(f"catalog registration of {service.name}", self._run)
-        self._process, self._wakeups = os.getpid(), _Wakeups()
+        self._process, self._wakeups = os.getpid(), _SignalWakeupFilter()
         self._server_handler = signal.getsignal(signal.SIGTERM)
         in_main_thread = threading.current_thread() is threading.main_thread()
         if in_main_thread and self._server_handler is not None:
@@ -211,7 +211,7 @@ class _Registration:
             signal.raise_signal(signal.SIGTERM)
         elif not self.is_leaving:
             self.is_leaving = True
-            self._background.call_soon(self._serving.cancel)
+            self._background.call_soon(self._serve_scope.cancel)
 
     def _give_back_sigterm(self) -> None:
         if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
@@ -220,15 +220,17 @@ class _Registration:
             self._wakeups.give_back()
 
     async def _run(self) -> None:
-        with self._serving:
-            await self._access.keep_connected(self._hold, lambda _: None, overlap=OVERLAP_SECONDS)
+        with self._serve_scope:
+            await self._access.keep_connected(
+                self._keep_registered, lambda _: None, overlap=OVERLAP_SECONDS
+            )
         await trio.sleep(self._drain)
         self._loop.call_soon(self._listeners.close)
         await trio.sleep(SETTLE_SECONDS)
         self._has_left = True
         os.kill(os.getpid(), signal.SIGTERM)
 
-    async def _hold(self, client: catalog.Catalog) -> None:
+    async def _keep_registered(self, client: catalog.Catalog) -> None:
         service = self._service
         node = (await client.info())["address"].rpartition(":")[0].strip("[]")
         await _wait_listening(service.address or node, service.port)
@@ -248,7 +250,7 @@ class _Registration:
         await answered.wait()
 
 
-class _Wakeups:
+class _SignalWakeupFilter:
     """Keeps SIGTERM from a server that uses `add_signal_handler` of asyncio, as Hypercorn does.
 
     Such a loop needs no handler: it reads the number of each signal from the descriptor of
@@ -267,12 +269,12 @@ class _Wakeups:
         reader.setblocking(False)
         writer.setblocking(False)
         loop = asyncio.get_running_loop()
-        loop.add_reader(reader, self._pass_on, reader)
+        loop.add_reader(reader, self._forward_signals, reader)
         self._resources.callback(loop.remove_reader, reader)
         self._own = writer.fileno()
         self._original = signal.set_wakeup_fd(self._own)
 
-    def _pass_on(self, reader: socket.socket) -> None:
+    def _forward_signals(self, reader: socket.socket) -> None:
         with suppress(BlockingIOError):
             numbers = reader.recv(4096).replace(bytes([signal.SIGTERM]), b"")
             if numbers and self._original != -1:

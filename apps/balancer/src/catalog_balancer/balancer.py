@@ -77,7 +77,7 @@ class Balancer:
         """The time at which the last usable instance has left; `-inf` if it has failed instead."""
         self._pool = Pool(service, self.config, Random())
         self._lock = threading.Lock()
-        self._ended: deque[tuple[Attempt, float, str | None, Failure]] = deque()
+        self._pending_results: deque[tuple[Attempt, float, str | None, Failure]] = deque()
         """Ends of attempts that wait for the lock. The garbage collector may end an attempt in a
         thread that holds the lock already."""
         self._addresses: set[str] = set()
@@ -149,21 +149,21 @@ class Balancer:
     @contextmanager
     def _locked(self) -> Iterator[Pool]:
         with self._lock:
-            self._record_ends()
+            self._record_results()
             yield self._pool
-            self._record_ends()
+            self._record_results()
 
-    def _end(self, attempt: Attempt, failure: str | None, kind: Failure) -> None:
-        self._ended.append((attempt, time.monotonic(), failure, kind))
+    def _finish_attempt(self, attempt: Attempt, failure: str | None, kind: Failure) -> None:
+        self._pending_results.append((attempt, time.monotonic(), failure, kind))
         if self._lock.acquire(blocking=False):  # otherwise its holder or the next one records it
             try:
-                self._record_ends()
+                self._record_results()
             finally:
                 self._lock.release()
 
-    def _record_ends(self) -> None:
-        while self._ended:
-            attempt, now, failure, kind = self._ended.popleft()
+    def _record_results(self) -> None:
+        while self._pending_results:
+            attempt, now, failure, kind = self._pending_results.popleft()
             self._pool.finish(attempt, now=now, failure=failure, kind=kind)
             address = attempt.endpoint.address
             self._in_flight[address] -= 1
@@ -197,9 +197,9 @@ class Pick:
         self._balancer = balancer
         self._key = key
         self._deadline = balancer._deadline(timeout)
-        self._earlier: list[Attempt] = []
-        self._present: Attempt | None = None
-        self._next: Attempt | None = None
+        self._earlier_attempts: list[Attempt] = []
+        self._current_attempt: Attempt | None = None
+        self._next_attempt: Attempt | None = None
         """The attempt that `retry` has chosen."""
         self._last_reason = ""
 
@@ -222,14 +222,14 @@ class Pick:
         if error is None:
             self._finish("")
             return
-        took = time.monotonic() - self._present.started if self._present else 0.0
+        took = time.monotonic() - self._current_attempt.started if self._current_attempt else 0.0
         if (
             isinstance(error, asyncio.CancelledError | trio.Cancelled)
             and took > DEADLINE_SECONDS_MIN
         ):
             self._finish(f"the caller gave up after {took:.1f} s", Failure.SERVER_ERROR)
         self._finish(describe(error) if isinstance(error, Exception) else None)
-        self._present, self._next = self._next, None
+        self._current_attempt, self._next_attempt = self._next_attempt, None
         self._finish(None)  # the retry will not take place
 
     async def __aexit__(
@@ -258,12 +258,12 @@ class Pick:
         chosen: Attempt | str = "it may have been carried out"
         if safe:
             with self._balancer._locked() as pool:
-                chosen = pool.retry(self._earlier, now=time.monotonic(), key=self._key)
-                self._count(chosen)
+                chosen = pool.retry(self._earlier_attempts, now=time.monotonic(), key=self._key)
+                self._count_in_flight(chosen)
         if isinstance(chosen, str):
             self._last_reason = chosen
             return False
-        self._next = chosen
+        self._next_attempt = chosen
         return True
 
     def abandon(self) -> None:
@@ -277,7 +277,7 @@ class Pick:
             reasons = pool.explain()
         if outage:
             reasons = f"{reasons}; {outage}" if self._balancer.endpoints else outage
-        if not self._earlier:
+        if not self._earlier_attempts:
             return f"service {service!r} has no usable instance: {reasons}"
         return (
             f"a request to service {service!r} failed, and is not repeated because "
@@ -285,30 +285,30 @@ class Pick:
         )
 
     @property
-    def _usable(self) -> int:
+    def _usable_count(self) -> int:
         """The number of addresses at which the service has a usable instance."""
         return len(self._balancer._addresses)
 
     def _start(self) -> Endpoint | None:
         now = time.monotonic()
-        self._present, self._next = self._next, None
-        if self._present is None:
+        self._current_attempt, self._next_attempt = self._next_attempt, None
+        if self._current_attempt is None:
             with self._balancer._locked() as pool:
-                self._present = pool.start(now=now, key=self._key)
-                self._count(self._present)
-        if self._present is None and now >= self._deadline:
+                self._current_attempt = pool.start(now=now, key=self._key)
+                self._count_in_flight(self._current_attempt)
+        if self._current_attempt is None and now >= self._deadline:
             raise NoInstance(self.explain())
-        return None if self._present is None else self._present.endpoint
+        return None if self._current_attempt is None else self._current_attempt.endpoint
 
-    def _count(self, attempt: Attempt | str | None) -> None:
+    def _count_in_flight(self, attempt: Attempt | str | None) -> None:
         if isinstance(attempt, Attempt):
             self._balancer._in_flight[attempt.endpoint.address] += 1
 
     def _finish(self, failure: str | None, kind: Failure = Failure.NO_ANSWER) -> None:
-        if (attempt := self._present) is not None:
-            self._present = None
-            self._earlier.append(attempt)
-            self._balancer._end(attempt, failure, kind)
+        if (attempt := self._current_attempt) is not None:
+            self._current_attempt = None
+            self._earlier_attempts.append(attempt)
+            self._balancer._finish_attempt(attempt, failure, kind)
 
 
 async def pause() -> None:

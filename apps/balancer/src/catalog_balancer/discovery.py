@@ -103,7 +103,7 @@ class Balancers:
         self._configs = {name.lower(): one for name, one in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)
         self._follow: Follow = self._user_follow or follow_service
-        self._by_process: dict[int, _Following] = {}
+        self._by_process: dict[int, _Watcher] = {}
         """After a `fork` the thread is gone, and it may have held any lock."""
 
     def __getitem__(self, service: str) -> Balancer:
@@ -129,16 +129,18 @@ class Balancers:
 
     def _balancer(self, target: _Target) -> Balancer:
         process = os.getpid()
-        following = self._by_process.get(process) or self._by_process.setdefault(
-            process, _Following(self._access, self._follow)
+        watcher = self._by_process.get(process) or self._by_process.setdefault(
+            process, _Watcher(self._access, self._follow)
         )
         if self._user_follow is not None:
             self._user_follow.note_loop()
-        balancer = following.balancers.get(target) or following.add(target, self._make(target))
+        balancer = watcher.balancers.get(target) or watcher.add(
+            target, self._create_balancer(target)
+        )
         balancer.note_use()
         return balancer
 
-    def _make(self, target: _Target) -> Balancer:
+    def _create_balancer(self, target: _Target) -> Balancer:
         config = self._configs.get(target.service.lower(), self._config)
         if target.tag:
             config = evolve(config, tags=(*config.tags, target.tag))
@@ -151,8 +153,8 @@ class Balancers:
 
     def close(self) -> None:
         """Stop the subscriptions and the background thread. They restart on next use."""
-        if (following := self._by_process.pop(os.getpid(), None)) is not None:
-            following.stop()
+        if (watcher := self._by_process.pop(os.getpid(), None)) is not None:
+            watcher.stop()
 
     def __enter__(self) -> Self:
         return self
@@ -161,13 +163,13 @@ class Balancers:
         self.close()
 
 
-class _Following:
+class _Watcher:
     """The balancers of one process, and the thread that updates them."""
 
     def __init__(self, access: AgentAccess, follow: Follow) -> None:
         self.balancers: Mapping[_Target, Balancer] = {}
         """It is replaced and never changed, so readers need no lock."""
-        self._released: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
+        self._released_balancers: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
         """Those that are not followed any more, for as long as the program refers to them."""
         self._access, self._follow = access, follow
         self._lock = threading.Lock()
@@ -182,11 +184,11 @@ class _Following:
             if target not in self.balancers:
                 if len(self.balancers) >= SERVICES_MAX:
                     self._release(min(self.balancers, key=lambda one: self.balancers[one].used_at))
-                balancer = self._released.pop(target, balancer)
+                balancer = self._released_balancers.pop(target, balancer)
                 balancer.on_use = None
                 self.balancers = {**self.balancers, target: balancer}
                 if self._background is None:
-                    connected = partial(self._access.keep_connected, self._run, self._report)
+                    connected = partial(self._access.keep_connected, self._run, self._report_outage)
                     self._background = Background("catalog balancers", connected)
                 self._background.call_soon(self._added.unpark)
             return self.balancers[target]
@@ -200,14 +202,14 @@ class _Following:
 
     def _release(self, target: _Target) -> None:
         """Stop following a service until its balancer is used again; the caller has the lock."""
-        balancer = self._released[target] = self.balancers[target]
+        balancer = self._released_balancers[target] = self.balancers[target]
         self.balancers = {key: one for key, one in self.balancers.items() if key != target}
         balancer.update(())  # this closes its connections
         balancer.on_use = partial(self.add, target, balancer)
         if self._background is not None:
-            self._background.call_soon(partial(self._end_task, target))
+            self._background.call_soon(partial(self._cancel_task, target))
 
-    def _end_task(self, target: _Target) -> None:
+    def _cancel_task(self, target: _Target) -> None:
         if (scope := self._tasks.pop(target, None)) is not None:
             scope.cancel()
         self._added.unpark()  # it may have been added again meanwhile
@@ -223,7 +225,7 @@ class _Following:
         async def follow(balancer: Balancer, scope: trio.CancelScope) -> None:
             with scope:
                 work = partial(self._follow, client, balancer)
-                await keep_trying(work, partial(_report, balancer))
+                await keep_trying(work, partial(_report_outage, balancer))
 
         tasks = self._tasks = {}
         async with trio.open_nursery() as nursery:
@@ -236,12 +238,12 @@ class _Following:
                 with trio.move_on_after(IDLE_SECONDS):
                     await self._added.park()
 
-    def _report(self, error: str) -> None:
+    def _report_outage(self, error: str) -> None:
         for balancer in self.balancers.values():
-            _report(balancer, error)
+            _report_outage(balancer, error)
 
 
-def _report(balancer: Balancer, error: str) -> None:
+def _report_outage(balancer: Balancer, error: str) -> None:
     balancer.outage = f"the registry cannot be read: {error}"
 
 
@@ -320,7 +322,9 @@ class _ServiceFollower:
                 if not self.answered.is_set() and copy.instances and not self.knows_distant():
                     self.instances[""] = copy.instances
                     self.publish()
-                    _report(self.balancer, "no server has answered, so this is the agent's copy")
+                    _report_outage(
+                        self.balancer, "no server has answered, so this is the agent's copy"
+                    )
             await trio.sleep(CACHE_SECONDS if self.answered.is_set() else OUTAGE_POLL_SECONDS)
 
     async def use_own_instances(self) -> None:
@@ -333,11 +337,13 @@ class _ServiceFollower:
                 here = f"{(await self.client.call(AgentStatus.info)).name}/"
                 if not all(one.name.startswith(here) for one in self.balancer.endpoints):
                     return  # it knows more, from before a new token or a `fork`
-                own = await _own_instances(self.client, self.balancer.service)
+                own = await _local_instances(self.client, self.balancer.service)
                 is_news = own or self.balancer.endpoints  # the last one may have left
                 if is_news and not self.answered.is_set() and not self.instances[""]:
                     self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
-                    _report(self.balancer, "no server has answered, so these are the agent's own")
+                    _report_outage(
+                        self.balancer, "no server has answered, so these are the agent's own"
+                    )
 
     def knows_distant(self) -> bool:
         """Return whether the balancer has instances of data centres that `client` does not ask."""
@@ -349,7 +355,9 @@ class _ServiceFollower:
         while True:
             await trio.sleep(OUTAGE_POLL_SECONDS)
             if subscription.age > OUTAGE_SECONDS:
-                _report(self.balancer, "the agent or a majority of the servers does not answer")
+                _report_outage(
+                    self.balancer, "the agent or a majority of the servers does not answer"
+                )
             else:
                 self.balancer.outage = ""
 
@@ -370,7 +378,7 @@ class _ServiceFollower:
         if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
             return
         me = (await self.client.call(AgentStatus.info)).name
-        reply = await self.client.look(Coordinates.find)
+        reply = await self.client.read_stale(Coordinates.find)
         places = {one.node: one for one in reply.value}
         if me in places:
             distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
@@ -389,7 +397,7 @@ class _ServiceFollower:
         )
 
 
-async def _own_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
+async def _local_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
     """Return the instances of a service that are registered with the agent itself."""
     info, checks = await client.call(AgentStatus.info), await client.call(Registrar.checks)
     node = catalog.Node(info.name, parse_address(info.address)[0])

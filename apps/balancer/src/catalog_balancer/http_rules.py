@@ -46,13 +46,13 @@ class Exchange(Pick):
     @property
     def is_waiting(self) -> bool:
         """True while the service has no usable instance, and the request may still wait for one."""
-        return not self._usable and time.monotonic() < self._deadline
+        return not self._usable_count and time.monotonic() < self._deadline
 
     @property
     def may_repeat_at_same(self) -> bool:
         """True if the only instance may get the request once more after a broken connection."""
-        has_attempt = len(self._earlier) < self._balancer.config.attempts_max
-        return self.is_repeatable and has_attempt and self._usable == 1
+        has_attempt = len(self._earlier_attempts) < self._balancer.config.attempts_max
+        return self.is_repeatable and has_attempt and self._usable_count == 1
 
     def retry_error(self, error: Exception, *, sent: bool, may_be_upload: bool = False) -> bool:
         """Record that the instance gave no response; return whether to try another one.

@@ -44,7 +44,7 @@ class _Transport:
         self._direct = self._make()
         is_own_route = settings.get("proxy") or settings.get("uds")
         self._proxies = getproxies() if trust_env and not is_own_route else {}
-        self._proxied: dict[str, Any] = {}
+        self._proxy_transports: dict[str, Any] = {}
         self._limits = settings.get("limits") or self.library.Limits(
             max_connections=IN_FLIGHT_MAX, max_keepalive_connections=_IDLE_MAX
         )
@@ -61,15 +61,15 @@ class _Transport:
             )
         return self._balancers.for_host(request.url.host)
 
-    def _outside(self, url: Any) -> Any:
+    def _external_transport(self, url: Any) -> Any:
         """Return the transport for another host. A client that has a transport uses no proxies."""
         proxy = self._proxies.get(url.scheme) or self._proxies.get("all")
         if not proxy or self._bypasses_proxy(url):
             return self._direct
-        if proxy not in self._proxied:
+        if proxy not in self._proxy_transports:
             made = self._make(proxy=proxy if "://" in proxy else f"http://{proxy}")
-            self._proxied.setdefault(proxy, made)
-        return self._proxied[proxy]
+            self._proxy_transports.setdefault(proxy, made)
+        return self._proxy_transports[proxy]
 
     def _bypasses_proxy(self, url: Any) -> bool:
         entries = [one.strip() for one in self._proxies.get("no", "").split(",")]
@@ -79,14 +79,14 @@ class _Transport:
             proxy_bypass_environment(one, exempt) for one in (url.host, url.netloc.decode())
         )
 
-    def _begin(self, balancer: Balancer, request: Any) -> Exchange:
+    def _begin_exchange(self, balancer: Balancer, request: Any) -> Exchange:
         in_memory = isinstance(request.stream, self.library.ByteStream)
         timeout = request.extensions.get("timeout", {}).get("read")
         return Exchange(
             balancer, request.method, request.headers, in_memory=in_memory, timeout=timeout
         )
 
-    def _redirected(self, request: Any, instance: Endpoint) -> Any:
+    def _rewrite_request(self, request: Any, instance: Endpoint) -> Any:
         """Return the request for an instance. `Host` and the name for TLS stay the service's."""
         return self.library.Request(
             request.method,
@@ -136,8 +136,8 @@ class SyncTransport(_Transport):
         try:
             balancer = self._balancer_for(request)
             if balancer is None:
-                return self._outside(request.url).handle_request(request)
-            exchange = self._begin(balancer, request)
+                return self._external_transport(request.url).handle_request(request)
+            exchange = self._begin_exchange(balancer, request)
             while exchange.is_waiting:  # without a slot, which other services need
                 time.sleep(POLL_SECONDS)
             with ExitStack() as slot:
@@ -158,7 +158,7 @@ class SyncTransport(_Transport):
 
     def close(self) -> None:
         """Close all connections."""
-        for pool in (self._direct, *self._proxied.values(), *self._connections.take_all()):
+        for pool in (self._direct, *self._proxy_transports.values(), *self._connections.take_all()):
             pool.close()
 
     def _send(self, balancer: Balancer, exchange: Exchange, request: Any) -> Any:
@@ -166,8 +166,8 @@ class SyncTransport(_Transport):
             with exchange as instance:
                 pool = self._connections.of(balancer, instance.address, request.url.host)
                 try:
-                    response = pool.handle_request(self._redirected(request, instance))
-                    if _is_short(response):
+                    response = pool.handle_request(self._rewrite_request(request, instance))
+                    if _has_small_body(response):
                         with closing(response.stream) as stream:
                             response.stream = self.library.ByteStream(b"".join(stream))
                 except Exception as error:  # noqa: BLE001 - raised or retried
@@ -192,8 +192,8 @@ class AsyncTransport(_Transport):
         try:
             balancer = self._balancer_for(request)
             if balancer is None:
-                return await self._outside(request.url).handle_async_request(request)
-            exchange = self._begin(balancer, request)
+                return await self._external_transport(request.url).handle_async_request(request)
+            exchange = self._begin_exchange(balancer, request)
             while exchange.is_waiting:  # without a slot, which other services need
                 await pause()
             with ExitStack() as slot:
@@ -214,7 +214,7 @@ class AsyncTransport(_Transport):
     async def aclose(self) -> None:
         """Close all connections."""
         own = (pool for pool, _ in self._connections.take_all())
-        for pool in (self._direct, *self._proxied.values(), *own):
+        for pool in (self._direct, *self._proxy_transports.values(), *own):
             await pool.aclose()
 
     async def _acquire_slot(self, request: Any) -> None:
@@ -229,8 +229,10 @@ class AsyncTransport(_Transport):
             async with exchange as instance:
                 pool, _ = self._connections.of(balancer, instance.address, request.url.host)
                 try:
-                    response = await pool.handle_async_request(self._redirected(request, instance))
-                    if _is_short(response):
+                    response = await pool.handle_async_request(
+                        self._rewrite_request(request, instance)
+                    )
+                    if _has_small_body(response):
                         async with aclosing(response.stream) as stream:
                             chunks = [chunk async for chunk in stream]
                         response.stream = self.library.ByteStream(b"".join(chunks))
@@ -256,24 +258,24 @@ class _Body:
         self._slot = slot
 
     def __iter__(self) -> Iterator[bytes]:
-        with self._judging():
+        with self._recording_outcome():
             yield from self._stream
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        with self._judging():
+        with self._recording_outcome():
             async for chunk in self._stream:
                 yield chunk
 
     def close(self) -> None:
-        with self._judging():
+        with self._recording_outcome():
             self._stream.close()
 
     async def aclose(self) -> None:
-        with self._judging():
+        with self._recording_outcome():
             await self._stream.aclose()
 
     @contextmanager
-    def _judging(self) -> Iterator[None]:
+    def _recording_outcome(self) -> Iterator[None]:
         try:
             yield
         except Exception as error:
@@ -313,7 +315,7 @@ def _has_request(error: Any) -> bool:
         return False
 
 
-def _is_short(response: Any) -> bool:
+def _has_small_body(response: Any) -> bool:
     if response.status_code == 101:  # the caller takes over the connection
         return False
     length = response.headers.get("Content-Length", "")

@@ -111,19 +111,21 @@ class OutlierDetector:
         """True if an ejection has begun or ended; the reader resets it."""
         self._ejection, self._ejection_max = ejection, ejection_max
         self._total = Counts()
-        self._failing: dict[Health, float] = {}
+        self._last_error_at: dict[Health, float] = {}
         """The time of each instance's last error answer since the last success of any instance."""
 
     def update(self, instances: Sequence[Health]) -> None:
         """Replace the instances."""
         self.instances = instances
-        self._failing = {one: self._failing[one] for one in instances if one in self._failing}
+        self._last_error_at = {
+            one: self._last_error_at[one] for one in instances if one in self._last_error_at
+        }
         self._limit_ejections()
 
     def succeeded(self, one: Health, *, started: float, now: float) -> None:
         """Record the success of an attempt that began at `started`."""
-        self._count(one, SUCCESS)
-        self._failing.clear()
+        self._count_result(one, SUCCESS)
+        self._last_error_at.clear()
         one.consecutive = 0
         one.unanswered -= one.unanswered / REQUEST_VOLUME
         if one.ejected and started >= one.changed_at:
@@ -134,9 +136,9 @@ class OutlierDetector:
         self, one: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
     ) -> None:
         """Record a failure; `has_reserve` is true if some instances get no requests so far."""
-        self._count(one, ERROR)
+        self._count_result(one, ERROR)
         if failure is Failure.SERVER_ERROR:
-            self._failing[one] = now
+            self._last_error_at[one] = now
         one.consecutive += 1
         one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
         if one.ejected:
@@ -147,7 +149,7 @@ class OutlierDetector:
             one.harm = (self._total - one.total_before).rate
             one.served = one.consecutive < one.own.errors
             self._eject(one, failure, 2 * one.duration if relapsed else 0.0, now)
-        self._restore_useless()
+        self._undo_ineffective_ejections()
 
     def fails_alone(self, one: Health, now: float) -> bool:
         """Return whether no other instance has responded with an error since the last success.
@@ -155,7 +157,7 @@ class OutlierDetector:
         Old errors do not count, because an instance without requests cannot show its recovery.
         """
         since = now - self._ejection_max
-        return all(other is one or at < since for other, at in self._failing.items())
+        return all(other is one or at < since for other, at in self._last_error_at.items())
 
     def excuse(self, failed: Collection[Health]) -> None:
         """Undo the ejections by a request that has failed at several instances which had worked."""
@@ -169,7 +171,7 @@ class OutlierDetector:
         if one.ejected:
             one.ejected, one.own, self.changed = None, Counts(), True
 
-    def _count(self, one: Health, result: Counts) -> None:
+    def _count_result(self, one: Health, result: Counts) -> None:
         if one.own.results >= REQUEST_VOLUME and not one.ejected:
             one.own = Counts()
         if result.errors and not one.own.results and not one.ejected:
@@ -178,24 +180,27 @@ class OutlierDetector:
             one.own += result
         self._total += result
 
-    def _others(self, one: Health) -> Counts:
+    def _peer_counts(self, one: Health) -> Counts:
         """Return the results of the other instances during the comparison of this one."""
         return self._total - one.total_before - one.own
 
     def _is_outlier(self, one: Health, failure: Failure, *, has_reserve: bool) -> bool:
-        own, others = one.own, self._others(one)
-        if failure is Failure.NO_ANSWER and self._usual_rate(one) ** one.consecutive <= CHANCE:
+        own, others = one.own, self._peer_counts(one)
+        if (
+            failure is Failure.NO_ANSWER
+            and self._median_failure_rate(one) ** one.consecutive <= CHANCE
+        ):
             return True
         if own.errors < CONSECUTIVE_FAILURES:
             return False
-        if failure is Failure.SERVER_ERROR and self._room() < 1:
+        if failure is Failure.SERVER_ERROR and self._ejection_budget() < 1:
             return False
         if others.errors == others.results:  # only an ejection can show if the reserve does better
             return has_reserve and one.consecutive >= CONSECUTIVE_FAILURES
         g = 2 * (own.log_likelihood + others.log_likelihood - (own + others).log_likelihood)
         return own.rate >= others.rate + RATE_MARGIN and g >= SIGNIFICANCE
 
-    def _usual_rate(self, one: Health) -> float:
+    def _median_failure_rate(self, one: Health) -> float:
         """Return the median rate of missing answers at the other instances that are in use."""
         rates = sorted(
             other.unanswered for other in self.instances if other is not one and not other.ejected
@@ -209,7 +214,7 @@ class OutlierDetector:
         one.own, one.total_before = Counts(), self._total
         self._limit_ejections()
 
-    def _room(self) -> int:
+    def _ejection_budget(self) -> int:
         """Return the number of further instances that their answers may eject."""
         reasons = [one.ejected for one in self.instances]
         answering = len(reasons) - reasons.count(Failure.NO_ANSWER)
@@ -217,10 +222,10 @@ class OutlierDetector:
 
     def _limit_ejections(self) -> None:
         ejected = [one for one in self.instances if one.ejected is Failure.SERVER_ERROR]
-        for one in ejected[: max(0, -self._room())]:
+        for one in ejected[: max(0, -self._ejection_budget())]:
             self.restore(one)
 
-    def _restore_useless(self) -> None:
+    def _undo_ineffective_ejections(self) -> None:
         """End the ejections since which the others fail as often as all instances did before.
 
         Then the error is common to all, or the others are overloaded without that instance.
@@ -229,7 +234,7 @@ class OutlierDetector:
         all_fail = min(in_use, default=0) >= CONSECUTIVE_FAILURES
         for one in self.instances:
             if one.ejected is Failure.SERVER_ERROR:
-                others = self._others(one)
+                others = self._peer_counts(one)
                 limit = one.harm if one.served else 1 - RATE_MARGIN
                 if all_fail or (others.errors >= CONSECUTIVE_FAILURES and others.rate >= limit):
                     self.restore(one)

@@ -204,9 +204,9 @@ class Pool:
         """The instances that pass filter 1."""
         self._rotation = _Rotation(())
         """The instances that pass all filters, until the time `_rotation_until`."""
-        self._has_reserve = False
+        self._has_fallbacks = False
         """True if the filters 3 and 4 have removed instances."""
-        self._turn = random.getrandbits(32)
+        self._round_robin = random.getrandbits(32)
         """It begins anywhere, so that consumers that start together choose different instances."""
         self._shift = random.getrandbits(32)
         self._outliers = OutlierDetector(config.ejection, config.ejection_max)
@@ -226,7 +226,9 @@ class Pool:
         names = Counter(name for name, _, _ in self._states)
         for (name, _, _), one in self._states.items():
             one.hashed = f"{name}\0{one.endpoint.address if names[name] > 1 else ''}".encode()
-        self._usable = [one for one in self._states.values() if not self._problem(one.endpoint)]
+        self._usable = [
+            one for one in self._states.values() if not self._why_unusable(one.endpoint)
+        ]
         self._outliers.update([one.health for one in self._usable])
         self._rotation_until = -inf
 
@@ -239,12 +241,12 @@ class Pool:
             self._rebuild_rotation(now)
         if not self._rotation.choices:
             return None
-        self._refill(now, self.config.retry_ratio)
-        self._turn += 1
-        if self.config.policy == "least_loaded" and not self._turn % self._rotation.cycle:
+        self._refill_retry_budget(now, self.config.retry_ratio)
+        self._round_robin += 1
+        if self.config.policy == "least_loaded" and not self._round_robin % self._rotation.cycle:
             # A fixed order would send each n-th request of a loop to the same instance.
             self._shift = self._random.randrange(self._rotation.cycle)
-        return self._begin(self._rotation, self._turn + self._shift, key, now)
+        return self._begin_attempt(self._rotation, self._round_robin + self._shift, key, now)
 
     def retry(
         self, earlier: Collection[Attempt], *, now: float, key: str | bytes | None = None
@@ -256,7 +258,7 @@ class Pool:
         choices = self._filter(
             [one for one in left if one.endpoint.address not in failed] or left, now
         )
-        self._refill(now, 0.0)
+        self._refill_retry_budget(now, 0.0)
         if not choices or len(earlier) >= self.config.attempts_max:
             self._outliers.excuse([one.health for one in tried])
             if choices:
@@ -265,7 +267,7 @@ class Pool:
         if self._budget < 1:
             return "the retry budget is used up"
         self._budget -= 1
-        return self._begin(_Rotation(choices), self._random.getrandbits(32), key, now)
+        return self._begin_attempt(_Rotation(choices), self._random.getrandbits(32), key, now)
 
     def finish(
         self,
@@ -289,7 +291,7 @@ class Pool:
         took = now - attempt.started
         is_first = state.measured_at == -inf  # a quick error must not set the first latency either
         if failure == "" or took > (UNMEASURED_SECONDS if is_first else state.latency):
-            self._measure(state, took, now)
+            self._record_latency(state, took, now)
         if failure is None:
             if attempt.is_probe:
                 health.probe_at, self._rotation_until = now + health.duration, -inf
@@ -302,7 +304,7 @@ class Pool:
         state.failure = failure
         # With one key, the other instances get no requests either, and so they are a reserve.
         fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
-        has_reserve = self._has_reserve or fails_alone
+        has_reserve = self._has_fallbacks or fails_alone
         self._outliers.failed(
             health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
         )
@@ -317,7 +319,7 @@ class Pool:
             f"{one.endpoint.name} at {one.endpoint.address}: {why}"
             for one in self._states.values()
             if (
-                why := self._problem(one.endpoint)
+                why := self._why_unusable(one.endpoint)
                 or (one.failure if one.health.consecutive else "")
             )
         ]
@@ -339,7 +341,7 @@ class Pool:
             for one in self._states.values()
         )
 
-    def _problem(self, endpoint: Endpoint) -> str:
+    def _why_unusable(self, endpoint: Endpoint) -> str:
         for tag in self.config.tags:
             if tag.lower() not in map(str.lower, endpoint.tags):
                 return f"it lacks the tag {tag!r}"
@@ -350,31 +352,33 @@ class Pool:
             return f"{endpoint.host!r} is neither a host name nor an IP address"
         return endpoint.problem or ("" if endpoint.weight else "its weight is 0")
 
-    def _measure(self, state: _State, took: float, now: float) -> None:
+    def _record_latency(self, state: _State, took: float, now: float) -> None:
         share = max(LATENCY_WEIGHT, min(1.0, (now - state.measured_at) / LATENCY_SECONDS))
         state.latency += share * (took - state.latency)
         state.measured_at = now
 
     def _rebuild_rotation(self, now: float) -> None:
         choices = self._filter(self._usable, now)
-        waiting = [one.health.probe_at for one in self._usable if not _is_due(one.health, now)]
+        waiting = [
+            one.health.probe_at for one in self._usable if not _is_selectable(one.health, now)
+        ]
         self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
-        self._has_reserve = len(choices) + len(waiting) < len(self._usable)
+        self._has_fallbacks = len(choices) + len(waiting) < len(self._usable)
         self._outliers.changed = False
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
         """Apply the filters 2 to 4."""
-        left = [one for one in usable if _is_due(one.health, now)] or usable
+        left = [one for one in usable if _is_selectable(one.health, now)] or usable
         priority = min((one.endpoint.priority for one in left), default=0)
         left = [one for one in left if one.endpoint.priority == priority]
         limit = min((one.endpoint.distance for one in left), default=0)
         return [one for one in left if one.endpoint.distance <= limit + self.config.distance_margin]
 
-    def _begin(
+    def _begin_attempt(
         self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
     ) -> Attempt:
         if key is not None:
-            state = _by_hash(rotation.choices, key.encode() if isinstance(key, str) else key)
+            state = _pick_by_hash(rotation.choices, key.encode() if isinstance(key, str) else key)
         else:
             state = rotation.at(turn)
             if self.config.policy == "least_loaded":
@@ -407,7 +411,7 @@ class Pool:
             return second if cost < (1 + first.in_flight) * first.latency else first
         return second if second.in_flight + 1 <= first.in_flight * ratio else first
 
-    def _refill(self, now: float, deposit: float) -> None:
+    def _refill_retry_budget(self, now: float, deposit: float) -> None:
         """Update the retry budget, which is a token bucket."""
         elapsed = 0.0 if self._budget_at is None else now - self._budget_at
         earned = deposit + elapsed * self.config.retry_rate
@@ -423,12 +427,12 @@ def _is_host(text: str) -> bool:
     return True
 
 
-def _is_due(health: Health, now: float) -> bool:
+def _is_selectable(health: Health, now: float) -> bool:
     """Return whether an instance is not ejected, or may get its probe."""
     return not health.ejected or health.probe_at <= now
 
 
-def _by_hash(choices: Sequence[_State], key: bytes) -> _State:
+def _pick_by_hash(choices: Sequence[_State], key: bytes) -> _State:
     """Choose by weighted rendezvous hashing (Schindelhauer and Schomaker, 2005)."""
 
     def score(one: _State) -> float:

@@ -29,7 +29,7 @@ _unsent: ContextVar[bool] = ContextVar("unsent", default=False)
 are the same for a failed handshake or tunnel, and name only the last of urllib3's own tries."""
 
 
-class _Noting:
+class _SendTracking:
     """Makes a connection of urllib3 note when a request begins to be sent."""
 
     def putrequest(self: Any, *arguments: Any, **options: Any) -> None:
@@ -40,11 +40,13 @@ class _Noting:
 
 
 @cache
-def _noting(kind: type) -> type:
-    return kind if issubclass(kind, _Noting) else type(kind.__name__, (_Noting, kind), {})
+def _with_send_tracking(kind: type) -> type:
+    return (
+        kind if issubclass(kind, _SendTracking) else type(kind.__name__, (_SendTracking, kind), {})
+    )
 
 
-class _ToInstance(requests.PreparedRequest):
+class _InstanceRequest(requests.PreparedRequest):
     """A request whose URL names an instance. `Host` and the name for TLS stay the service's."""
 
     def __init__(
@@ -77,7 +79,7 @@ class _InstancePools:
             pool.close()
 
 
-class _Streamed(requests.Response):
+class _StreamedResponse(requests.Response):
     """A response whose body the caller reads. The end of the body is the end of the attempt."""
 
     def __init__(self, response: requests.Response, exchange: Exchange) -> None:
@@ -88,13 +90,13 @@ class _Streamed(requests.Response):
         return requests.Response, (), self.__getstate__()  # a copy has the whole body
 
     def iter_content(self, *arguments: Any, **options: Any) -> Iterator[Any]:
-        return self._judging(super().iter_content(*arguments, **options))
+        return self._recording_outcome(super().iter_content(*arguments, **options))
 
     def close(self) -> None:
         super().close()
         self._exchange.end()
 
-    def _judging(self, chunks: Iterator[Any]) -> Iterator[Any]:
+    def _recording_outcome(self, chunks: Iterator[Any]) -> Iterator[Any]:
         try:
             yield from chunks
         except FAILURES as error:
@@ -146,7 +148,7 @@ class Adapter(HTTPAdapter):
             )
             while True:
                 with exchange as instance:
-                    redirected = _ToInstance(request, balancer, instance)
+                    redirected = _InstanceRequest(request, balancer, instance)
                     response = self._attempt(exchange, request, redirected, options)
                 if response is not None:
                     return response
@@ -166,12 +168,14 @@ class Adapter(HTTPAdapter):
     ) -> Any:
         """See `HTTPAdapter`; each instance has its own pools."""
         pool: Any
-        if proxies or not isinstance(request, _ToInstance):
+        if proxies or not isinstance(request, _InstanceRequest):
             pool = super().get_connection_with_tls_context(request, verify, proxies, cert)
         else:
             own = self._connections.of(request.balancer, request.address, request.service_host)
             pool = own.get(*self.build_connection_pool_key_attributes(request, verify, cert))
-        pool.ConnectionCls = _noting(pool.ConnectionCls)  # other hosts share the pool of a proxy
+        pool.ConnectionCls = _with_send_tracking(
+            pool.ConnectionCls
+        )  # other hosts share the pool of a proxy
         _unsent.set(True)
         return pool
 
@@ -180,7 +184,7 @@ class Adapter(HTTPAdapter):
     ) -> tuple[Any, Any]:
         """See `HTTPAdapter`; the certificate of an instance must have the name of its service."""
         host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
-        if isinstance(request, _ToInstance) and host["scheme"] == "https":
+        if isinstance(request, _InstanceRequest) and host["scheme"] == "https":
             return host, {**pool, "server_hostname": request.service_host}
         return host, pool
 
@@ -188,7 +192,7 @@ class Adapter(HTTPAdapter):
         self,
         exchange: Exchange,
         request: requests.PreparedRequest,
-        redirected: _ToInstance,
+        redirected: _InstanceRequest,
         options: dict[str, Any],
     ) -> requests.Response | None:
         """Return the response, or `None` if another instance is to be tried."""
@@ -211,7 +215,7 @@ class Adapter(HTTPAdapter):
             return None
         response.request, response.url = request, str(request.url)  # for redirects and cookies
         if options.get("stream"):
-            return _Streamed(response, exchange)
+            return _StreamedResponse(response, exchange)
         exchange.end()
         return response
 

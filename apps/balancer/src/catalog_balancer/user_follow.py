@@ -33,39 +33,41 @@ class UserFollow:
     def __init__(self, function: Callable[[Any, Balancer], Any]) -> None:
         self._function = function
         self._loop: UserLoop | None = None
-        self._running: asyncio.AbstractEventLoop | None = None
+        self._running_loop: asyncio.AbstractEventLoop | None = None
         self.note_loop()
 
     def note_loop(self) -> None:
         """Use the caller's asyncio loop, if it has one and the previous loop has stopped."""
-        if self._running is None or self._running.is_closed():
+        if self._running_loop is None or self._running_loop.is_closed():
             with suppress(RuntimeError):
-                self._loop, self._running = UserLoop(), asyncio.get_running_loop()
+                self._loop, self._running_loop = UserLoop(), asyncio.get_running_loop()
 
     async def __call__(self, client: catalog.Catalog, balancer: Balancer) -> None:
         """Run the function until it ends or is cancelled; the background thread calls this."""
         async with with_portal(nullcontext()) as (portal, _):
             while True:
                 with suppress(TaskCancelled):  # the end of the user's loop is no error to report
-                    await self._adapted()(portal, client, balancer)
+                    await self._adapt_function()(portal, client, balancer)
                     return
                 await trio.sleep(LOOP_END_SECONDS)
 
-    def _adapted(self) -> Callable[[Portal, catalog.Catalog, Balancer], Awaitable[Any]]:
+    def _adapt_function(self) -> Callable[[Portal, catalog.Catalog, Balancer], Awaitable[Any]]:
         if not is_async(self._function):
             return in_thread(self._in_thread)
-        if self._loop is None or (self._running and self._running.is_closed()):
+        if self._loop is None or (self._running_loop and self._running_loop.is_closed()):
             return lambda _portal, client, balancer: self._function(client, balancer)
         return self._loop.adapt(self._in_loop)
 
     def _in_loop(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
-        return self._function(catalog.aio.Catalog(AsyncioCallers(portal, _ended), client), balancer)
+        return self._function(
+            catalog.aio.Catalog(AsyncioCallers(portal, _cancelled_error), client), balancer
+        )
 
     def _in_thread(self, portal: Portal, client: catalog.Catalog, balancer: Balancer) -> Any:
-        facade = catalog.blocking.Catalog(ThreadCallers(portal, _ended), client)
+        facade = catalog.blocking.Catalog(ThreadCallers(portal, _cancelled_error), client)
         return self._function(facade, balancer)
 
 
-def _ended(error: Ended) -> catalog.CatalogError:
+def _cancelled_error(error: Ended) -> catalog.CatalogError:
     """Return the error for the calls of a function that goes on after it was cancelled."""
     return (catalog.Indeterminate if error.in_doubt else catalog.NoServers)(error.reason)

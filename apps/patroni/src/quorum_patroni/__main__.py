@@ -46,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             _validate(options.file)
         else:
             logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s: %(message)s")
-            trio.run(_witness, _load(options.file))
+            trio.run(_run_witness, _load(options.file))
     except (QuorumError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
@@ -121,7 +121,7 @@ def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str
         )
 
 
-async def _witness(settings: Settings) -> None:
+async def _run_witness(settings: Settings) -> None:
     """Run until a signal to stop. SIGHUP, which reloads Patroni on the other machines, is none."""
     with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
         await settings.check_cluster()

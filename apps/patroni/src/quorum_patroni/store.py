@@ -84,7 +84,7 @@ class Store:
             )
         else:
             manager = self._serve()
-        return open_facade(manager, Facade[ThreadCallers, Any], _stopped).open()
+        return open_facade(manager, Facade[ThreadCallers, Any], _stopped_error).open()
 
     @asynccontextmanager
     async def _serve(self) -> AsyncIterator[Replica[Leases[str]]]:
@@ -111,5 +111,5 @@ async def _resign(server: Server) -> None:
         await server.transfer_leadership()
 
 
-def _stopped(error: Ended) -> Stopped:
+def _stopped_error(error: Ended) -> Stopped:
     return Stopped(error.reason, in_doubt=error.in_doubt)

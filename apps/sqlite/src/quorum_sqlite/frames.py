@@ -26,7 +26,7 @@ DAMAGED: Final = b"\xff" * 16 + b"This page is damaged".ljust(PAGE - 16)
 """Stands for a page whose content this server has lost. No page of SQLite begins like this."""
 
 MEMORY_PAGES_MAX: Final = 256
-"""So many frames of a file can wait in memory. A file that never has more is not even created."""
+"""The maximum number of frames buffered in memory per file. A smaller file is never created."""
 
 Saved = tuple[str, list[tuple[int, int, int]]]
 """A checkpoint's record of a file: its name, and the first frame, the size and the CRC-32 of each
@@ -147,7 +147,7 @@ class PageMap:
         self.file = FrameFile(directory)
         self._frames: dict[int, int] = {}
         self._checksums = array("I")
-        """Those of the frames."""
+        """The checksum of each frame."""
 
     def __len__(self) -> int:
         return len(self._frames)
@@ -190,25 +190,25 @@ class Frames:
         self.file = FrameFile(directory) if adopted is None else adopted.file
         self._adopted = adopted
         self._index = bytearray()
-        self._newest: dict[int, int] = {}
+        self._latest_position: dict[int, int] = {}
         """The last position of each page."""
-        self._previous = array("i")
+        self._previous_position = array("i")
         """For each position, the one before it with the same page, or -1."""
         self._saved_pieces: list[tuple[int, int, int]] = []
         self.repaired: dict[int, bytes] = {}
         """The right pages for damaged positions."""
 
     def __len__(self) -> int:
-        return len(self._previous)
+        return len(self._previous_position)
 
     def __iter__(self) -> Iterator[int]:
-        return iter(self._newest)
+        return iter(self._latest_position)
 
     def __contains__(self, number: int) -> bool:
-        return number in self._newest
+        return number in self._latest_position
 
     def __getitem__(self, number: int) -> bytes:
-        return self.read(self._newest[number])
+        return self.read(self._latest_position[number])
 
     def add(self, number: int, page: bytes) -> None:
         """Append a version of a page."""
@@ -220,14 +220,14 @@ class Frames:
 
     def _add_entry(self, number: int, frame: int, page_checksum: int) -> None:
         self._index += _ENTRY.pack(number, frame, page_checksum)
-        self._previous.append(self._newest.get(number, -1))
-        self._newest[number] = len(self._previous) - 1
+        self._previous_position.append(self._latest_position.get(number, -1))
+        self._latest_position[number] = len(self._previous_position) - 1
 
     def find(self, number: int, stop: int) -> int:
         """Return the last position of a page before `stop`, or -1."""
-        position = self._newest.get(number, -1)
+        position = self._latest_position.get(number, -1)
         while position >= stop:
-            position = self._previous[position]
+            position = self._previous_position[position]
         return position
 
     def entry(self, position: int) -> tuple[int, int, int]:

@@ -34,14 +34,14 @@ from quorum_sqlite.shared import SharedPages, seal_leftover
 from quorum_sqlite.snapshots import Digests, open_snapshot, read_snapshot
 
 RECENT_FRAMES_MAX = 4096
-"""A checkpoint is taken when small commits have appended so many frames."""
+"""A checkpoint is taken when small commits have appended this many frames."""
 
 SMALL_PAGES_MAX = 1024
 SMALL_PARTS_MAX = 8
 """Up to this size, a commit joins the recent frames and the redo log, and needs no checkpoint."""
 
 PROGRESS_PARTS: Final = 200
-"""The progress of a huge write is logged after each so many parts."""
+"""The number of parts between two progress messages of a huge write."""
 
 log = logging.getLogger("quorum.sqlite")
 
@@ -92,7 +92,7 @@ class State:
     """Pages that are damaged at some server, each with the ID of a state since which it has not
     changed. So a late repair is ignored, but writes to other pages cannot hold a repair up."""
     room: dict[str, int] = field(factory=dict)
-    """The bytes that each server can still store, roughly; see `quorum_sqlite.room`."""
+    """The bytes that each server can still store, roughly; see `quorum_sqlite.disk_space`."""
     schedules: bytes = b""
     """`quorum_sqlite.schedules` fills this before the state is saved."""
 
@@ -167,7 +167,7 @@ class PageMachine(StateMachine, OnDisk):
     def _apply(self, sender: str, kind: Step, arguments: list[Any]) -> None:
         state, queue, before = self.state, self.state.queue, list(self.state.queue)
         match kind, arguments:
-            case Step.WRITE, [base, *write] if self._is_present(base):
+            case Step.WRITE, [base, *write] if self._is_current_state(base):
                 self._write(sender, *write)
             case Step.JOIN, [] if sender not in queue:
                 queue.append(sender)
@@ -190,7 +190,7 @@ class PageMachine(StateMachine, OnDisk):
         state.turns += queue[:1] != before[:1]
         state.signs_of_life += queue != before or queue[:1] == [sender]
 
-    def _is_present(self, state_id: bytes) -> bool:
+    def _is_current_state(self, state_id: bytes) -> bool:
         return state_id == self.state.id
 
     def _write(  # noqa: PLR0917 - the fields of the step

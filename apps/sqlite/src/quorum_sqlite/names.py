@@ -57,15 +57,15 @@ def write_pointer(database: Path, directory: Path) -> None:
     """Lead the connections to this name to the server of this directory."""
     database, directory = database.resolve(), directory.resolve()
     if not _points_to(database, directory):
-        _replace(*_pointer(database, directory))
+        _write_atomically(*_pointer_file(database, directory))
 
 
-def _pointer(database: Path, directory: Path) -> tuple[Path, bytes]:
+def _pointer_file(database: Path, directory: Path) -> tuple[Path, bytes]:
     return Path(f"{database}{POINTER_SUFFIX}"), os.fsencode(f"{database}\n{directory}\n")
 
 
 def _points_to(database: Path, directory: Path) -> bool:
-    file, content = _pointer(database, directory)
+    file, content = _pointer_file(database, directory)
     return file.exists() and file.read_bytes() == content
 
 
@@ -83,13 +83,13 @@ def create_marker(path: Path) -> None:
                 "-journal file. Start the server, and load the data with `quorum-sqlite import`"
             )
     path.parent.mkdir(parents=True, exist_ok=True)
-    _replace(path, MARKER)
+    _write_atomically(path, MARKER)
 
 
 def _has_data(path: Path) -> bool:
     return path.exists() and path.stat().st_size > 0
 
 
-def _replace(path: Path, content: bytes) -> None:
+def _write_atomically(path: Path, content: bytes) -> None:
     """Write a file atomically, because plain SQLite would take an empty one for a database."""
     write_durably(path, content, mode=0o666, shared=True)  # the umask decides, as with `open`

@@ -20,7 +20,7 @@ EXPORT_TIMEOUT: Final = 5.0
 """Seconds to wait for a majority, before the local copy is exported."""
 
 STEP_PAGES: Final = 1024
-"""So many pages are copied between two notes of the progress."""
+"""The number of pages copied between two progress reports."""
 
 
 def import_file(file: Path, database: Path, *, replace: bool) -> None:

@@ -113,7 +113,7 @@ class PageFile:
         self.path = path
         self._pages, self._checksums = self._open(path), self._open(path.with_suffix(".checksums"))
         self.changes = _without_recent(closed, path.parent)
-        """Those of the present state."""
+        """The changes of the current state."""
         self.views: WeakSet[View] = WeakSet()
         self.damaged: set[int] = set()
         """The pages that were found to be damaged, and wait for their repair."""
@@ -189,7 +189,7 @@ class PageFile:
         """
         size = _CHECKSUM.size
         if reads_pages:
-            checksums = bytearray().join(self._computed_checksums(count))
+            checksums = bytearray().join(self._compute_checksums(count))
         else:
             stored = _read(self._checksums, range(1), count * size)[0] if count else b""
             checksums = bytearray(stored.ljust(count * size, b"\0"))
@@ -204,10 +204,10 @@ class PageFile:
 
     def rewrite_checksums(self) -> None:
         """Replace the stored checksums. Call this only if the pages are known to be right."""
-        write_all(self._checksums, b"".join(self._computed_checksums(self.stored_count())), 0)
+        write_all(self._checksums, b"".join(self._compute_checksums(self.stored_count())), 0)
         sync_file(self._checksums)
 
-    def _computed_checksums(self, count: int) -> Iterator[bytes]:
+    def _compute_checksums(self, count: int) -> Iterator[bytes]:
         for first in range(0, count, PAGES_MAX):
             numbers = range(first, min(first + PAGES_MAX, count))
             yield b"".join(map(packed_checksum, numbers, _read(self._pages, numbers, PAGE)))
@@ -307,7 +307,7 @@ class View:
         """Return consecutive pages."""
         if numbers in self._ahead:
             return self._ahead.pop(numbers)
-        pages = list(map(self._read_elsewhere, numbers))
+        pages = list(map(self._read_overlay, numbers))
         if not all(pages):
             stored = self._file.read_stored(numbers)
             pages = [page or other for page, other in zip(pages, stored, strict=True)]
@@ -316,7 +316,7 @@ class View:
                 self._file.read(number)  # this asks for a repair, unless the page has changed since
         return pages
 
-    def _read_elsewhere(self, number: int) -> bytes:
+    def _read_overlay(self, number: int) -> bytes:
         """Return a page, or nothing if the database file has it."""
         for overlay in reversed(self._overlays):
             if number in overlay:

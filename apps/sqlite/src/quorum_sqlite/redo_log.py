@@ -40,7 +40,7 @@ class RedoLog:
         self._path, self._complete = directory / "redo", directory / "complete"
         self._path.touch()
         self.index = index
-        """That of the last applied entry."""
+        """The index of the last applied entry."""
         self.has_skipped = False
         """True if a run was left out since the checkpoint, so that no other can be appended."""
         self._is_marked = self._has_gap = False

@@ -78,12 +78,12 @@ class PagesAndSchedules(PageMachine):
 
     def sync(self, index: int) -> None:
         """See `OnDisk.sync`."""
-        self.state.schedules = self._saved()
+        self.state.schedules = self._snapshot_bytes()
         super().sync(index)
 
     def export(self) -> BinaryIO:
         """See `OnDisk.export`."""
-        self.state.schedules = self._saved()
+        self.state.schedules = self._snapshot_bytes()
         return super().export()
 
     def state_digest(self) -> Iterator[bytes]:
@@ -92,7 +92,7 @@ class PagesAndSchedules(PageMachine):
         self.state.schedules = self.schedules.state_digest() if is_comparable else b""
         return super().state_digest()
 
-    def _saved(self) -> bytes:
+    def _snapshot_bytes(self) -> bytes:
         data = self._sessions.snapshot()
         assert isinstance(data, bytes), "a replicated object has no chunks"
         return b"" if data == self._empty else data

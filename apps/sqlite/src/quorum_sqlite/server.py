@@ -21,10 +21,10 @@ from attrs import evolve
 
 import quorum
 from quorum.settings import Settings
+from quorum_sqlite.disk_space import DiskAwareMachine, DiskSpace
 from quorum_sqlite.names import create_marker, write_pointer
 from quorum_sqlite.protocol import REFUSED, REPLY, SOCKET_NAME
 from quorum_sqlite.redo_log import RedoLog
-from quorum_sqlite.room import PatientMachine, Room
 from quorum_sqlite.schedules import PagesAndSchedules
 from quorum_sqlite.session import OpenTransactions, Session
 from quorum_sqlite.shared import SharedPages, lease_time
@@ -38,7 +38,7 @@ FILES_PER_CONNECTION: Final = 3
 """Its socket, the pages that it has written, and the old pages that it still reads."""
 
 RESERVED_FILES: Final = 128
-"""Connections leave so many files to the server's log, its checkpoints and its links."""
+"""Connections leave this many files to the server's log, its checkpoints and its links."""
 
 REFUSAL_LOG_SECONDS: Final = 60.0
 
@@ -79,26 +79,26 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     settings.check_protection()
     await settings.check_cluster()
     if database is not None:
-        _prepare_name(database, settings.directory)
+        _prepare_database_path(database, settings.directory)
     election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease
     lease = election_timeout / LEASES_PER_ELECTION_TIMEOUT if lease is None else lease
     settings = evolve(settings, raft=evolve(settings.raft, forward=True, read_lease=lease))
-    machine, parts = PatientMachine(), settings.parts(await_founders=True)
+    machine, parts = DiskAwareMachine(), settings.parts(await_founders=True)
     async with (
         quorum.lowlevel.open_server(
             settings.name, machine, timeout=4 * election_timeout, **parts
         ) as server,
         background_tasks() as nursery,
     ):
-        _take_name(database, settings.directory)
+        _claim_database_path(database, settings.directory)
         quorum.lowlevel.accept_clients(server, parts["links"], machine.schedules)
         nursery.start_soon(machine.activate_releases, server)
         nursery.start_soon(settings.join_cluster, server, parts["links"])
         writer = Writer(machine, settings.name, silence_timeout=2 * election_timeout)
         server.publish_lease(machine.shared.set_lease)
         barriers = _ReadBarriers(server, machine.shared)
-        room = Room(machine, writer, settings.name)
-        server.amend_statistics = room.amend
+        disk_space = DiskSpace(machine, writer, settings.name)
+        server.amend_statistics = disk_space.amend
         transactions, complete = OpenTransactions(), Event()
         session = partial(
             Session,
@@ -106,14 +106,14 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
             read_barrier=barriers.request,
             complete=complete,
             transactions=transactions,
-            room=room,
+            disk_space=disk_space,
         )
         with _listen(machine.directory) as listener:
             nursery.start_soon(barriers.run)
             nursery.start_soon(_allow_stale_reads, server, machine.redo_log, complete)
             nursery.start_soon(_send, writer, server)
-            nursery.start_soon(_show_life, writer, server, election_timeout / 2)
-            nursery.start_soon(room.watch, server)
+            nursery.start_soon(_send_heartbeats, writer, server, election_timeout / 2)
+            nursery.start_soon(disk_space.watch, server)
             nursery.start_soon(_accept, listener, session)
             # A follower collects entries for a while, unless somebody waits for one. That would
             # delay each change of the turn.
@@ -156,7 +156,7 @@ def check_directory(directory: Path) -> None:
         )
 
 
-def _prepare_name(database: Path, directory: Path) -> None:
+def _prepare_database_path(database: Path, directory: Path) -> None:
     if database.is_dir() or database.resolve().is_relative_to(directory.resolve()):
         raise quorum.ConfigError(
             f"the database {database} must be a file outside of the server's directory, so that it "
@@ -165,7 +165,7 @@ def _prepare_name(database: Path, directory: Path) -> None:
     create_marker(database.resolve())
 
 
-def _take_name(database: Path | None, directory: Path) -> None:
+def _claim_database_path(database: Path | None, directory: Path) -> None:
     """Without a file name, the application opens the directory, which may be moved aside."""
     if database is not None:
         write_pointer(database, directory)
@@ -178,12 +178,12 @@ async def _allow_stale_reads(server: quorum.Server, redo_log: RedoLog, complete:
     """Set the event once the server has all that was ever committed on this machine."""
     if not redo_log.is_complete(server.statistics().last_index):
         await server.wait_leader()
-        await _pass_barrier(server)
+        await _wait_read_barrier(server)
     await trio.to_thread.run_sync(redo_log.mark_complete)
     complete.set()
 
 
-async def _pass_barrier(server: quorum.Server) -> None:
+async def _wait_read_barrier(server: quorum.Server) -> None:
     while True:
         with suppress(quorum.ProposalError):
             await server.read_barrier(lease=True)
@@ -201,14 +201,14 @@ def _listen(directory: Path) -> socket.socket:
         listener.bind(str(path) if is_short else f"/proc/self/fd/{folder}/{path.name}")
     finally:
         os.close(folder)
-    _admit_group(directory, path)
+    _grant_group_access(directory, path)
     listener.listen(socket.SOMAXCONN)
     listener.setblocking(False)
     path.replace(directory / SOCKET_NAME)
     return listener
 
 
-def _admit_group(state: Path, socket_path: Path) -> None:
+def _grant_group_access(state: Path, socket_path: Path) -> None:
     """Let the directory's group connect, if it may enter the folder `state`, or may replace it."""
     directory = state.parent.stat()
     if directory.st_mode & stat.S_IWGRP:
@@ -260,7 +260,7 @@ async def _accept(listener: socket.socket, session: Callable[[socket.socket], Se
             log.warning(reason)
 
 
-async def _show_life(writer: Writer, server: quorum.Server, interval: float) -> None:
+async def _send_heartbeats(writer: Writer, server: quorum.Server, interval: float) -> None:
     """Keep the turn, also while a checkpoint or a large commit keeps the machine's thread busy."""
     applied, progress_at = 0, trio.current_time()
     while True:
@@ -319,5 +319,5 @@ class _ReadBarriers:
             with self._lock:
                 passed, self._next = self._next, None
             assert passed is not None
-            await _pass_barrier(self._server)
+            await _wait_read_barrier(self._server)
             passed.set()

@@ -15,6 +15,7 @@ from typing import Final
 
 from attrs import define, field
 
+from quorum_sqlite.disk_space import DiskSpace
 from quorum_sqlite.frames import DAMAGED, PageMap
 from quorum_sqlite.pages import SCHEMA_COOKIE, View, with_new_schema_cookie
 from quorum_sqlite.protocol import (
@@ -32,7 +33,6 @@ from quorum_sqlite.protocol import (
     RequestFailed,
     TurnLost,
 )
-from quorum_sqlite.room import Room
 from quorum_sqlite.shared import state_tag
 from quorum_sqlite.writer import Commit, Turn, Writer
 
@@ -53,7 +53,7 @@ GUESS_SECONDS: Final = 0.25
 """A statement that seemed to write loses its turn after so long, unless it has begun to write."""
 
 SCAN_PAGES_MIN: Final = 8
-"""After a reply with so many consecutive pages, the server reads ahead."""
+"""After a reply with this many consecutive pages, the server reads ahead."""
 
 # Fields in the first page; see https://sqlite.org/fileformat2.html#the_database_header.
 _PAGE_SIZE: Final = slice(16, 18)
@@ -90,7 +90,7 @@ class Session:
         read_barrier: returns an event that is set once this server has all earlier commits.
         complete: is set once this server has all that was ever committed on this machine.
         transactions: this server's transactions.
-        room: rejects the commits for which the disks are too full.
+        disk_space: rejects the commits for which the disks are too full.
 
     """
 
@@ -102,21 +102,22 @@ class Session:
         read_barrier: Callable[[], Event],
         complete: Event,
         transactions: OpenTransactions,
-        room: Room,
+        disk_space: DiskSpace,
     ) -> None:
         self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
-        self._machine, self._transactions, self._room = writer.machine, transactions, room
+        self._machine, self._transactions = writer.machine, transactions
+        self._disk_space = disk_space
         self._view: View | None = None
         self._attach_to: tuple[int, int] | None = None
         """The arguments of `ATTACH`. The next request performs it, and so can report its error."""
         self._turn: Turn | None = None
-        self._guess_ends_at: float | None = None
+        self._speculation_deadline: float | None = None
         """Is set while the connection has the turn, but has not confirmed that it writes."""
         self._complete, self._owner = complete, _describe_peer(stream)
         self._is_stale = False
         """True if the transaction has begun without a barrier."""
         self._upgrade_barrier: Event | None = None
-        self._written = PageMap(self._machine.directory)
+        self._dirty_pages = PageMap(self._machine.directory)
         self._write_error: OSError | None = None
         self._cached_id: bytes | None = None
         """The state whose pages SQLite has in its cache, if that is known."""
@@ -134,7 +135,7 @@ class Session:
                     elif kind == Request.ATTACH:
                         self._attach_to = shared_id, number
                     elif kind == Request.KEEP_TURN:
-                        self._guess_ends_at = None
+                        self._speculation_deadline = None
                     elif kind == Request.END:
                         self._view = self._attach_to = None
                         self._transactions.sessions.discard(self)
@@ -153,7 +154,7 @@ class Session:
                     self._reply(pages=self._read(number))
                     return self._read_ahead()
                 case Request.UPGRADE:
-                    return self._upgrade()
+                    return self._upgrade_to_writer()
                 case Request.SYNC:
                     self._sync()
                 case Request.RELEASE:
@@ -203,7 +204,7 @@ class Session:
         if kind == Request.BEGIN_WRITE and is_current:
             self._turn = self._writer.request_turn(self._owner)
         if not self._is_stale:
-            self._wait(self._read_barrier(), self._room.why_behind)
+            self._wait(self._read_barrier(), self._disk_space.why_behind)
         if kind == Request.BEGIN_STALE_READ:
             self._wait(self._complete, lambda: _INCOMPLETE)
             self._machine.shared.allow_stale_reads()
@@ -216,7 +217,7 @@ class Session:
         self._view, self._cached_id = view, view.state_id
         self._reply(shared=shared)
         if kind == Request.BEGIN_WRITE:
-            self._guess_ends_at = monotonic() + GUESS_SECONDS
+            self._speculation_deadline = monotonic() + GUESS_SECONDS
 
     def _attach(self, shared_id: int, last: int) -> None:
         """Take over a transaction that has begun without a request."""
@@ -238,10 +239,12 @@ class Session:
         while True:
             with self._machine.lock:
                 pages = dict(zip(numbers, view.read_many(numbers), strict=True))
-            if self._written:
-                pages |= {each: self._written[each] for each in numbers if each in self._written}
+            if self._dirty_pages:
+                pages |= {
+                    each: self._dirty_pages[each] for each in numbers if each in self._dirty_pages
+                }
             if pages[number] != DAMAGED:
-                return _undamaged(pages)
+                return _intact_pages(pages)
             if monotonic() > deadline:
                 raise PageDamaged(
                     f"Page {number + 1} is damaged at this server, and no other server has "
@@ -266,33 +269,33 @@ class Session:
 
     def _end_wrong_guess(self) -> None:
         """Wait for the next request. If it is late, let the transaction go on as a reader."""
-        if self._guess_ends_at is not None:
+        if self._speculation_deadline is not None:
             requests = select.poll()
             requests.register(self._stream, select.POLLIN)
-            if not requests.poll(1000 * max(0.0, self._guess_ends_at - monotonic())):
+            if not requests.poll(1000 * max(0.0, self._speculation_deadline - monotonic())):
                 self._end_turn()
 
     def _end_turn(self) -> None:
         if self._turn is not None:
             self._writer.end_turn(self._turn)
-        self._turn = self._write_error = self._upgrade_barrier = self._guess_ends_at = None
-        self._written = PageMap(self._machine.directory)
+        self._turn = self._write_error = self._upgrade_barrier = self._speculation_deadline = None
+        self._dirty_pages = PageMap(self._machine.directory)
 
-    def _upgrade(self) -> None:
+    def _upgrade_to_writer(self) -> None:
         """Let a reader write. As in SQLite's WAL mode, that fails if others have written since."""
         view = self._valid_view()
         if self._is_stale:
             self._upgrade_barrier = self._upgrade_barrier or self._read_barrier()
             if not self._upgrade_barrier.wait(WAITING_SECONDS):
-                return self._reply(WAITING, self._room.why_behind())
-        self._check_newest(view)
+                return self._reply(WAITING, self._disk_space.why_behind())
+        self._check_no_conflict(view)
         self._turn = self._turn or self._writer.request_turn(self._owner)
         if not self._turn.granted.wait(WAITING_SECONDS):
             return self._reply(WAITING, self._writer.describe_holder())
-        self._check_newest(view)
+        self._check_no_conflict(view)
         return self._reply()
 
-    def _check_newest(self, view: View) -> None:
+    def _check_no_conflict(self, view: View) -> None:
         if view.state_id != self._machine.state.id:
             self._end_turn()
             raise Conflict("Another transaction has written since this one began. Repeat it.")
@@ -300,7 +303,7 @@ class Session:
     def _write(self, number: int, page: bytes) -> None:
         self._cached_id = None
         try:
-            self._written[number] = page
+            self._dirty_pages[number] = page
         except OSError as error:  # a write gets no reply, so the commit reports this
             self._write_error = error
 
@@ -310,9 +313,9 @@ class Session:
             if self._write_error is not None:
                 raise NoRoom(f"The server cannot store the transaction: {self._write_error}")
             view = self._valid_view()
-            if 0 in self._written:
+            if 0 in self._dirty_pages:
                 with self._machine.lock:
-                    old, new = view.read(0), self._written[0]
+                    old, new = view.read(0), self._dirty_pages[0]
                 if view.count == 0 or old[_CHANGE_COUNTER] != new[_CHANGE_COUNTER]:
                     self._commit(view, had_schema=any(old[SCHEMA_COOKIE]))
         except OutcomeUnknown:
@@ -324,17 +327,17 @@ class Session:
     def _commit(self, view: View, *, had_schema: bool) -> None:
         if self._turn is None:
             raise TurnLost
-        pages, first = self._written, self._written[0]
+        pages, first = self._dirty_pages, self._dirty_pages[0]
         if int.from_bytes(first[_PAGE_SIZE]) != PAGE:
             raise RequestFailed(f"Pages must have {PAGE} bytes. Use `quorum-sqlite import`.")
         # `Connection.backup` also copies the mark of a file in WAL mode.
         pages[0] = first[: _JOURNAL_MODE.start] + _ROLLBACK_JOURNAL + first[_JOURNAL_MODE.stop :]
         if any(first[SCHEMA_COOKIE]) and not had_schema:
             pages[0] = with_new_schema_cookie(pages[0], os.urandom(8))
-        self._room.check(len(pages) * PAGE)
+        self._disk_space.check(len(pages) * PAGE)
         count = int.from_bytes(first[_PAGE_COUNT])
         commit = self._writer.commit(self._turn, view, pages, count)
-        if not self._has_ended(commit):
+        if not self._wait_for_commit(commit):
             raise OutcomeUnknown("No majority has confirmed the commit, so its outcome is unknown.")
         if not commit.is_committed:
             raise TurnLost
@@ -344,10 +347,10 @@ class Session:
             self._view = view  # a cursor may still be open
         self._cached_id = commit.id if pages[0] == first else None
 
-    def _has_ended(self, commit: Commit) -> bool:
-        began = monotonic()
+    def _wait_for_commit(self, commit: Commit) -> bool:
+        started_at = monotonic()
         while not commit.ended.wait(WAITING_SECONDS):
-            if monotonic() > max(began, self._writer.progress_at) + COMMIT_SECONDS_MAX:
+            if monotonic() > max(started_at, self._writer.progress_at) + COMMIT_SECONDS_MAX:
                 return False
             self._reply(WAITING)
         return True
@@ -368,5 +371,5 @@ def _receive(read: Callable[[int], bytes], size: int) -> bytes:
     raise _Disconnected
 
 
-def _undamaged(pages: dict[int, bytes]) -> dict[int, bytes]:
+def _intact_pages(pages: dict[int, bytes]) -> dict[int, bytes]:
     return {number: page for number, page in pages.items() if page != DAMAGED}

@@ -37,7 +37,7 @@ SHARED_NAME: Final = "shared-2"
 """The file's name in the folder `state`. Another layout needs another name."""
 
 SEALED_FILES_MAX: Final = 8
-"""While long transactions pin so many sealed files, new ones read through the server."""
+"""While long transactions pin this many sealed files, new ones read through the server."""
 
 STALE_SECONDS = 0.1
 """Connections with `stale=1` ask this often, so that they notice a server that was replaced."""
@@ -102,8 +102,8 @@ class SharedPages:
     """
 
     def __init__(self) -> None:
-        self._present: _SharedFile | None = None
-        self._sealed: list[_SharedFile] = []
+        self._current_file: _SharedFile | None = None
+        self._sealed_files: list[_SharedFile] = []
         self._retry_at = self._lease_end = self._last_lease_end = self._stale_end = 0.0
         self._times_lock = Lock()
         """The event loop sets the lease, and cannot wait for the machine's lock."""
@@ -129,51 +129,51 @@ class SharedPages:
 
     def _write_times(self) -> None:
         with self._times_lock:
-            if (present := self._present) is not None:
+            if (present := self._current_file) is not None:
                 _set_times(present.index, int(self._lease_end * 1e9), int(self._stale_end * 1e9))
 
     def share(self, file: PageFile, state_id: bytes, count: int) -> tuple[int, int]:
         """Return the ID of a shared file with the current state, and its last frame; or zeros."""
         self.drop_unpinned()
         fits = not file.changes.closed and file.changes.length < FRAMES_MAX
-        has_room = len(self._sealed) < SEALED_FILES_MAX and lease_time() >= self._retry_at
-        if self._present is None and fits and has_room:
+        has_capacity = len(self._sealed_files) < SEALED_FILES_MAX and lease_time() >= self._retry_at
+        if self._current_file is None and fits and has_capacity:
             try:
-                self._present = _SharedFile(file, state_id, count)
+                self._current_file = _SharedFile(file, state_id, count)
             except OSError:
                 self._retry_at = lease_time() + RETRY_SECONDS
             self._write_times()
-        return (self._present.id, self._present.last) if self._present else (0, 0)
+        return (self._current_file.id, self._current_file.last) if self._current_file else (0, 0)
 
     def publish(self, file: PageFile, state_id: bytes, count: int) -> None:
         """Publish the frames that were appended. Seal the file if it has no room for them."""
         self.drop_unpinned()
         if file.changes.length >= FRAMES_MAX:
             self.seal()
-        elif self._present is not None:
-            self._present.publish(state_id, count)
+        elif self._current_file is not None:
+            self._current_file.publish(state_id, count)
 
     def seal(self) -> None:
         """Make all transactions continue through the server."""
-        if self._present is not None:
-            self._present.seal()
-            self._sealed.append(self._present)
-            self._present = None
+        if self._current_file is not None:
+            self._current_file.seal()
+            self._sealed_files.append(self._current_file)
+            self._current_file = None
         self.drop_unpinned()
 
     def stop(self) -> bool:
         """Seal the file, and create no other. Return whether a transaction still pins one."""
         self._retry_at = float("inf")
         self.seal()
-        return bool(self._sealed)
+        return bool(self._sealed_files)
 
     def drop_unpinned(self) -> None:
         """Forget the sealed files whose transactions have finished, and the pages kept for them."""
-        self._sealed = [each for each in self._sealed if each.is_pinned()]
+        self._sealed_files = [each for each in self._sealed_files if each.is_pinned()]
 
     def view(self, shared_id: int, last: int) -> View:
         """Return the state on which a transaction has begun without a request."""
-        for each in (self._present, *self._sealed):
+        for each in (self._current_file, *self._sealed_files):
             if each is not None and each.id == shared_id:
                 return each.view(last)
         raise RequestFailed(

@@ -31,7 +31,7 @@ VERIFY_SECONDS: Final = 3600.0
 """After this time a digest reads all pages again, to find damage in those that nobody reads."""
 
 PROGRESS_PAGES: Final = 50_000
-"""The progress of a restore is logged after each so many pages."""
+"""The number of pages between two progress messages of a restore."""
 
 log = logging.getLogger("quorum.sqlite")
 
@@ -87,7 +87,7 @@ class _Snapshot(RawIOBase):
                 pages = [self._staged[each] for each in self._numbers[place : place + PAGES_MAX]]
             else:
                 pages = self._view.read_many(_batch(first, self._view))
-        return b"".join(_undamaged(pages))
+        return b"".join(_require_intact(pages))
 
     def close(self) -> None:
         if not self.closed:
@@ -102,11 +102,11 @@ def read_snapshot(chunks: Iterable[bytes], path: Path) -> tuple[dict[str, Any], 
     for number in header["staged"]:
         staged.add(number, next(pages))
     count = header["state"]["count"]
-    file.write_durably(_numbered(pages, count), count)
+    file.write_durably(_enumerate_with_progress(pages, count), count)
     return header["state"], staged
 
 
-def _numbered(pages: Iterator[bytes], count: int) -> Iterator[tuple[int, bytes]]:
+def _enumerate_with_progress(pages: Iterator[bytes], count: int) -> Iterator[tuple[int, bytes]]:
     for number, page in enumerate(pages):
         if (number + 1) % PROGRESS_PAGES == 0:
             log.info("%d %% of a snapshot are restored", 100 * number // count)
@@ -145,23 +145,23 @@ class Digests:
 
     def __init__(self, lock: Condition) -> None:
         self._lock = lock
-        self._verified: dict[int, int] = {}
+        self._batch_checksums: dict[int, int] = {}
         """The CRC-32 of the checksums of each batch of pages, by its first page."""
         self._verified_since = monotonic()
 
     def checksums(self, view: View) -> Iterator[bytes]:
         """Yield the checksums of all pages. Raise `OSError` if a corrupt page is found."""
         if monotonic() - self._verified_since >= VERIFY_SECONDS:
-            self._verified, self._verified_since = {}, monotonic()
+            self._batch_checksums, self._verified_since = {}, monotonic()
         for first in range(0, view.count, PAGES_MAX):
             numbers = _batch(first, view)
             with self._lock:
                 checksums = view.checksums(numbers)
-            if self._verified.get(first) != crc32(checksums):
+            if self._batch_checksums.get(first) != crc32(checksums):
                 with self._lock:
                     pages = view.read_many(numbers)
-                checksums = b"".join(map(packed_checksum, numbers, _undamaged(pages)))
-                self._verified[first] = crc32(checksums)
+                checksums = b"".join(map(packed_checksum, numbers, _require_intact(pages)))
+                self._batch_checksums[first] = crc32(checksums)
             yield checksums
 
 
@@ -170,7 +170,7 @@ def _batch(first: int, view: View) -> range:
     return range(first, min(first + PAGES_MAX, view.count))
 
 
-def _undamaged(pages: list[bytes]) -> list[bytes]:
+def _require_intact(pages: list[bytes]) -> list[bytes]:
     if DAMAGED in pages:
         raise OSError("a page of the database is damaged, and waits for its repair")
     return pages

@@ -31,7 +31,7 @@ PART_PAGES_MAX: Final = 128
 """A larger write is sent in several entries."""
 
 PROBES_MAX: Final = 8
-"""A server loses its turn when another has committed so many probes since its last sign of life."""
+"""A server loses its turn when another has committed this many probes since its last entry."""
 
 KEEP_TURN_AFTER: Final = 4
 """A commit gives the turn back, because the next writer is probably on another machine, which then
@@ -84,7 +84,7 @@ class Writer:
     def __init__(self, machine: PageMachine, name: str, *, silence_timeout: float) -> None:
         self.machine, self._lock, self._name = machine, machine.lock, name
         self._probe_interval = silence_timeout / PROBES_MAX
-        self._waiting: deque[Turn] = deque()
+        self._waiters: deque[Turn] = deque()
         self.is_catching_up = False
         """True while this server has a leader, and has not applied all that is committed."""
         self._turn: Turn | None = None
@@ -95,7 +95,7 @@ class Writer:
         self._turns = self._signs_of_life = -1
         self._probes = 0
         """The probes that this server has sent since the last sign of life."""
-        self._heard_at = monotonic()
+        self._last_holder_contact = monotonic()
         """When the queue has last changed, or its first server has sent an entry."""
         self.progress_at = monotonic()
         """When an entry of this server has last been committed."""
@@ -107,7 +107,7 @@ class Writer:
         """Join the local queue."""
         turn = Turn(owner)
         with self._lock:
-            self._waiting.append(turn)
+            self._waiters.append(turn)
             self._update()
         return turn
 
@@ -116,8 +116,8 @@ class Writer:
         with self._lock:
             if self._turn is turn:
                 self._turn = None
-            elif turn in self._waiting:
-                self._waiting.remove(turn)
+            elif turn in self._waiters:
+                self._waiters.remove(turn)
             self._update()
 
     def describe_holder(self) -> str:
@@ -141,14 +141,14 @@ class Writer:
                 raise TurnLost
             follows_own = self.machine.state.last_writes.get(self._name) == view.state_id
             self._commits_in_a_row = self._commits_in_a_row + 1 if follows_own else 1
-            gives_turn_back = not self._waiting and self._commits_in_a_row < KEEP_TURN_AFTER
+            gives_turn_back = not self._waiters and self._commits_in_a_row < KEEP_TURN_AFTER
             self._commit = commit = Commit(view.state_id, pages, numbers, count, gives_turn_back)
             self.machine.own_writes[commit.id] = pages
             self.end_turn(turn)
             return commit
 
     def _update(self) -> None:
-        """Draw the conclusions from any change. The caller holds the lock."""
+        """Re-evaluate the queue after any change. The caller holds the lock."""
         state, commit = self.machine.state, self._commit
         if commit is not None and (state.id != commit.base or state.turns != self._turns):
             commit.is_committed = state.last_writes.get(self._name) == commit.id
@@ -157,12 +157,16 @@ class Writer:
         if state.turns != self._turns:
             self._turns, self._turn, self._is_turn_used = state.turns, None, False
         if state.signs_of_life != self._signs_of_life:
-            self._signs_of_life, self._heard_at, self._probes = state.signs_of_life, monotonic(), 0
-        if self._waiting and self._may_begin():
-            self._turn, self._is_turn_used = self._waiting.popleft(), True
+            self._signs_of_life, self._last_holder_contact, self._probes = (
+                state.signs_of_life,
+                monotonic(),
+                0,
+            )
+        if self._waiters and self._may_begin():
+            self._turn, self._is_turn_used = self._waiters.popleft(), True
             self._turn.granted_at = monotonic()
             self._turn.granted.set()
-        if self._commit or (self._waiting and state.queue != [self._name]) or len(state.queue) > 1:
+        if self._commit or (self._waiters and state.queue != [self._name]) or len(state.queue) > 1:
             self._lock.notify()
 
     def _may_begin(self) -> bool:
@@ -212,7 +216,7 @@ class Writer:
         return cbor2.dumps([self._name, [step], self._turns])
 
     def _log_long_turn(self) -> None:
-        turn, is_wanted = self._turn, self._waiting or len(self.machine.state.queue) > 1
+        turn, is_wanted = self._turn, self._waiters or len(self.machine.state.queue) > 1
         if turn is None or turn.is_logged or not is_wanted:
             return
         if (seconds := monotonic() - turn.granted_at) >= LONG_TURN_SECONDS:
@@ -243,13 +247,13 @@ class Writer:
         """Return what this server has to change in the queue, together with its next write."""
         state = self.machine.state
         if self._name not in state.queue:
-            return [[Step.JOIN]] if self._waiting else []
+            return [[Step.JOIN]] if self._waiters else []
         if state.queue[0] == self._name:
             is_leaving = len(state.queue) > 1 or (self._commit and self._commit.gives_turn_back)
             return self._holder_steps() if is_leaving else []
         if self._probes >= PROBES_MAX:
             return [[Step.EVICT, state.signs_of_life]]
-        if self._waiting and self._seconds_to_probe() <= 0:
+        if self._waiters and self._seconds_to_probe() <= 0:
             self._probes += 1
             return [[Step.JOIN]]
         return []
@@ -259,12 +263,12 @@ class Writer:
         arrived, parts = self._progress_of(self._commit) if self._commit else (0, 0)
         if self._turn is None and parts - arrived <= 1:
             self._is_turn_used = True
-            return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiting else [])]
+            return [[Step.LEAVE, self._name], *([[Step.JOIN]] if self._waiters else [])]
         return []
 
     def _seconds_to_probe(self) -> float:
         """Return the time until the next probe is due."""
-        return max(self._heard_at, self.progress_at) + self._probe_interval - monotonic()
+        return max(self._last_holder_contact, self.progress_at) + self._probe_interval - monotonic()
 
     def _repair_steps(self) -> list[list[Any]]:
         """Supply the pages that other servers want, and ask for those that are damaged here."""

@@ -49,18 +49,18 @@ class AgentTokens:
         """Read the saved tokens; raise `StartError` if the file is damaged."""
         self.is_enabled: Callable[[], bool] = lambda: config.enabled
         """Returns whether the cluster has access control."""
-        self._configured = {
+        self._configured_tokens = {
             AgentToken.DEFAULT: config.default,
             AgentToken.AGENT: config.agent,
             AgentToken.DNS: config.dns,
             AgentToken.RECOVERY: config.agent_recovery,
         }
-        self._last = config.initial_management if server else ""
+        self._fallback_token = config.initial_management if server else ""
         """The token for a server's own work, if there is no other."""
         remedy = "delete it, and set the tokens again"
         self._file = SavedFile(directory, FILE, dict[str, str], remedy)
-        self._saving = trio.Lock()
-        self._saved = self._file.load() or {}
+        self._save_lock = trio.Lock()
+        self._saved_tokens = self._file.load() or {}
         if config.enabled and self.default:
             text = (
                 "HTTP and DNS clients without a token have the permissions of the default token; "
@@ -70,7 +70,7 @@ class AgentTokens:
 
     def get(self, purpose: AgentToken) -> str:
         """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
-        return self._saved.get(purpose.value) or self._configured.get(purpose, "")
+        return self._saved_tokens.get(purpose.value) or self._configured_tokens.get(purpose, "")
 
     @property
     def default(self) -> str:
@@ -80,7 +80,7 @@ class AgentTokens:
     @property
     def agent(self) -> str:
         """The token for the agent's own work."""
-        return self.get(AgentToken.AGENT) or self.default or self._last
+        return self.get(AgentToken.AGENT) or self.default or self._fallback_token
 
     @property
     def dns(self) -> str:
@@ -99,14 +99,14 @@ class AgentTokens:
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # it must be valid as a setting
-        self._saved[purpose.value] = secret
+        self._saved_tokens[purpose.value] = secret
         if self._file.directory is None:
             text = "this agent has no data_dir: its tokens are lost when it stops"
             log_event(WARNING, "tokens_not_saved", text)
             return
         try:
-            async with self._saving:  # or an older set of tokens could replace a newer one
-                await trio.to_thread.run_sync(self._file.save, dict(self._saved))
+            async with self._save_lock:  # or an older set of tokens could replace a newer one
+                await trio.to_thread.run_sync(self._file.save, dict(self._saved_tokens))
         except OSError as error:
             raise CatalogError(
                 f"{self._file} cannot be written: {error}. The token is in use until this agent "

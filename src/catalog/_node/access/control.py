@@ -61,11 +61,13 @@ class AccessControl:
         self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers)
         self.tokens: AgentTokens = AgentTokens(config.acl, config.data_dir, server=config.server)
         self.tokens.is_enabled = lambda: self.enforcement.value.enabled
-        self._saved = None if config.server else SavedTokens(config.data_dir)
-        self._known = KnownTokens(servers, nursery, self._saved, authorizer.has_expired)
+        self._saved_tokens = None if config.server else SavedTokens(config.data_dir)
+        self._token_cache = KnownTokens(
+            servers, nursery, self._saved_tokens, authorizer.has_expired
+        )
         rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
-        self._recovery = Bearer("agent-recovery", (("agent recovery", rules),))
-        self._under_way: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
+        self._recovery_bearer = Bearer("agent-recovery", (("agent recovery", rules),))
+        self._in_flight: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
         self.enforcement.on_change.append(self._restart_reads)
 
     @property
@@ -103,15 +105,15 @@ class AccessControl:
         """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.enforcement.run)
-            if self._saved is None:
+            if self._saved_tokens is None:
                 return
-            nursery.start_soon(self._saved.run)
+            nursery.start_soon(self._saved_tokens.run)
             await self.enforcement.wait_needed()
             while True:
                 if self.enforcement.value.enabled and self.enforcement.gossip_services:
                     for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
                         with suppress(CatalogError):
-                            await self._known.find(secret)
+                            await self._token_cache.find(secret)
                 await trio.sleep(PREPARE_SECONDS)
 
     async def caller(self, token: str) -> Caller:
@@ -119,11 +121,11 @@ class AccessControl:
         if not await self._is_enabled_for(token):
             return Caller(token, self._name)  # the servers may still check its token
         request = Request("a use of a token", host=CALLER_ADDRESS.get())
-        return self._checked(request, token, await self._bearer(request, token))
+        return self._checked_caller(request, token, await self._resolve_token(request, token))
 
     def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
         """Report each change to the caller's token until the block exits. Use within a call."""
-        return self._known.listening(token, lambda _bearer: changed())
+        return self._token_cache.listening(token, lambda _resolve_token: changed())
 
     def reuse_key(self, token: str) -> Hashable | None:
         """Return a value that stays equal while this server's state and a token's rights do.
@@ -135,7 +137,7 @@ class AccessControl:
         is_logged = self._authorizer.is_audited or mode.report_only
         if version is None or is_logged or self._has_own_check or self.enforcement.is_in_doubt:
             return None
-        if mode.enabled and not self._known.is_valid_at(version, token):
+        if mode.enabled and not self._token_cache.is_valid_at(version, token):
             return None
         return version, mode
 
@@ -148,17 +150,17 @@ class AccessControl:
         """Run a call if its token has what it needs, and return what that token may read."""
         while True:
             with trio.CancelScope() as scope:
-                self._under_way[scope] = call, needs
+                self._in_flight[scope] = call, needs
                 try:
                     return await self._answer(call, needs, run)
                 finally:
-                    del self._under_way[scope]
+                    del self._in_flight[scope]
 
     def _restart_reads(self) -> None:
         """Apply a new mode to the reads that wait, which may otherwise take minutes."""
-        for scope, (call, needs) in self._under_way.items():
+        for scope, (call, needs) in self._in_flight.items():
             with suppress(CatalogError, ValueError):  # the subject of the call may be gone
-                if not _writes(call, needs()):
+                if not _is_write(call, needs()):
                     scope.cancel()
 
     async def _answer(
@@ -170,20 +172,20 @@ class AccessControl:
         if not await self._is_enabled_for(call.token):
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
-        bearer = await self._bearer(request, call.token)
-        caller, wanted = self._checked(request, call.token, bearer), needs()
+        bearer = await self._resolve_token(request, call.token)
+        caller, wanted = self._checked_caller(request, call.token, bearer), needs()
         if caller.missing(wanted) and not self._report_only:  # it may just have been granted
-            bearer = await self._bearer(request, call.token, fresh=True)
+            bearer = await self._resolve_token(request, call.token, fresh=True)
             caller.permissions, wanted = permissions_of(bearer), needs()
         self._authorizer.check(request, caller, wanted)
-        if _writes(call, wanted) or self._report_only:
+        if _is_write(call, wanted) or self._report_only:
             result = await run(caller)
         else:
             result = await self._while_permitted(caller, bearer, wanted, run)
-            caller.permissions = permissions_of(await self._bearer(request, call.token))
+            caller.permissions = permissions_of(await self._resolve_token(request, call.token))
             if caller.missing(wanted):  # the agent's copy may still lack what was granted above
                 caller.permissions = permissions_of(
-                    await self._bearer(request, call.token, fresh=True)
+                    await self._resolve_token(request, call.token, fresh=True)
                 )
             caller.require(*wanted)
         visible: T = caller.visible(result)
@@ -206,7 +208,7 @@ class AccessControl:
 
         seconds = inf if bearer.expires is None else bearer.expires - self._authorizer.wall_clock()
         scope = trio.move_on_after(max(0.0, seconds))
-        with scope, self._known.listening(caller.token, reconsider):
+        with scope, self._token_cache.listening(caller.token, reconsider):
             return await run(caller)
         caller.require(*wanted)
         raise TokenNotFound(NO_TOKEN)
@@ -214,39 +216,39 @@ class AccessControl:
     async def _is_enabled_for(self, secret: str) -> bool:
         """Return whether tokens are checked; raise `Unavailable` if the agent cannot find out."""
         if self.enforcement.is_in_doubt:
-            if self._is_recovery(secret):
+            if self._is_recovery_token(secret):
                 return True
             await self.enforcement.confirm()
         return self.enforcement.value.enabled
 
-    def _is_recovery(self, secret: str) -> bool:
+    def _is_recovery_token(self, secret: str) -> bool:
         recovery = self.tokens.get(AgentToken.RECOVERY)
         return bool(recovery) and compare_digest(secret.encode(), recovery.encode())
 
-    async def _bearer(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
-        if self._is_recovery(secret):
-            return self._recovery
+    async def _resolve_token(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+        if self._is_recovery_token(secret):
+            return self._recovery_bearer
         try:
-            bearer = await self._known.find(secret, fresh=fresh)
+            bearer = await self._token_cache.find(secret, fresh=fresh)
             if self._authorizer.has_expired(bearer.expires):
                 raise TokenNotFound(NO_TOKEN)  # noqa: TRY301 - it is handled like an unknown one
         except TokenNotFound:
             self._authorizer.note_unknown(request, report_only=self._report_only)
             if not self._report_only:
                 raise
-            bearer = await self._known.find("")
+            bearer = await self._token_cache.find("")
         except AccessDisabled:  # it may have been turned off during this call
             if await self.enforcement.is_enabled_now():
                 raise
             return UNCHECKED
         return bearer
 
-    def _checked(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
+    def _checked_caller(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
         report = partial(self._authorizer.report, request)
         caller = CheckedCaller(bearer, report_only=self._report_only, report=report)
         caller.token, caller.agent = secret, self._name
         return caller
 
 
-def _writes(call: AgentCall, wanted: list[Need]) -> bool:
+def _is_write(call: AgentCall, wanted: list[Need]) -> bool:
     return not call.offer.repeatable or any(one.access is WRITE for one in wanted)

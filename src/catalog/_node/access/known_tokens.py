@@ -29,16 +29,16 @@ TOKENS_MAX: Final = 1024
 """If more tokens are watched or saved, those that were used least recently are forgotten."""
 IDLE_SECONDS: Final = 600.0
 """A token is watched until this time after its last use."""
-ASK_SECONDS: Final = 1.0
+RESOLVE_SECONDS: Final = 1.0
 """The longest wait for the servers if a token's earlier permissions are known."""
-AWAY_SECONDS: Final = 3.0
+BACKOFF_SECONDS: Final = 3.0
 """After such a wait was in vain, no call with a known token waits for this time."""
 SAVE_SECONDS: Final = 0.25
 """The pause after each write of the file, so that changes share the next one."""
 
 
 @define(eq=False)
-class _Watched:
+class _WatchedToken:
     bearer: Bearer
     used_at: float
     scope: trio.CancelScope = Factory(trio.CancelScope)
@@ -57,10 +57,10 @@ class KnownTokens:
         saved: SavedTokens | None,
         has_expired: Callable[[float | None], bool],
     ) -> None:
-        self._servers, self._nursery, self._saved = servers, nursery, saved
+        self._servers, self._nursery, self._saved_tokens = servers, nursery, saved
         self._has_expired = has_expired
-        self._watched: dict[str, _Watched] = {}
-        self._away_until = -inf
+        self._watched_tokens: dict[str, _WatchedToken] = {}
+        self._backoff_until = -inf
 
     async def find(self, secret: str, *, fresh: bool = False) -> Bearer:
         """Return the bearer of a token; with `fresh`, try to see all earlier changes of it.
@@ -70,37 +70,40 @@ class KnownTokens:
             Unavailable: the token is new here, and no server answers.
 
         """
-        watched = self._watched.get(secret)
+        watched = self._watched_tokens.get(secret)
         if (
             watched
             and not fresh
-            and (unchanged := self._resolved_at(self._local_version(), watched))
+            and (unchanged := self._cached_at_version(self._local_version(), watched))
         ):
             self._keep_watching(secret, unchanged)
             return unchanged
         bearer = None if watched is None else watched.bearer
-        if bearer is None and self._saved is not None:
-            bearer = self._saved.get(secret)
+        if bearer is None and self._saved_tokens is not None:
+            bearer = self._saved_tokens.get(secret)
         try:
             if bearer is None:
-                bearer = await self._ask(secret, fresh=fresh)
-            elif fresh or watched is None or self._saved is None:
-                bearer = await self._briefly(lambda: self._ask(secret, fresh=fresh)) or bearer
+                bearer = await self._resolve(secret, fresh=fresh)
+            elif fresh or watched is None or self._saved_tokens is None:
+                bearer = (
+                    await self._with_short_timeout(lambda: self._resolve(secret, fresh=fresh))
+                    or bearer
+                )
         except TokenNotFound:
-            self._note(secret, None)
+            self._save_and_notify(secret, None)
             raise
         self._keep_watching(secret, bearer)
         return bearer
 
     def is_valid_at(self, version: Hashable, secret: str) -> bool:
         """Return whether a token was found at this `Route.local_version`, and has not expired."""
-        watched = self._watched.get(secret)
-        return watched is not None and self._resolved_at(version, watched) is not None
+        watched = self._watched_tokens.get(secret)
+        return watched is not None and self._cached_at_version(version, watched) is not None
 
     @contextmanager
     def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
         """During the block, report each change of a token that was just found; `None`: its end."""
-        listeners = self._watched[secret].listeners if secret in self._watched else {}
+        listeners = self._watched_tokens[secret].listeners if secret in self._watched_tokens else {}
         listeners[changed] = None
         try:
             yield
@@ -108,9 +111,9 @@ class KnownTokens:
             del listeners[changed]
 
     def _local_version(self) -> Hashable | None:
-        return self._servers.routes("").local_version() if self._saved is None else None
+        return self._servers.routes("").local_version() if self._saved_tokens is None else None
 
-    def _resolved_at(self, version: Hashable, watched: _Watched) -> Bearer | None:
+    def _cached_at_version(self, version: Hashable, watched: _WatchedToken) -> Bearer | None:
         """Return the replica's last answer, if it would give the same one at this version."""
         if watched.resolved is None:
             return None
@@ -118,58 +121,58 @@ class KnownTokens:
         is_valid = then == version and not self._has_expired(bearer.expires)
         return bearer if is_valid else None
 
-    async def _ask(self, secret: str, *, fresh: bool) -> Bearer:
+    async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
         servers = self._servers.with_token(secret)
         if not fresh:
-            version, watched = self._local_version(), self._watched.get(secret)
-            bearer, age = await servers.look_with_age(Tokens.resolve)
+            version, watched = self._local_version(), self._watched_tokens.get(secret)
+            bearer, age = await servers.read_stale_with_age(Tokens.resolve)
             if watched and version and age < inf and version == self._local_version():
                 watched.resolved = version, bearer
             # A server that has not caught up since its start may have tokens that ended long ago.
-            if age < inf or (self._saved is None and not secret):
+            if age < inf or (self._saved_tokens is None and not secret):
                 return bearer
         return await servers.read(Tokens.resolve)
 
-    async def _briefly(self, ask: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
+    async def _with_short_timeout(self, ask: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
         """Return the servers' answer; `None` if it does not come at once."""
-        if trio.current_time() >= self._away_until:
-            with trio.move_on_after(ASK_SECONDS), suppress(Unavailable):
+        if trio.current_time() >= self._backoff_until:
+            with trio.move_on_after(RESOLVE_SECONDS), suppress(Unavailable):
                 return await ask()
-            self._away_until = trio.current_time() + AWAY_SECONDS
+            self._backoff_until = trio.current_time() + BACKOFF_SECONDS
         return None
 
     def _keep_watching(self, secret: str, bearer: Bearer) -> None:
-        watched = self._watched.pop(secret, None)
+        watched = self._watched_tokens.pop(secret, None)
         if watched is None:
-            watched = _Watched(bearer, 0.0)
-            self._note(secret, bearer)
+            watched = _WatchedToken(bearer, 0.0)
+            self._save_and_notify(secret, bearer)
             self._nursery.start_soon(self._watch, secret, watched)
-        self._watched[secret], watched.used_at = watched, trio.current_time()
-        if len(self._watched) > TOKENS_MAX:
-            self._watched.pop(next(iter(self._watched))).scope.cancel()
+        self._watched_tokens[secret], watched.used_at = watched, trio.current_time()
+        if len(self._watched_tokens) > TOKENS_MAX:
+            self._watched_tokens.pop(next(iter(self._watched_tokens))).scope.cancel()
 
-    async def _watch(self, secret: str, watched: _Watched) -> None:
+    async def _watch(self, secret: str, watched: _WatchedToken) -> None:
         results = self._servers.with_token(secret).watch(Tokens.resolve)
         with watched.scope, suppress(CatalogError):  # the next use of the token asks again
             try:
                 while watched.listeners or trio.current_time() < watched.used_at + IDLE_SECONDS:
                     with trio.move_on_after(IDLE_SECONDS):
                         watched.bearer = await anext(results)
-                        self._note(secret, watched.bearer)
+                        self._save_and_notify(secret, watched.bearer)
             except TokenNotFound:
-                self._note(secret, None)
-        if self._watched.get(secret) is watched:
-            del self._watched[secret]
+                self._save_and_notify(secret, None)
+        if self._watched_tokens.get(secret) is watched:
+            del self._watched_tokens[secret]
 
-    def _note(self, secret: str, bearer: Bearer | None) -> None:
+    def _save_and_notify(self, secret: str, bearer: Bearer | None) -> None:
         """Save a token's new state, and tell its listeners."""
-        if self._saved is not None:
-            self._saved.set(secret, bearer)
-        if (watched := self._watched.get(secret)) is not None:
+        if self._saved_tokens is not None:
+            self._saved_tokens.set(secret, bearer)
+        if (watched := self._watched_tokens.get(secret)) is not None:
             for changed in watched.listeners:
                 changed(bearer)
             if bearer is None:
-                self._watched.pop(secret).scope.cancel()
+                self._watched_tokens.pop(secret).scope.cancel()
 
 
 class SavedTokens:

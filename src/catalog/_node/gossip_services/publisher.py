@@ -46,13 +46,13 @@ class RecordPublisher:
         self._local = local
         self._gossip = gossip
         self._view = view
-        self._review = TokenReview(local, may_register, self._note_all)
+        self._review = TokenReview(local, may_register, self._mark_all_dirty)
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
         self._sizes: dict[str, int] = {}
         """The bytes that each of them counts towards the limit."""
-        self._changed: dict[str, None] = {}
-        self._failed: dict[str, None] = {}
+        self._dirty_keys: dict[str, None] = {}
+        self._failed_keys: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
         self._wakeup = trio.Event()
         self._restored = view.restoring = trio.Event()
@@ -76,12 +76,12 @@ class RecordPublisher:
         Return its gossip index, or `None` if the service is replicated by Raft.
 
         Raises:
-            ProtocolError: there is no room for it.
+            ProtocolError: it exceeds the size limit.
 
         """
         name = self._names.get(key)
         if name is not None:
-            self._check_room(key)
+            self._check_capacity(key)
         await self._flush()
         if self.serverless or (name is not None and self._local.in_raft(key) is None):
             return self._view.indexes.get(("service", name or ""), 0)
@@ -104,23 +104,23 @@ class RecordPublisher:
     def reconsider(self) -> None:
         """Publish exactly the instances that are allowed after a change of access control."""
         self._review.restart()
-        self._note_all()
+        self._mark_all_dirty()
 
     def note(self, key: str) -> None:
         """Note that a registration has changed; `publish` or `run` then writes its record."""
         if (service := self._service(key)) is not None:
             self._names[key] = service.name
         if key in self._names or (key == NODE and self._names):
-            self._changed[key] = None
+            self._dirty_keys[key] = None
             self._wakeup.set()
         if self.serverless:
             self._local.changed.clear()
 
-    def _note_all(self) -> None:
+    def _mark_all_dirty(self) -> None:
         for key in tuple(self._names):
             self.note(key)
 
-    def _check_room(self, key: str) -> None:
+    def _check_capacity(self, key: str) -> None:
         """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
         growth = self._size(key) - self._sizes.get(key, 0)
         if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
@@ -135,15 +135,17 @@ class RecordPublisher:
         if (service := self._service(key)) is None:
             return 0
         size = (
-            OVERHEAD_BYTES + len(key) + len(Published(_bare(service, terminating=False)).encode())
+            OVERHEAD_BYTES
+            + len(key)
+            + len(Published(_without_defaults(service, terminating=False)).encode())
         )
         for check_id, run in self._local.registrations[key].runs.items():
             size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
         return size
 
     async def _flush(self) -> None:
-        keys = self._changed | self._failed
-        self._changed, failed, self._failed = {}, self._failed, {}
+        keys = self._dirty_keys | self._failed_keys
+        self._dirty_keys, failed, self._failed_keys = {}, self._failed_keys, {}
         try:
             # The checks of the node come first: without them an instance would look healthy.
             for key in dict.fromkeys((NODE, *keys) if keys else ()):
@@ -151,16 +153,16 @@ class RecordPublisher:
                     if key not in failed:
                         text = "there is no room in gossip for %(key)r"
                         log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
-                    self._failed[key] = None
+                    self._failed_keys[key] = None
                     await self._put(key, None)  # the old record may say that it is healthy
                 keys.pop(key, None)
         finally:
             if keys:  # the caller was cancelled
-                self._changed |= keys
+                self._dirty_keys |= keys
                 self._wakeup.set()
 
     async def _write(self, key: str) -> bool:
-        """Publish a record, if need be without texts; return false if there is no room for it."""
+        """Publish a record, if need be without texts; return false if it does not fit."""
         if size := self._size(key):
             self._sizes[key] = size
         else:
@@ -168,7 +170,7 @@ class RecordPublisher:
             self._names.pop(key, None)
         for chars in (TEXT_CHARS_MAX, 0):
             with suppress(rumor.RecordsTooLarge):
-                await self._put(key, self._record(key, chars))
+                await self._put(key, self._build_record(key, chars))
                 return True
         return False
 
@@ -185,7 +187,7 @@ class RecordPublisher:
         service = self._local.service(key)
         return service if service and (self.serverless or service.replication == GOSSIP) else None
 
-    def _record(self, key: str, chars: int) -> bytes | None:
+    def _build_record(self, key: str, chars: int) -> bytes | None:
         known = self._local.registrations
         if key == NODE:
             states = _states(known[NODE], chars)
@@ -195,11 +197,11 @@ class RecordPublisher:
         is_denied = (service.name, known[key].token) in self._review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
-        bare = _bare(service, terminating=service.terminating)
+        bare = _without_defaults(service, terminating=service.terminating)
         return Published(bare, _states(known[key], chars)).encode()
 
 
-def _bare(service: Service, *, terminating: bool) -> Service:
+def _without_defaults(service: Service, *, terminating: bool) -> Service:
     """Defaults take no space; the reader restores the ID and the replication."""
     return evolve_unchecked(
         service, id=service.name, checks=(), replication=RAFT, terminating=terminating
@@ -209,11 +211,11 @@ def _bare(service: Service, *, terminating: bool) -> Service:
 def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:
     return tuple(
         evolve_unchecked(
-            state, output=_short(state.output, chars), notes=_short(state.notes, chars)
+            state, output=_truncate(state.output, chars), notes=_truncate(state.notes, chars)
         )
         for state in registration.states.values()
     )
 
 
-def _short(text: str, chars: int) -> str:
+def _truncate(text: str, chars: int) -> str:
     return text[:chars].encode(errors="replace").decode()

@@ -29,9 +29,9 @@ class Published:
     def encode(self) -> bytes:
         """Return the record. Defaults are left out, so that a usual one fits into a packet."""
         plain = _form().plain(self)
-        usual = _form().plain(_USUAL)
-        service = plain["service"] and _unusual(plain["service"], usual["service"])
-        checks = [_unusual(one, usual["checks"][0]) for one in plain["checks"]]
+        defaults = _form().plain(_DEFAULTS)
+        service = plain["service"] and _non_default_fields(plain["service"], defaults["service"])
+        checks = [_non_default_fields(one, defaults["checks"][0]) for one in plain["checks"]]
         return cbor2.dumps({"service": service, "checks": checks})
 
     @staticmethod
@@ -45,13 +45,17 @@ class Published:
         return value
 
 
-_USUAL: Final = Published(Service("?"), (CheckState("?", Status.PASSING),))
-_ALWAYS: Final = {"id", "name", "status"}
+_DEFAULTS: Final = Published(Service("?"), (CheckState("?", Status.PASSING),))
+_REQUIRED_FIELDS: Final = {"id", "name", "status"}
 """The fields that have no fixed default."""
 
 
-def _unusual(fields: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
-    return {name: one for name, one in fields.items() if name in _ALWAYS or one != usual[name]}
+def _non_default_fields(fields: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name: one
+        for name, one in fields.items()
+        if name in _REQUIRED_FIELDS or one != defaults[name]
+    }
 
 
 @cache

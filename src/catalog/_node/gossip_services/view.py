@@ -41,7 +41,7 @@ TICK_NANOSECONDS: Final = 125_000_000
 """The unit of the time in an index. So indexes stay below 2**53, which JavaScript can count."""
 CATCH_UP_SECONDS: Final = 0.25
 """The time in which the records of the other agents follow the first contact."""
-VACANT_MAX: Final = 10_000
+EMPTY_SERVICES_MAX: Final = 10_000
 """Services without instances that are still known as gossip services."""
 
 SERVICES: Final = ("services", "")
@@ -73,13 +73,13 @@ class GossipView:
         self._by_node: dict[str, dict[str, tuple[bytes, Instance | None]]] = {}
         """The records of each agent; invalid ones have no instance."""
         self._node_checks: dict[str, bytes] = {}
-        self._members = 0
-        """The fingerprint of the living agents; it is kept only in a cluster without servers."""
+        self._members_fingerprint = 0
+        """The fingerprint of the live agents; it is kept only in a cluster without servers."""
         self._caught_up = False
         self.restoring: trio.Event | None = None
         """While the agent is publishing its saved services, an event that signals completion."""
-        self._vacant: dict[str, None] = {}
-        self._waiting: dict[Topic, dict[trio.CancelScope, None]] = {}
+        self._empty_services: dict[str, None] = {}
+        self._waiters: dict[Topic, dict[trio.CancelScope, None]] = {}
 
     @property
     def partial(self) -> bool:
@@ -117,7 +117,7 @@ class GossipView:
     @contextmanager
     def until_change(self, topic: Topic) -> Iterator[trio.CancelScope]:
         """Cancel the block when the index of a topic changes."""
-        waiting = self._waiting.setdefault(topic, {})
+        waiting = self._waiters.setdefault(topic, {})
         with trio.CancelScope() as scope:
             waiting[scope] = None
             try:
@@ -125,7 +125,7 @@ class GossipView:
             finally:
                 del waiting[scope]
                 if not waiting:
-                    del self._waiting[topic]
+                    del self._waiters[topic]
 
     async def run(self) -> None:
         """Follow the records until cancelled."""
@@ -147,7 +147,7 @@ class GossipView:
                 await self._agents.wait_change()
             await trio.sleep(CATCH_UP_SECONDS)
             self._caught_up = True
-            self.touch({topic: 0 for topic in self._waiting if topic in self.indexes})
+            self.touch({topic: 0 for topic in self._waiters if topic in self.indexes})
 
     def refresh_all(self) -> None:
         """Read the records of all agents again."""
@@ -165,9 +165,11 @@ class GossipView:
         if self.serverless:
             self._agents.read()
             known = self._agents.known.values()
-            before = self._members
-            self._members = _fingerprint([(one.name, one.address, one.alive) for one in known])
-            self.touch({EVERYTHING: self._members - before})
+            before = self._members_fingerprint
+            self._members_fingerprint = _fingerprint(
+                [(one.name, one.address, one.alive) for one in known]
+            )
+            self.touch({EVERYTHING: self._members_fingerprint - before})
 
     def refresh(self, owner: str) -> None:
         """Read the records of one agent again."""
@@ -180,10 +182,10 @@ class GossipView:
             data, old = held.get(key, (None, None))
             if key not in records:
                 del held[key]
-                self._replace(old, None)
+                self._replace_instance(old, None)
             elif data != records[key] or has_new_checks or (old is not None and old.node != node):
                 new = None if node is None else self._decode(node, key, records[key], checks)
-                held[key] = records[key], self._replace(old, new)
+                held[key] = records[key], self._replace_instance(old, new)
         if held:
             self._node_checks[owner] = checks
         else:
@@ -210,7 +212,7 @@ class GossipView:
         service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
         return Instance(node, service, ALIVE, one.checks, 0, 0, node_checks)
 
-    def _replace(self, old: Instance | None, new: Instance | None) -> Instance | None:
+    def _replace_instance(self, old: Instance | None, new: Instance | None) -> Instance | None:
         """Store an instance in place of another one; return it with its indexes."""
         names = [one.service.name.lower() for one in (old, new) if one is not None]
         if not names:
@@ -234,12 +236,12 @@ class GossipView:
             service = evolve_unchecked(new.service, create_index=created, modify_index=index)
             new = evolve_unchecked(new, service=service, create_index=created, modify_index=index)
             self.by_name.setdefault(names[-1], {})[new.key] = new
-            self._vacant.pop(names[-1], None)
+            self._empty_services.pop(names[-1], None)
         if not self.by_name[names[0]]:
-            self._vacant[names[0]] = None
-        if len(self._vacant) > VACANT_MAX:
-            oldest = next(iter(self._vacant))
-            del self._vacant[oldest], self.by_name[oldest], self.indexes["service", oldest]
+            self._empty_services[names[0]] = None
+        if len(self._empty_services) > EMPTY_SERVICES_MAX:
+            oldest = next(iter(self._empty_services))
+            del self._empty_services[oldest], self.by_name[oldest], self.indexes["service", oldest]
         return new
 
     def touch(self, changes: Mapping[Topic, int]) -> None:
@@ -249,7 +251,7 @@ class GossipView:
             ticks, fingerprint = divmod(self.index(topic), FINGERPRINTS)
             fingerprint = (fingerprint + change) % FINGERPRINTS
             self.indexes[topic] = max(ticks + 1, now) * FINGERPRINTS + fingerprint
-            for scope in self._waiting.get(topic, ()):
+            for scope in self._waiters.get(topic, ()):
                 scope.cancel()
 
 

@@ -14,7 +14,7 @@ import trio
 
 import quorum
 from catalog._log import log_event
-from catalog._node.local.difference import difference, stored_of
+from catalog._node.local.difference import catalog_state_of, difference
 from catalog._node.local.group_commit import GroupCommit
 from catalog._node.local.owners import RETURN_SECONDS
 from catalog._node.local.registrations import NODE, LocalState
@@ -34,24 +34,24 @@ class AntiEntropy:
         self,
         local: LocalState,
         writer: NodeWriter,
-        pace: SyncInterval,
+        interval: SyncInterval,
         *,
         may_return: Callable[[str], bool],
         accepted: Callable[[], None],
     ) -> None:
-        self._local, self._writer, self._pace = local, writer, pace
-        self._may_return = may_return
+        self._local, self._writer, self._interval = local, writer, interval
+        self._may_reregister = may_return
         """Tells whether a program may register a service again after the agent's restart."""
-        self._accepted = accepted
+        self._on_accepted = accepted
         """Is called when the catalog has accepted a definition that was made with a token."""
         self.index: int = 0
         """The index at which the catalog had all changes that are written."""
-        self._started = self._compare_at = self._outputs_at = trio.current_time()
+        self._started_at = self._full_sync_at = self._output_sync_at = trio.current_time()
         """When the agent started, when to compare everything, and when also the outputs."""
         self._indexes: dict[str, int] = {}
         """The index of the last write of each registration."""
-        self._is_comparison_due, self._compares_outputs = True, True
-        self._listed: set[str] = set()
+        self._is_full_sync_due, self._compares_outputs = True, True
+        self._catalog_keys: set[str] = set()
         """The keys of the registrations that the catalog may have."""
         self._errors: dict[str, Exception] = {}
         """Why the catalog does not have a registration, by its key."""
@@ -75,9 +75,11 @@ class AntiEntropy:
         """Start writing the changed registrations, without waiting for completion."""
         self._wakeup.set()
 
-    def compare_soon(self) -> None:
+    def full_sync_soon(self) -> None:
         """Compare everything within a few seconds; the agents spread over this time."""
-        self._compare_at = min(self._compare_at, trio.current_time() + self._pace.after_server())
+        self._full_sync_at = min(
+            self._full_sync_at, trio.current_time() + self._interval.after_server()
+        )
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -85,45 +87,45 @@ class AntiEntropy:
         while True:
             self._wakeup = trio.Event()
             await self._run_round(trio.current_time())
-            with trio.move_on_at(self._compare_at):
+            with trio.move_on_at(self._full_sync_at):
                 await self._wakeup.wait()
 
     async def _run_round(self, now: float) -> None:
         """Write what has changed, or compare everything if it is time to."""
-        everything, outputs = now >= self._compare_at, now >= self._outputs_at
+        everything, outputs = now >= self._full_sync_at, now >= self._output_sync_at
         if everything:
-            self._is_comparison_due, self._compares_outputs = True, outputs
-        is_starting = now < self._started + RETURN_SECONDS
+            self._is_full_sync_due, self._compares_outputs = True, outputs
+        is_starting = now < self._started_at + RETURN_SECONDS
         try:
             await self._writes.commit()
         except CatalogError as error:
             if is_starting or self._outage.failed(type(error).__name__, now):
                 text = "changes on this node do not reach the catalog: %(error)s"
                 log_event(INFO if is_starting else WARNING, "sync_failed", text, error=str(error))
-            self._compare_at = trio.current_time() + self._pace.next_attempt()
+            self._full_sync_at = trio.current_time() + self._interval.next_attempt()
             return
         if self._outage.ended():
             log_event(WARNING, "sync_goes_on", "changes on this node reach the catalog again")
         if everything:
             if outputs:
-                self._outputs_at = now + self._pace.next_outputs()
-            self._compare_at = now + self._pace.next_full()
+                self._output_sync_at = now + self._interval.next_outputs()
+            self._full_sync_at = now + self._interval.next_full()
             if is_starting:
-                self._compare_at = min(self._compare_at, self._started + RETURN_SECONDS)
+                self._full_sync_at = min(self._full_sync_at, self._started_at + RETURN_SECONDS)
 
     async def _sync(self) -> None:
         """Write the registrations that have changed, or all that differ if a comparison is due."""
         local = self._local
         changed, local.changed = local.changed, {}
         try:
-            if self._is_comparison_due:
+            if self._is_full_sync_due:
                 await self._write_all(await self._compare(changed))
-                self._is_comparison_due = False
+                self._is_full_sync_due = False
             else:
                 await self._write_all(changed)
         except BaseException:
             local.changed = changed | local.changed
-            self._is_comparison_due = True  # a write that is in doubt may yet overtake a later one
+            self._is_full_sync_due = True  # a write that is in doubt may yet overtake a later one
             raise
 
     async def _compare(self, changed: Iterable[str]) -> list[str]:
@@ -131,29 +133,29 @@ class AntiEntropy:
         local, reply = self._local, await self._writer.read()
         # The node may be that of an agent whose name differs only in case.
         view = reply.value if reply.value and reply.value.node.name == local.node.name else None
-        stored = stored_of(view, local.node.role)
+        stored = catalog_state_of(view, local.node.role)
         found = difference(local, stored, outputs=self._compares_outputs)
         self.index = max(self.index, reply.index)
         for key in (local.registrations.keys() | self._errors.keys()).difference(found):
             if key not in local.changed:
-                self._note_written(key)
+                self._mark_in_sync(key)
         # The agent's token may not see all that it has written with other tokens.
-        hidden = sorted(self._listed - local.registrations.keys() - stored.keys())
-        self._listed |= stored.keys()
-        is_starting = trio.current_time() < self._started + RETURN_SECONDS
+        hidden = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
+        self._catalog_keys |= stored.keys()
+        is_starting = trio.current_time() < self._started_at + RETURN_SECONDS
         # Removing a service that returns would end the sessions that depend on its checks.
         return [
             key
             for key in (*found, *hidden)
             if key in local.registrations
             or key in changed
-            or not (is_starting and self._may_return(key))
+            or not (is_starting and self._may_reregister(key))
         ]
 
     async def _write_all(self, keys: Iterable[str]) -> None:
         """Write registrations at the same time, so that they share entries of the log."""
-        wanted = [key for key in keys if key in self._listed or self._local.in_raft(key)]
-        self._listed.update(wanted)
+        wanted = [key for key in keys if key in self._catalog_keys or self._local.in_raft(key)]
+        self._catalog_keys.update(wanted)
         failures: list[CatalogError] = []
 
         async def write(key: str) -> None:
@@ -181,15 +183,15 @@ class AntiEntropy:
         self.index = max(self.index, index)
         self._errors.pop(key, None)
         if key not in self._local.changed:  # else it was replaced during the write
-            self._note_written(key)
+            self._mark_in_sync(key)
 
-    def _note_written(self, key: str) -> None:
+    def _mark_in_sync(self, key: str) -> None:
         """Note that the catalog has a registration as it is here."""
         self._errors.pop(key, None)
         if (known := self._local.in_raft(key)) is None:
-            self._listed.discard(key)
+            self._catalog_keys.discard(key)
             self._indexes.pop(key, None)
             return
         was_accepted, known.accepted, known.retagged = known.accepted, True, False
         if known.token and key != NODE and not was_accepted:
-            self._accepted()
+            self._on_accepted()

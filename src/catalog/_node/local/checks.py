@@ -35,7 +35,7 @@ TIMEOUT_STEPS: Final = 4
 ActiveCheck: TypeAlias = Probe | AliasCheck
 
 
-class Checked(Protocol):
+class CheckOwner(Protocol):
     """The owner of the checks; `catalog._node.local.registrar.Registrar` describes the methods."""
 
     local: LocalState
@@ -46,17 +46,19 @@ class Checked(Protocol):
     def take_result(self, check_id: str, status: Status, output: str) -> None:
         """Take the result of a check."""
 
-    async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
+    async def read_alias_target(
+        self, node: str, check_id: str, options: ReadOptions
+    ) -> Reply[NodeView | None]:
         """Read the node that an alias check mirrors."""
 
 
 class CheckRunner:
     """Runs the checks that are registered with this agent."""
 
-    def __init__(self, registrar: Checked, *, random: Random, scripts: bool = False) -> None:
+    def __init__(self, registrar: CheckOwner, *, random: Random, scripts: bool = False) -> None:
         self._registrar = registrar
         self._random = random
-        self._scripts = scripts
+        self._allows_scripts = scripts
         """True if script checks may run. Any client that registers one can then run any program."""
         self._clients = probes.Clients()
 
@@ -74,12 +76,12 @@ class CheckRunner:
                         running.pop(check_id)[1].cancel()
                     if isinstance(check, ActiveCheck):
                         running[check_id] = check, trio.CancelScope()
-                        nursery.start_soon(self._repeat, check_id, *running[check_id])
+                        nursery.start_soon(self._run_check, check_id, *running[check_id])
 
-    async def _repeat(self, check_id: str, check: ActiveCheck, scope: trio.CancelScope) -> None:
+    async def _run_check(self, check_id: str, check: ActiveCheck, scope: trio.CancelScope) -> None:
         with scope, suppress(NotRegistered):  # it may be removed during a probe
             if isinstance(check, AliasCheck):
-                await self._follow(check_id, check)
+                await self._watch_alias(check_id, check)
                 return
             due = trio.current_time() + self._random.random() * check.interval
             while True:
@@ -89,7 +91,7 @@ class CheckRunner:
 
     async def probe(self, check: Probe) -> Result:
         """Run one probe, and return its result."""
-        if isinstance(check, ScriptCheck) and not self._scripts:
+        if isinstance(check, ScriptCheck) and not self._allows_scripts:
             await trio.lowlevel.checkpoint()
             return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
         result = Status.CRITICAL, f"no answer within {check.timeout:g} s"
@@ -102,12 +104,12 @@ class CheckRunner:
             nursery.cancel_scope.cancel()
         return result
 
-    async def _follow(self, check_id: str, check: AliasCheck) -> None:
+    async def _watch_alias(self, check_id: str, check: AliasCheck) -> None:
         """Report the status of an alias check's target whenever it changes."""
         after: int | None = None
         while True:
             try:
-                reply = await self._registrar.look(
+                reply = await self._registrar.read_alias_target(
                     check.node, check_id, ReadOptions(after=after, wait=ALIAS_SECONDS)
                 )
             except CatalogError:

@@ -17,28 +17,28 @@ class Deadlines:
     `add` for a deadline that is new, or earlier than before.
     """
 
-    _current: Callable[[str], float]
+    _deadline_of: Callable[[str], float]
     """Returns the deadline of a key in seconds, `inf` if it has none."""
     _heap: list[tuple[float, str]] = Factory(list)
-    _noted: dict[str, float] = Factory(dict)
+    _scheduled_at: dict[str, float] = Factory(dict)
     """The valid heap entry of each key; all other entries are obsolete."""
 
     def add(self, key: str) -> None:
         """Take note of a deadline that is new, or earlier than before."""
-        deadline = self._current(key)
-        if deadline < self._noted.get(key, inf):
-            self._noted[key] = deadline
+        deadline = self._deadline_of(key)
+        if deadline < self._scheduled_at.get(key, inf):
+            self._scheduled_at[key] = deadline
             heappush(self._heap, (deadline, key))
 
     @property
     def next(self) -> float:
         """The soonest deadline; `inf` if there is none."""
         while self._heap:
-            noted, key = self._heap[0]
-            if self._noted.get(key) == noted:
-                if self._current(key) <= noted:
-                    return noted
-                del self._noted[key]
+            scheduled_at, key = self._heap[0]
+            if self._scheduled_at.get(key) == scheduled_at:
+                if self._deadline_of(key) <= scheduled_at:
+                    return scheduled_at
+                del self._scheduled_at[key]
                 self.add(key)
             heappop(self._heap)
         return inf
@@ -48,6 +48,6 @@ class Deadlines:
         found = []
         while self.next <= now:
             key = heappop(self._heap)[1]
-            del self._noted[key]
+            del self._scheduled_at[key]
             found.append(key)
         return found

@@ -30,7 +30,7 @@ class Stored:
     checks: Iterable[CheckState]
 
 
-def stored_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
+def catalog_state_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
     """Return the catalog's registrations of a node by their keys."""
     if view is None:
         return {}

@@ -25,16 +25,16 @@ class GroupCommit:
 
     def __init__(self, write: Callable[[], Awaitable[None]]) -> None:
         self._write = write
-        self._waiting = trio.lowlevel.ParkingLot()
-        self._writing = False
-        self._started = self._succeeded = 0
+        self._waiters = trio.lowlevel.ParkingLot()
+        self._is_writing = False
+        self._last_started = self._last_succeeded = 0
         """The numbers of the last write that started, and of the last one that succeeded."""
         self._outage: tuple[int, Unavailable] | None = None
         """The number and the error of the last write that found the servers unavailable."""
-        self._expected = 0
+        self._expected_callers = 0
         """The number of callers that the next write waits for."""
         self._pause_until = -inf
-        self._arrived = 0
+        self._arrived_callers = 0
         """The number of callers since the last write started."""
 
     async def commit(self) -> None:
@@ -43,31 +43,34 @@ class GroupCommit:
         If the servers are unavailable, the whole group gets that error, because each attempt takes
         seconds. Any other error goes to the caller that performed the write; the others try again.
         """
-        needed = self._started + 1
-        self._arrived += 1
-        while self._succeeded < needed:
+        needed = self._last_started + 1
+        self._arrived_callers += 1
+        while self._last_succeeded < needed:
             if self._outage is not None and self._outage[0] >= needed:
                 raise copy(self._outage[1])
-            if self._writing:
-                await self._waiting.park()
-            elif self._arrived < self._expected and trio.current_time() < self._pause_until:
+            if self._is_writing:
+                await self._waiters.park()
+            elif (
+                self._arrived_callers < self._expected_callers
+                and trio.current_time() < self._pause_until
+            ):
                 with trio.move_on_at(self._pause_until):
-                    await self._waiting.park()
+                    await self._waiters.park()
             else:
                 await self._write_for_group()
 
     async def _write_for_group(self) -> None:
-        group, self._arrived = self._arrived, 0
-        self._writing, began = True, trio.current_time()
-        self._started += 1
+        group, self._arrived_callers = self._arrived_callers, 0
+        self._is_writing, started_at = True, trio.current_time()
+        self._last_started += 1
         try:
             await self._write()
-            self._succeeded = self._started
+            self._last_succeeded = self._last_started
         except Unavailable as error:
-            self._outage = self._started, error
+            self._outage = self._last_started, error
             raise
         finally:
             now = trio.current_time()
-            self._writing, self._expected = False, group + self._arrived
-            self._pause_until = now + min(now - began, PAUSE_SECONDS_MAX)
-            self._waiting.unpark_all()
+            self._is_writing, self._expected_callers = False, group + self._arrived_callers
+            self._pause_until = now + min(now - started_at, PAUSE_SECONDS_MAX)
+            self._waiters.unpark_all()

@@ -29,7 +29,7 @@ class CheckRun:
     check: Check
     state: CheckState
     """The state that the catalog should have."""
-    _reported: float
+    _reported_at: float
     """Time of the last report to a TTL check; at first the time of its registration."""
     _successes: int = field(default=0, init=False)
     _failures: int = field(default=0, init=False)
@@ -40,7 +40,7 @@ class CheckRun:
 
     def __attrs_post_init__(self) -> None:
         if self.state.status is Status.CRITICAL:
-            self._critical_since = self._reported
+            self._critical_since = self._reported_at
 
     @classmethod
     def begin(cls, id: str, check: Check, *, now: float, service: str = "") -> CheckRun:
@@ -55,8 +55,8 @@ class CheckRun:
 
     def resume(self, status: Status, output: str, *, now: float) -> None:
         """Continue with the result from before the agent's restart."""
-        self._reported = now
-        self._set(status, output, now=now)
+        self._reported_at = now
+        self._set_status(status, output, now=now)
 
     def observe(self, status: Status, output: str, *, now: float) -> bool:
         """Record a result; return True if it should be written to the catalog now.
@@ -64,13 +64,13 @@ class CheckRun:
         That is the case if the status changed, or if it is the first result of a check that is not
         healthy: its output says why.
         """
-        self._reported = now
+        self._reported_at = now
         if status is Status.CRITICAL:
             self._failures, self._successes = self._failures + 1, 0
         else:
             self._successes, self._failures = self._successes + 1, 0
-        settled = self._settled(status)
-        return settled is not None and self._set(settled, output, now=now)
+        settled = self._apply_thresholds(status)
+        return settled is not None and self._set_status(settled, output, now=now)
 
     def has_new_reason(self, *, now: float) -> bool:
         """Return true if the check still fails, but not for the reason last logged."""
@@ -85,13 +85,13 @@ class CheckRun:
         text = "TTL expired"
         if self.state.output:
             text += f" (last output before timeout follows): {self.state.output}"
-        return self._set(Status.CRITICAL, text, now=now)
+        return self._set_status(Status.CRITICAL, text, now=now)
 
     @property
     def expires_at(self) -> float:
         """The end of the TTL; `inf` if there is none, or the check is critical already."""
         if isinstance(self.check, TtlCheck) and self.state.status is not Status.CRITICAL:
-            return self._reported + self.check.ttl
+            return self._reported_at + self.check.ttl
         return inf
 
     @property
@@ -100,7 +100,7 @@ class CheckRun:
         seconds = self.check.deregister_critical_after
         return inf if seconds is None else self._critical_since + seconds
 
-    def _settled(self, status: Status) -> Status | None:
+    def _apply_thresholds(self, status: Status) -> Status | None:
         """Return the status after this result; `None` if a threshold is not reached yet."""
         check = self.check
         if not isinstance(check, Probe):
@@ -112,8 +112,8 @@ class CheckRun:
         warning = check.failures_before_warning
         return Status.WARNING if warning is not None and self._failures >= warning else None
 
-    def _set(self, status: Status, output: str, *, now: float) -> bool:
-        before, explained = self.state.status, bool(self.state.output)
+    def _set_status(self, status: Status, output: str, *, now: float) -> bool:
+        before, had_output = self.state.status, bool(self.state.output)
         if status is not before or output != self.state.output:
             self.state = evolve_unchecked(self.state, status=status, output=clip(output))
         if status is not Status.CRITICAL:
@@ -121,5 +121,5 @@ class CheckRun:
         elif before is not Status.CRITICAL:
             self._critical_since = now
         return status is not before or (
-            status is not Status.PASSING and not explained and bool(output)
+            status is not Status.PASSING and not had_output and bool(output)
         )

@@ -44,44 +44,48 @@ class Owners:
         deadlines_changed: Callable[[], None],
     ) -> None:
         self._local, self._writer = local, writer
-        self._changed = changed
+        self._on_change = changed
         """Is told the ID of a service that has changed without a call."""
-        self._deadlines_changed = deadlines_changed
-        self._started = trio.current_time()
-        self._holds: Counter[tuple[str, str]] = Counter()
+        self._on_deadlines_change = deadlines_changed
+        self._started_at = trio.current_time()
+        self._hold_counts: Counter[tuple[str, str]] = Counter()
         """The number of open calls of `hold` by service ID and owner."""
-        self._orphans: dict[str, float] = {}
+        self._orphan_deadlines: dict[str, float] = {}
         """The times at which services that have lost their last owner become critical, in order."""
-        self._inherited = set(inherited)
+        self._owned_before_restart = set(inherited)
         """The services that had owners before the restart, until these have had time to return."""
         self._reconnected = trio.Event()
 
     @property
     def deadline(self) -> float:
         """The time at which `vacate_orphans` is due."""
-        return next(iter(self._orphans.values()), inf)
+        return next(iter(self._orphan_deadlines.values()), inf)
 
     async def wait_reconnected(self, service_id: str) -> None:
         """After the agent's restart, give a service's other owners a moment to find it again."""
-        if service_id in self._inherited:
+        if service_id in self._owned_before_restart:
             with trio.move_on_after(RECONNECT_SECONDS, shield=True):  # the caller may not wait
                 await self._reconnected.wait()
 
     async def hold(self, service_id: str, owner: str) -> None:
         """Count an owner as running until this is cancelled."""
         key = service_id, owner
-        self._holds[key] += 1  # the agent may notice a lost connection only after the next one
+        self._hold_counts[key] += (
+            1  # the agent may notice a lost connection only after the next one
+        )
         try:
             await trio.sleep_forever()
         finally:
-            self._holds[key] -= 1
-            if not self._holds[key]:
-                del self._holds[key]
+            self._hold_counts[key] -= 1
+            if not self._hold_counts[key]:
+                del self._hold_counts[key]
                 self.end_claim(*key)
 
     def may_be_held(self, known: Registration) -> bool:
         """Return whether the latest owner still runs, or may return after the agent's restart."""
-        return known.owner in known.claims or trio.current_time() < self._started + RETURN_SECONDS
+        return (
+            known.owner in known.claims or trio.current_time() < self._started_at + RETURN_SECONDS
+        )
 
     def was_last(self, known: Registration, owner: str) -> bool:
         """Return whether this departed owner was the service's only owner."""
@@ -116,20 +120,22 @@ class Owners:
                 self._writer.note(service_id, ended.token)
             with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
                 self.define(known.claims[max(known.claims)])
-            self._changed(service_id)
+            self._on_change(service_id)
         elif known.owner and not known.claims:
-            self._orphans.pop(service_id, None)
-            self._orphans[service_id] = trio.current_time() + ORPHAN_SECONDS
-            self._deadlines_changed()
+            self._orphan_deadlines.pop(service_id, None)
+            self._orphan_deadlines[service_id] = trio.current_time() + ORPHAN_SECONDS
+            self._on_deadlines_change()
 
     def vacate_orphans(self, now: float) -> None:
         """Mark a service critical if its last owner exited without deregistering it."""
-        for key in list(takewhile(lambda key: self._orphans[key] <= now, self._orphans)):
-            del self._orphans[key]
+        for key in list(
+            takewhile(lambda key: self._orphan_deadlines[key] <= now, self._orphan_deadlines)
+        ):
+            del self._orphan_deadlines[key]
             known = self._local.registrations.get(key)
             if known is None or not known.owner or known.claims or known.vacated:
                 continue
-            if not any(held == key for held, _ in self._holds):
+            if not any(held == key for held, _ in self._hold_counts):
                 self.vacate(key, "the process that registered it has ended")
 
     def displace_others(self, claim: Claim, known: Service | None) -> set[str]:
@@ -160,14 +166,14 @@ class Owners:
             text = "%(service)s is critical: %(reason)s"
             log_event(WARNING, "owner_lost", text, service=key, reason=reason)
         self._local.vacate(key, reason)
-        self._changed(key)
+        self._on_change(key)
 
     async def forget_missing(self) -> None:
         """Let the owners that have not returned after a restart give way to the others."""
         await trio.sleep(RECONNECT_SECONDS)
-        self._inherited.clear()
+        self._owned_before_restart.clear()
         self._reconnected.set()
-        await trio.sleep_until(self._started + RETURN_SECONDS)
+        await trio.sleep_until(self._started_at + RETURN_SECONDS)
         for key, known in list(self._local.registrations.items()):
             if known.owner and known.owner not in known.claims:
                 self.end_claim(key, known.owner)

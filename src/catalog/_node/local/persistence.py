@@ -122,7 +122,7 @@ class RegistrationFiles:
         """
         if saved == self.saved:
             return
-        body = _sealed(_encoded(saved))
+        body = _add_checksum(_encode(saved))
         self.path.parent.mkdir(parents=True, exist_ok=True)
         write_durably(self.path, body, mode=0o600)
         self.saved = saved
@@ -133,7 +133,7 @@ class RegistrationFiles:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             temporary = path.with_suffix(".new")
-            temporary.write_bytes(_sealed(_encoded(Results(time(), tuple(results.items())))))
+            temporary.write_bytes(_add_checksum(_encode(Results(time(), tuple(results.items())))))
             temporary.replace(path)
         except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
@@ -147,7 +147,7 @@ class RegistrationFiles:
     def load_results(self) -> dict[str, CheckResult]:
         """Return the results that still count; none if the file is missing or corrupt."""
         try:
-            results = _unsealed(self._results.read_bytes(), Results)
+            results = _verify_and_decode(self._results.read_bytes(), Results)
             stopped = time() - self._results.stat().st_mtime
         except (OSError, ProtocolError) as error:
             text = "there are no results of checks from before: %(error)s"
@@ -178,7 +178,7 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
 
     def parse(data: bytes) -> SavedRegistrations:
         check_header(data, MAGIC, file=path, error=StartError)
-        return _unsealed(data, SavedRegistrations)
+        return _verify_and_decode(data, SavedRegistrations)
 
     saved = read_saved(path, parse, remedy) or SavedRegistrations(config.name)
     if saved.node != config.name:
@@ -189,13 +189,13 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
     return RegistrationFiles(config.data_dir, saved)
 
 
-def _sealed(body: bytes) -> bytes:
+def _add_checksum(body: bytes) -> bytes:
     return MAGIC + blake2b(body, digest_size=DIGEST_BYTES).digest() + body
 
 
-def _unsealed(data: bytes, kind: type[T]) -> T:
+def _verify_and_decode(data: bytes, kind: type[T]) -> T:
     body = data[len(MAGIC) + DIGEST_BYTES :]
-    if data != _sealed(body):
+    if data != _add_checksum(body):
         raise ProtocolError("the checksum is wrong")
     try:
         value: T = _form_of(kind).typed(cbor2.loads(body))
@@ -204,7 +204,7 @@ def _unsealed(data: bytes, kind: type[T]) -> T:
     return value
 
 
-def _encoded(value: object) -> bytes:
+def _encode(value: object) -> bytes:
     return cbor2.dumps(_form_of(type(value)).plain(value))
 
 

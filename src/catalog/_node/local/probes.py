@@ -106,9 +106,9 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
             follow_redirects=check.follow_redirects,
             extensions={"sni_hostname": check.tls_server_name or None},
         ) as response:
-            body = await _beginning(response)
+            body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {_reason(error)}"
+        return Status.CRITICAL, f"{what}: {_describe_error(error)}"
     code = response.status_code
     text = body.decode(errors="replace")
     output = f"{what}: {code} {response.reason_phrase}: {text}"
@@ -117,7 +117,7 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
     return (Status.PASSING if 200 <= code < 300 else Status.CRITICAL), output
 
 
-async def _beginning(response: Any) -> bytes:
+async def _read_body_prefix(response: Any) -> bytes:
     """Return the beginning of a response, as much as the output of a check may have."""
     data = bytearray()
     with trio.CancelScope() as scope:
@@ -149,9 +149,9 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
             content=b"\0" + len(message).to_bytes(4, "big") + message,
             extensions={"sni_hostname": check.tls_server_name or None},
         ) as response:
-            body = await _beginning(response)
+            body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {_reason(error)}"
+        return Status.CRITICAL, f"{what}: {_describe_error(error)}"
     # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
     if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
         state = body[6]
@@ -166,12 +166,12 @@ async def connect(address: str) -> Result:
         host, port = parse_address(address)
         stream = await trio.open_tcp_stream(host, port)
     except (ConfigError, OSError, UnicodeError) as error:
-        return Status.CRITICAL, f"connect to {address}: {_reason(error)}"
+        return Status.CRITICAL, f"connect to {address}: {_describe_error(error)}"
     await trio.aclose_forcefully(stream)
     return Status.PASSING, f"connect to {address}: success"
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """Return an error's text, and the system's reason if a connection failed."""
     text = str(error) or type(error).__name__
     for _ in range(CAUSES_MAX):

@@ -43,11 +43,13 @@ from catalog._statistics import Gauge
 from catalog.errors import CatalogError, NoLeader, NoServers, NotRegistered, PermissionDenied
 from catalog.limits import clip
 from quorumkit._net.cluster_ids import succeeds
+from quorumkit._renamed import renamed_attributes
 
 RESUME_SECONDS: Final = 60.0
 """The time after its start in which an agent uses check results from before the restart."""
 
 
+@renamed_attributes(look="read_alias_target")
 class Registrar:
     """The services and checks that are registered with this agent."""
 
@@ -64,7 +66,7 @@ class Registrar:
         """`servers` has the agent's token. `read_node` takes a token and the name of a node."""
         config, agents = membership.config, membership.agents
         self._config, self._agents, self._gossip = config, agents, membership.gossip
-        self._read_node, self._random, self._started = read_node, random, trio.current_time()
+        self._read_node, self._random, self._started_at = read_node, random, trio.current_time()
         local = LocalState(node_of(agents.me), lambda key: self._publisher.note(key))  # noqa: PLW0108 - it does not exist yet
         self.local: LocalState = local
         self._publisher = RecordPublisher(
@@ -76,7 +78,7 @@ class Registrar:
             serverless=config.serverless,
         )
         files = open_registration_files(config)
-        self._disk, self._writer = Saver(local, files), NodeWriter(local, servers)
+        self._saver, self._writer = Saver(local, files), NodeWriter(local, servers)
         living = lambda: sum(one.alive for one in agents.present.values())
         returning = None if files is None else files.saved.others
         self.anti_entropy: AntiEntropy = AntiEntropy(
@@ -84,7 +86,7 @@ class Registrar:
             self._writer,
             SyncInterval(config.sync_interval, random, living),
             may_return=lambda key: returning is None or key in returning,
-            accepted=self._disk.note_change,
+            accepted=self._saver.note_change,
         )
         self._owners = Owners(
             local,
@@ -97,10 +99,10 @@ class Registrar:
         self._service_wakeups: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         if files is not None:
-            local.restore(files.saved, files.load_results(), now=self._started)
+            local.restore(files.saved, files.load_results(), now=self._started_at)
         if config.maintenance is not None:
             local.maintain(NODE, config.maintenance)
-            self._disk.note_change()
+            self._saver.note_change()
 
     # Permissions. An unknown ID needs none, because its call fails anyway.
 
@@ -165,9 +167,9 @@ class Registrar:
                 self._owners.vacate(other, None)
             if local.service(key) == defined:
                 local.registrations[key].claims.pop(owner, None)
-                local.put_back(key, before, now=trio.current_time())
+                local.roll_back(key, before, now=trio.current_time())
                 self._publish_later(key)
-                await self._disk.save()
+                await self._saver.save()
             raise
 
     @offered(repeatable=False)
@@ -220,7 +222,7 @@ class Registrar:
     ) -> int:
         """Enable or disable maintenance mode for a service or the whole node."""
         self._writer.note(service_id, caller.token)
-        self.local.maintain(service_id, clip(_valid(reason)) if enable else None)
+        self.local.maintain(service_id, clip(_require_encodable(reason)) if enable else None)
         return await self._publish(service_id)
 
     @offered()
@@ -287,7 +289,7 @@ class Registrar:
         if not isinstance(self.local.run(check_id).check, TtlCheck):
             raise NotRegistered(f"check {check_id!r} is not a TTL check")
         self._writer.note(self.local.owner(check_id), caller.token)
-        self.take_result(check_id, status, _valid(output))
+        self.take_result(check_id, status, _require_encodable(output))
 
     @offered()
     @needs(_needs_to_change)
@@ -305,7 +307,7 @@ class Registrar:
         if known.vacated and known.claims:  # it runs, so it shares its port, as behind a proxy
             self._owners.vacate(service_id, None)
         for check_id in checks:
-            self.take_result(check_id, status, _valid(output))
+            self.take_result(check_id, status, _require_encodable(output))
 
     def take_result(self, check_id: str, status: Status, output: str) -> None:
         """Record a check result. Only a status change is written to the catalog immediately."""
@@ -326,7 +328,9 @@ class Registrar:
         self.local.redefined.clear()
         return found
 
-    async def look(self, node: str, check_id: str, options: ReadOptions) -> Reply[NodeView | None]:
+    async def read_alias_target(
+        self, node: str, check_id: str, options: ReadOptions
+    ) -> Reply[NodeView | None]:
         """Read a node (empty: this one) for an alias check, with the token of its service."""
         token = self.local.registrations[self.local.owner(check_id)].token
         return await self._read_node(token, node or self._config.name, options)
@@ -351,7 +355,7 @@ class Registrar:
     async def run(self) -> None:
         """Run the checks, and keep the catalog in sync with the registrations."""
         checks = CheckRunner(self, random=self._random, scripts=self._config.enable_script_checks)
-        tasks = [self._disk.run, self._run_expiry, self._owners.forget_missing, checks.run]
+        tasks = [self._saver.run, self._run_expiry, self._owners.forget_missing, checks.run]
         tasks += [self._publisher.run, self._follow_servers, self._follow_restores]
         async with trio.open_nursery() as nursery:
             for task in tasks:
@@ -365,7 +369,7 @@ class Registrar:
 
     async def leave(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""
-        self._disk.files = None
+        self._saver.files = None
         for service_id in self.local.services:
             self.local.deregister(service_id)
         try:
@@ -394,17 +398,17 @@ class Registrar:
             await agents.wait_change()
             self.local.node = evolve(self.local.node, address=agents.me.address[0])
             if agents.servers.keys() - known or succeeds(agents.identity.id, cluster_id):
-                self.anti_entropy.compare_soon()
+                self.anti_entropy.full_sync_soon()
 
     async def _follow_restores(self) -> None:
         async with self._gossip.subscribe() as events:
             async for event in events:
                 if getattr(event, "key", "") == RESTORED:
-                    self.anti_entropy.compare_soon()
+                    self.anti_entropy.full_sync_soon()
 
     async def _run_expiry(self) -> None:
         """Expire checks in time, also while a write waits for the servers."""
-        forget_at = self._started + RESUME_SECONDS
+        forget_at = self._started_at + RESUME_SECONDS
         while True:
             if trio.current_time() >= forget_at:
                 self.local.forget_results()
@@ -424,7 +428,7 @@ class Registrar:
             self._registrations_changed(service_id)
         if removed:
             try:
-                await self._disk.save()
+                await self._saver.save()
             except CatalogError as error:
                 log_event(ERROR, "removal_not_saved", "%(error)s", error=str(error))
         if expired or removed:
@@ -443,7 +447,7 @@ class Registrar:
         self._registrations_changed(key)
         try:
             published = await self._publisher.publish(key)
-            await self._disk.save()
+            await self._saver.save()
             if published is None:
                 return await self.anti_entropy.write(key)
         except BaseException as error:
@@ -463,7 +467,7 @@ class Registrar:
         self.anti_entropy.write_soon()
 
     def _registrations_changed(self, key: str) -> None:
-        self._disk.note_change()
+        self._saver.note_change()
         self._deadlines_changed()
         if key in self._service_wakeups:
             self._service_wakeups.pop(key).set()
@@ -472,7 +476,7 @@ class Registrar:
             self._checks_wakeup = trio.Event()
 
 
-def _valid(text: str) -> str:
+def _require_encodable(text: str) -> str:
     """Return a text; raise `ValueError` for half a surrogate pair, which no write could encode."""
     text.encode()
     return text

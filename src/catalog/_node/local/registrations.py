@@ -153,11 +153,11 @@ class LocalState:
         self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
         """The registration of each check, by check ID."""
         self._deadlines = Deadlines(self._deadline_of)
-        self._results: Mapping[str, CheckResult] = {}
+        self._saved_results: Mapping[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
-        self._maintained: dict[str, str] = {}
+        self._maintenance_reasons: dict[str, str] = {}
         """The reasons of maintenance of services that are absent, by ID."""
-        self._drained: dict[str, None] = {}
+        self._drained_ids: dict[str, None] = {}
         """The IDs of the services that an operator has drained, also of absent ones."""
 
     # Reading.
@@ -204,7 +204,7 @@ class LocalState:
 
     def ttl_checks(self, service_id: str) -> list[str]:
         """Return the IDs of a service's TTL checks; raise `NotRegistered` without the service."""
-        runs = self._registered(service_id).runs.items()
+        runs = self._require_registration(service_id).runs.items()
         return [check_id for check_id, run in runs if isinstance(run.check, TtlCheck)]
 
     def entries(self) -> tuple[LocalCheck, ...]:
@@ -217,7 +217,7 @@ class LocalState:
 
     def as_registered(self, service: Service) -> Service:
         """Return a definition as `register` stores it: a drained service stays drained."""
-        is_changed = service.id in self._drained and not service.terminating
+        is_changed = service.id in self._drained_ids and not service.terminating
         return evolve_unchecked(service, terminating=True) if is_changed else service
 
     def sharing_address(self, service: Service) -> dict[str, Registration]:
@@ -263,7 +263,7 @@ class LocalState:
         service = self.as_registered(service)
         checks = service.named_checks()
         for check_id in checks:
-            self._refuse_taken(check_id, service.id)
+            self._require_free_check_id(check_id, service.id)
         known = self.registrations.setdefault(service.id, Registration())
         before = () if known.service is None else known.service.named_checks()
         for check_id in before:
@@ -273,33 +273,33 @@ class LocalState:
         known.service, known.keep, known.owner, known.token = service, keep, owner, token
         for check_id, check in checks.items():
             known.separate.pop(check_id, None)
-            self._begin(service.id, check_id, check, now=now)
+            self._start_check(service.id, check_id, check, now=now)
         self.vacate(service.id, None)
-        if service.id in self._maintained:
-            self.maintain(service.id, self._maintained.pop(service.id))
-        self._note_change(service.id)
+        if service.id in self._maintenance_reasons:
+            self.maintain(service.id, self._maintenance_reasons.pop(service.id))
+        self._mark_changed(service.id)
 
     def deregister(self, service_id: str, *, may_return: bool = False) -> None:
         """Remove a service with all its checks; raise `NotRegistered` if there is none.
 
         With `may_return` its draining and its maintenance apply to its next registration.
         """
-        removed = self._registered(service_id)
+        removed = self._require_registration(service_id)
         if not may_return:
-            self._drained.pop(service_id, None)
+            self._drained_ids.pop(service_id, None)
         elif removed.maintenance is not None:
-            self._maintained[service_id] = removed.maintenance.notes
+            self._maintenance_reasons[service_id] = removed.maintenance.notes
         self.vacate(service_id, None)
         for check_id in list(removed.runs):
             self._remove_run(removed, check_id)
         self._set_maintenance(removed, None)
         del self.registrations[service_id]
-        for remembered in (self._maintained, self._drained):
+        for remembered in (self._maintenance_reasons, self._drained_ids):
             for key in [key for key in remembered if key not in self.registrations][:-ABSENT_MAX]:
                 del remembered[key]
-        self._note_change(service_id)
+        self._mark_changed(service_id)
 
-    def put_back(self, service_id: str, before: Registration, *, now: float) -> None:
+    def roll_back(self, service_id: str, before: Registration, *, now: float) -> None:
         """Undo a registration. `before` is a copy of the earlier one, and may have no service."""
         if before.service is None:
             self.deregister(service_id, may_return=True)
@@ -313,17 +313,17 @@ class LocalState:
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
         """Start or stop draining a service; raise `NotRegistered` if there is none."""
-        found = self._registered(service_id)
+        found = self._require_registration(service_id)
         assert found.service is not None, "it is not the node"
         found.service = evolve_unchecked(found.service, terminating=terminating)
-        self._drained.pop(service_id, None)
+        self._drained_ids.pop(service_id, None)
         if terminating:
-            self._drained[service_id] = None
-        self._note_change(service_id)
+            self._drained_ids[service_id] = None
+        self._mark_changed(service_id)
 
     def vacate(self, service_id: str, reason: str | None) -> None:
         """Mark a service critical that no longer listens at its address; `None` clears this."""
-        found, check_id = self._registered(service_id), SERVICE_VACATED + service_id
+        found, check_id = self._require_registration(service_id), SERVICE_VACATED + service_id
         if reason is not None:
             found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
             self._owners[check_id] = service_id
@@ -332,7 +332,7 @@ class LocalState:
             del self._owners[check_id]
         else:
             return
-        self._note_change(service_id)
+        self._mark_changed(service_id)
 
     # Checks.
 
@@ -346,16 +346,16 @@ class LocalState:
         """
         if not check.id:
             raise ValueError("a check that is registered separately needs an ID")
-        found = self._registered(service_id) if service_id else self.registrations[NODE]
-        self._refuse_taken(check.id, service_id)
-        self._undefine(found, check.id)
+        found = self._require_registration(service_id) if service_id else self.registrations[NODE]
+        self._require_free_check_id(check.id, service_id)
+        self._remove_from_definition(found, check.id)
         found.separate[check.id] = None
-        self._begin(service_id, check.id, check, now=now)
-        self._note_change(service_id)
+        self._start_check(service_id, check.id, check, now=now)
+        self._mark_changed(service_id)
 
     def health_of(self, service_id: str) -> str:
         """Return "maintenance", or else the worst status of a service's and the node's checks."""
-        both = self.registrations[NODE], self._registered(service_id)
+        both = self.registrations[NODE], self._require_registration(service_id)
         if any(one.maintenance is not None for one in both):
             return "maintenance"
         return worst(state.status for one in both for state in one.states.values()).value
@@ -373,10 +373,10 @@ class LocalState:
             self._set_maintenance(found, None)
         else:
             self.run(check_id)
-            self._undefine(found, check_id)
+            self._remove_from_definition(found, check_id)
             found.separate.pop(check_id, None)
             self._remove_run(found, check_id)
-        self._note_change(key)
+        self._mark_changed(key)
         return key
 
     def maintain(self, service_id: str, reason: str | None) -> None:
@@ -386,7 +386,7 @@ class LocalState:
             NotRegistered: there is no such service.
 
         """
-        found = self._registered(service_id) if service_id else self.registrations[NODE]
+        found = self._require_registration(service_id) if service_id else self.registrations[NODE]
         state = None
         if reason is not None:
             what, check_id = "Node", NODE_MAINTENANCE
@@ -401,7 +401,7 @@ class LocalState:
         self._set_maintenance(found, state)
         if state is not None:
             self._owners[state.id] = service_id
-        self._note_change(service_id)
+        self._mark_changed(service_id)
 
     def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
         """Take the result of a check; return whether its status changed.
@@ -459,12 +459,13 @@ class LocalState:
                 for key, one in saved.items()
                 for check_id in sorted(one.separate)
             ),
-            self._maintained | {key: state.notes for key, state in maintenance.items() if state},
+            self._maintenance_reasons
+            | {key: state.notes for key, state in maintenance.items() if state},
             {key: one.owner for key, one in saved.items() if one.owner},
             tuple(sorted(self.registrations.keys() - saved.keys())),
             {key: one.token for key, one in saved.items() if one.token},
             tuple(key for key, one in saved.items() if one.token and one.accepted),
-            tuple(self._drained),
+            tuple(self._drained_ids),
             {key: one.vacated.output for key, one in saved.items() if one.vacated},
         )
 
@@ -475,8 +476,8 @@ class LocalState:
 
         Call `forget_results` later: the results are also for services that others register again.
         """
-        self._results, self._maintained = results, dict(saved.maintenance)
-        self._drained = dict.fromkeys(saved.drained)
+        self._saved_results, self._maintenance_reasons = results, dict(saved.maintenance)
+        self._drained_ids = dict.fromkeys(saved.drained)
         accepted = set(saved.accepted)
         for service in saved.services:
             with _logged_errors(service.id):
@@ -487,12 +488,12 @@ class LocalState:
         for one in saved.checks:
             with _logged_errors(one.check.id):
                 self.register_check(one.check, one.service_id, now=now)
-        if NODE in self._maintained:
-            self.maintain(NODE, self._maintained.pop(NODE))
+        if NODE in self._maintenance_reasons:
+            self.maintain(NODE, self._maintenance_reasons.pop(NODE))
 
     def forget_results(self) -> None:
         """Discard the results from before the restart, so that new checks do not inherit them."""
-        self._results = {}
+        self._saved_results = {}
 
     @property
     def has_checks(self) -> bool:
@@ -511,36 +512,36 @@ class LocalState:
 
     # Details.
 
-    def _note_change(self, key: str) -> None:
+    def _mark_changed(self, key: str) -> None:
         self.changed[key] = None
         self._on_change(key)
 
-    def _begin(self, key: str, check_id: str, check: Check, *, now: float) -> None:
+    def _start_check(self, key: str, check_id: str, check: Check, *, now: float) -> None:
         found = self.registrations[key]
         name = found.service.name if found.service else ""
         known = found.runs.get(check_id)
         if known is not None:
-            self._note_redefined(known.check, check_id)
+            self._mark_redefined(known.check, check_id)
             known.redefine(check, service=name)
         else:
             run = CheckRun.begin(check_id, check, now=now, service=name)
-            last = self._results.get(check_id)
+            last = self._saved_results.get(check_id)
             if last is not None and last.kind == check.KIND:
                 run.resume(last.status, last.output, now=now)
             found.runs[check_id] = run
             self._owners[check_id] = key
-        self._note_redefined(check, check_id)
+        self._mark_redefined(check, check_id)
         self._deadlines.add(check_id)
 
     def _remove_run(self, found: Registration, check_id: str) -> None:
-        self._note_redefined(found.runs.pop(check_id).check, check_id)
+        self._mark_redefined(found.runs.pop(check_id).check, check_id)
         del self._owners[check_id]
 
-    def _note_redefined(self, check: Check, check_id: str) -> None:
+    def _mark_redefined(self, check: Check, check_id: str) -> None:
         if not isinstance(check, TtlCheck):
             self.redefined[check_id] = None
 
-    def _undefine(self, found: Registration, check_id: str) -> None:
+    def _remove_from_definition(self, found: Registration, check_id: str) -> None:
         """Take a check out of its service's definition; the others keep their IDs."""
         service = found.service
         if service is None or check_id in found.separate or check_id not in found.runs:
@@ -555,7 +556,7 @@ class LocalState:
         found.maintenance = state
 
     def _status_changed(self, check_id: str) -> None:
-        self._note_change(self._owners[check_id])
+        self._mark_changed(self._owners[check_id])
         self._deadlines.add(check_id)
 
     def _deadline_of(self, check_id: str) -> float:
@@ -565,7 +566,7 @@ class LocalState:
             return inf
         return run.expires_at if key == NODE else min(run.expires_at, run.removes_at)
 
-    def _refuse_taken(self, check_id: str, key: str) -> None:
+    def _require_free_check_id(self, check_id: str, key: str) -> None:
         owner = self._owners.get(check_id, key)
         if owner != key:
             whose = f"service {owner!r}" if owner else "the node"
@@ -574,7 +575,7 @@ class LocalState:
         if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
             raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
 
-    def _registered(self, service_id: str) -> Registration:
+    def _require_registration(self, service_id: str) -> Registration:
         found = self.registrations.get(service_id)
         if found is None or found.service is None:
             raise NotRegistered(

@@ -18,9 +18,9 @@ class Saver:
     def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
         self.local = local
         self.files = files
-        self._version = self._saved = 0
+        self._version = self._saved_version = 0
         """The versions of the registrations in memory and on disk."""
-        self._saving = trio.Lock()
+        self._save_lock = trio.Lock()
 
     def note_change(self) -> None:
         """Note that the registrations differ from the saved ones."""
@@ -36,8 +36,8 @@ class Saver:
         files, wanted = self.files, self._version
         if files is None:
             return
-        async with self._saving:
-            if self._saved >= wanted:
+        async with self._save_lock:
+            if self._saved_version >= wanted:
                 return
             version, saved = self._version, self.local.saved()
             try:
@@ -48,7 +48,7 @@ class Saver:
                     f"agent stops, and lost after its next start: correct the cause, and repeat "
                     f"the request"
                 ) from error
-            self._saved = version
+            self._saved_version = version
 
     async def run(self) -> None:
         """Save the results of checks, and changes that nobody waits for, until cancelled."""

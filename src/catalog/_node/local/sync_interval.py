@@ -35,8 +35,8 @@ class SyncInterval:
     """Returns random times until the next comparison, in seconds."""
 
     def __init__(self, interval: float, random: Random, agents: Callable[[], int]) -> None:
-        self._agents = agents
-        """Returns the number of living agents."""
+        self._count_agents = agents
+        """Returns the number of live agents."""
         self._interval = interval
         self._random = random
         self._failures = 0
@@ -44,7 +44,7 @@ class SyncInterval:
     def next_full(self) -> float:
         """Return the time until the next full comparison, after a success."""
         self._failures = 0
-        return self._interval * (1.0 + spread(self._agents()) * self._random.random())
+        return self._interval * (1.0 + spread(self._count_agents()) * self._random.random())
 
     def next_outputs(self) -> float:
         """Return the time until the next comparison that includes outputs."""
@@ -53,10 +53,10 @@ class SyncInterval:
     def next_attempt(self) -> float:
         """Return the time until the next attempt after an error; it grows each time."""
         first, longest = RETRY_SECONDS
-        seconds = min(first * 2.0**self._failures, longest) * spread(self._agents())
+        seconds = min(first * 2.0**self._failures, longest) * spread(self._count_agents())
         self._failures = min(self._failures + 1, 10)
         return seconds * self._random.uniform(0.5, 1.0)
 
     def after_server(self) -> float:
         """Return the time until a full comparison after a server has joined."""
-        return SERVER_SECONDS * spread(self._agents()) * self._random.random()
+        return SERVER_SECONDS * spread(self._count_agents()) * self._random.random()

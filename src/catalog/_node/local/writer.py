@@ -36,25 +36,25 @@ class NodeWriter:
         self._local = local
         self._own_servers = servers
         """Returns the servers with the token that the agent has at present."""
-        self._latest: dict[str, str] = {}
+        self._latest_tokens: dict[str, str] = {}
         """The token of the last call that changed each registration."""
-        self._registering: Counter[str] = Counter()
+        self._pending_registrations: Counter[str] = Counter()
 
     def note(self, key: str, token: str) -> None:
         """Remember the token of a call that was permitted to change a registration."""
         if token and self._local.in_raft(key) is not None:
-            self._latest[key] = token
+            self._latest_tokens[key] = token
 
     @contextmanager
     def registering(self, key: str) -> Iterator[None]:
         """Write a registration only with its own token, so that the servers decide about it."""
-        self._registering[key] += 1
+        self._pending_registrations[key] += 1
         try:
             yield
         finally:
-            self._registering[key] -= 1
-            if not self._registering[key]:
-                del self._registering[key]
+            self._pending_registrations[key] -= 1
+            if not self._pending_registrations[key]:
+                del self._pending_registrations[key]
 
     def servers(self, token: str = AGENT) -> Servers:
         """Return the servers for the holder of a token."""
@@ -68,7 +68,7 @@ class NodeWriter:
             return await self.servers().read(Services.node, name)
         except TokenNotFound:
             own = (one.token for one in self._local.registrations.values())
-            for token in dict.fromkeys(filter(None, (*self._latest.values(), *own))):
+            for token in dict.fromkeys(filter(None, (*self._latest_tokens.values(), *own))):
                 with suppress(TokenNotFound):
                     return await self.servers(token).read(Services.node, name)
             raise
@@ -83,10 +83,12 @@ class NodeWriter:
         try:
             index = await self._write_as(known.token if known else AGENT, key)
         except PermissionDenied as denial:
-            if key in self._registering or not (index := await self._write_again(key, denial)):
+            if key in self._pending_registrations or not (
+                index := await self._retry_with_other_tokens(key, denial)
+            ):
                 raise
         if key not in self._local.registrations:
-            self._latest.pop(key, None)
+            self._latest_tokens.pop(key, None)
         return index
 
     async def _write_as(self, token: str, key: str) -> int:
@@ -107,9 +109,9 @@ class NodeWriter:
             Services.sync, node, service, tuple(states.values()), retag=known.retagged
         )
 
-    async def _write_again(self, key: str, denial: Exception) -> int:
+    async def _retry_with_other_tokens(self, key: str, denial: Exception) -> int:
         """Try the other tokens for one registration; return the index, or 0 if all are denied."""
-        tokens = [self._latest[key]] if key in self._latest else []
+        tokens = [self._latest_tokens[key]] if key in self._latest_tokens else []
         if isinstance(denial, TokenNotFound):
             tokens.append(AGENT)
         known = self._local.registrations.get(key)

@@ -48,8 +48,8 @@ class Audit:
     def __init__(self, queue: Queue[logging.LogRecord] | None = None) -> None:
         self.enabled = queue is not None
         self._queue = queue
-        self._missing = 0
-        """Lines for which the queue had no room."""
+        self._dropped_lines = 0
+        """The number of lines dropped because the queue was full."""
 
     def write(
         self, request: Request, accessor: str | None, decision: str, reasons: Sequence[str]
@@ -70,7 +70,7 @@ class Audit:
             "from": [request.host] if request.host else [],
             "accessor": accessor,
             "request": request.name,
-            "about": _about(request.arguments),
+            "about": _resource_names(request.arguments),
             "decision": decision,
             "reasons": reasons,
         }
@@ -78,18 +78,18 @@ class Audit:
         try:
             self._queue.put_nowait(record)
         except Full:
-            if not self._missing:
+            if not self._dropped_lines:
                 text = "the audit log is too slow; lines are missing, and requests go on"
                 log_event(WARNING, "audit_slow", text)
-            self._missing += 1
+            self._dropped_lines += 1
         else:
-            if self._missing:
+            if self._dropped_lines:
                 text = "%(count)d lines are missing in the audit log"
-                log_event(WARNING, "audit_gap", text, count=self._missing)
-            self._missing = 0
+                log_event(WARNING, "audit_gap", text, count=self._dropped_lines)
+            self._dropped_lines = 0
 
 
-def _about(arguments: Mapping[str, object]) -> dict[str, str]:
+def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
     found = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
     for value in map(arguments.get, ("service", "token", "policy", "role")):
@@ -97,7 +97,7 @@ def _about(arguments: Mapping[str, object]) -> dict[str, str]:
     return found
 
 
-class Files(RotatingFileHandler):
+class AuditFileHandler(RotatingFileHandler):
     """Reports the first of several failures, and the first success after them."""
 
     failure = ""
@@ -131,7 +131,7 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
         yield Audit()
         return
     try:
-        files = Files(
+        files = AuditFileHandler(
             path,
             maxBytes=config.audit_log_bytes_max,
             backupCount=config.audit_log_files_max,
@@ -147,5 +147,5 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
     finally:
         queue.join()  # `stop` needs room in the queue
         listener.stop()
-        with suppress(OSError):  # `Files` has reported it
+        with suppress(OSError):  # `AuditFileHandler` has reported it
             files.close()

@@ -59,17 +59,17 @@ class CheckedCaller(Caller):
         self.permissions: Permissions = permissions_of(bearer)
         self.report_only: bool = report_only
         self._report = report
-        self._has_hidden = False
-        self._is_told = self.accessor != ANONYMOUS.accessor
+        self._has_filtered = False
+        self._discloses_filtering = self.accessor != ANONYMOUS.accessor
 
     @property
     def filtered(self) -> bool:
         """Anonymous callers must not learn that there is more."""
-        return self._is_told and self._has_hidden and not self.report_only
+        return self._discloses_filtering and self._has_filtered and not self.report_only
 
     def disclose(self) -> None:
         """See `Caller.disclose`."""
-        self._is_told = True
+        self._discloses_filtering = True
 
     def may(self, need: Need) -> bool:
         """See `Caller.may`."""
@@ -82,19 +82,19 @@ class CheckedCaller(Caller):
         # In report-only mode, a permission that is not enforced must not mask one that is.
         if enforced := self.missing(filter(self._enforces, wanted)):
             end = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
-            denial = PermissionDenied(f"Permission denied: {self._lacks(enforced)}{end}")
+            denial = PermissionDenied(f"Permission denied: {self._describe_denial(enforced)}{end}")
             raise with_code(denial, ErrorCode.NO_OP) if enforced == ANY_WRITE else denial
         if self._report is not None:
-            self._report(self._lacks(need))
+            self._report(self._describe_denial(need))
 
     def may_read(self, resource: str, name: str = "") -> bool:
         """See `Caller.may_read`."""
         if self.permissions.allows(resource, READ, name):
             return True
         need = Need(resource, READ, name)
-        if self.report_only and self._report is not None and not self._has_hidden:
-            self._report(self._lacks(need))
-        self._has_hidden = True
+        if self.report_only and self._report is not None and not self._has_filtered:
+            self._report(self._describe_denial(need))
+        self._has_filtered = True
         return not self._enforces(need)
 
     def reads_all(self, *resources: str) -> bool:
@@ -107,20 +107,23 @@ class CheckedCaller(Caller):
 
     def missing(self, wanted: Iterable[Need]) -> Need | None:
         """Return the first permission that the caller lacks, even if it is not enforced."""
-        return self.permissions.missing(map(self._named, wanted))
+        return self.permissions.missing(map(self._with_agent_name, wanted))
 
     def explain(self, wanted: Iterable[Need]) -> list[str]:
         """Return each permission with the rule that decides about it."""
-        return [f"{need}: {self.permissions.explain(need)}" for need in map(self._named, wanted)]
+        return [
+            f"{need}: {self.permissions.explain(need)}"
+            for need in map(self._with_agent_name, wanted)
+        ]
 
     def _enforces(self, need: Need) -> bool:
         return not self.report_only or (need.resource == "acl" and not need.is_default)
 
-    def _named(self, need: Need) -> Need:
+    def _with_agent_name(self, need: Need) -> Need:
         is_this_agent = need.resource == "agent" and not (need.name or need.below)
         return evolve_unchecked(need, name=self.agent) if is_this_agent else need
 
-    def _lacks(self, need: Need) -> str:
+    def _describe_denial(self, need: Need) -> str:
         """Describe a denial in Consul's words, by which clients recognise it."""
         if self.accessor == ANONYMOUS.accessor:
             return f"anonymous token lacks permission {need}"
@@ -146,7 +149,7 @@ class Authorizer:
     """True if the agent's own settings demand access control."""
     wall_clock: Callable[[], float] = time
     _audit: Audit = Factory(Audit)
-    _reported: set[str] = field(factory=set, init=False)
+    _reported_lines: set[str] = field(factory=set, init=False)
     _reported_at: float = field(default=0.0, init=False)
 
     @property
@@ -179,8 +182,8 @@ class Authorizer:
     def report(self, request: Request, why: str) -> None:
         """Log that a request would be denied, unless the same was logged a short while ago."""
         if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
-            self._reported, self._reported_at = set(), self.wall_clock()
+            self._reported_lines, self._reported_at = set(), self.wall_clock()
         line = f"{request.name} would be denied: {why} (from {request.host or 'this agent'})"
-        if line not in self._reported and len(self._reported) < REPORTS_MAX:
-            self._reported.add(line)
+        if line not in self._reported_lines and len(self._reported_lines) < REPORTS_MAX:
+            self._reported_lines.add(line)
             log_event(WARNING, "denied", "%(reason)s", reason=line)

@@ -59,64 +59,64 @@ class _Reader:
 
     def __init__(self, text: str) -> None:
         self._is_json = text.lstrip().startswith("{")
-        self._tokens = self._split(text)
+        self._tokens = self._tokenize(text)
         self._next = next(self._tokens)
 
     def read(self) -> tuple[Setting, ...]:
         if not self._is_json:
-            return self._block("end", depth=0)
-        self._take("{")
-        settings = self._block("}", depth=0)
-        self._take("end")
+            return self._parse_block("end", depth=0)
+        self._expect("{")
+        settings = self._parse_block("}", depth=0)
+        self._expect("end")
         return settings
 
-    def _block(self, closing: str, depth: int) -> tuple[Setting, ...]:
+    def _parse_block(self, closing: str, depth: int) -> tuple[Setting, ...]:
         settings = []
-        while not self._skip(closing):
-            settings.append(self._setting(depth))
-            self._skip(",")
+        while not self._accept(closing):
+            settings.append(self._parse_setting(depth))
+            self._accept(",")
         return tuple(settings)
 
-    def _setting(self, depth: int) -> Setting:
-        name = self._take("text", "word")
+    def _parse_setting(self, depth: int) -> Setting:
+        name = self._expect("text", "word")
         if depth > DEPTH_MAX:
-            raise self._mistake(name.line, "too many levels")
-        if self._skip(":" if self._is_json else "=") or self._next.kind == "{":
-            return Setting(name.value, self._value(depth + 1), name.line)
-        return Setting(name.value, (self._setting(depth + 1),), name.line)
+            raise self._syntax_error(name.line, "too many levels")
+        if self._accept(":" if self._is_json else "=") or self._next.kind == "{":
+            return Setting(name.value, self._parse_value(depth + 1), name.line)
+        return Setting(name.value, (self._parse_setting(depth + 1),), name.line)
 
-    def _value(self, depth: int) -> Value:
-        first = self._take("text", "{", "[")
+    def _parse_value(self, depth: int) -> Value:
+        first = self._expect("text", "{", "[")
         if first.kind == "text":
             return first.value
         if first.kind == "{":
-            return self._block("}", depth)
+            return self._parse_block("}", depth)
         settings: list[Setting] = []  # a list of blocks is the same as one block
-        while not self._skip("]"):
-            self._take("{")
-            settings += self._block("}", depth)
-            self._skip(",")
+        while not self._accept("]"):
+            self._expect("{")
+            settings += self._parse_block("}", depth)
+            self._accept(",")
         return tuple(settings)
 
-    def _skip(self, kind: str) -> bool:
-        return self._next.kind == kind and bool(self._take(kind))
+    def _accept(self, kind: str) -> bool:
+        return self._next.kind == kind and bool(self._expect(kind))
 
-    def _take(self, *kinds: str) -> _Token:
+    def _expect(self, *kinds: str) -> _Token:
         token = self._next
         if token.kind not in kinds:
             found = "end" if token.kind == "end" else repr(token.value[:40])
-            raise self._mistake(token.line, f"unexpected {found}")
+            raise self._syntax_error(token.line, f"unexpected {found}")
         self._next = next(self._tokens, token)
         return token
 
-    def _split(self, text: str) -> Iterator[_Token]:
+    def _tokenize(self, text: str) -> Iterator[_Token]:
         at, line = 0, 1
         while at < len(text):
             found = TOKEN.match(text, at)
             if found is None:
-                raise self._mistake(line, f"unexpected {text[at : at + 10]!r}")
+                raise self._syntax_error(line, f"unexpected {text[at : at + 10]!r}")
             if found["text"]:
-                yield _Token("text", self._unquoted(found[0], line), line)
+                yield _Token("text", self._unquote(found[0], line), line)
             elif found["end"]:
                 yield _Token("text", found["document"], line)
             elif not found["space"]:
@@ -124,22 +124,22 @@ class _Reader:
             at, line = found.end(), line + found[0].count("\n")
         yield _Token("end", "", line)
 
-    def _unquoted(self, quoted: str, line: int) -> str:
+    def _unquote(self, quoted: str, line: int) -> str:
         try:
             if self._is_json:
                 return str(json.loads(quoted))
-            text = ESCAPE.sub(_unescaped, quoted[1:-1].encode()).decode(errors="surrogatepass")
+            text = ESCAPE.sub(_unescape, quoted[1:-1].encode()).decode(errors="surrogatepass")
             # Texts that were written by a JSON encoder have pairs of surrogates.
             return text.encode("utf-16", "surrogatepass").decode("utf-16")
         except (KeyError, ValueError, OverflowError):
-            raise self._mistake(line, f"invalid escape in {quoted[:40]}") from None
+            raise self._syntax_error(line, f"invalid escape in {quoted[:40]}") from None
 
-    def _mistake(self, line: int, what: str) -> ValueError:
+    def _syntax_error(self, line: int, what: str) -> ValueError:
         language = "JSON" if self._is_json else "HCL"
         return ValueError(f"line {line}: the rules are not valid {language}: {what}")
 
 
-def _unescaped(escape: re.Match[bytes]) -> bytes:
+def _unescape(escape: re.Match[bytes]) -> bytes:
     code = escape[1]
     if len(code) == 1:
         return bytes([LETTERS[code[0]]])

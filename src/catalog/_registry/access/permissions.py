@@ -22,10 +22,10 @@ from catalog._registry.access.rules import NAMED, UNNAMED, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
 """Of several rules for the same name the one that comes first here wins."""
-REMEMBERED_MAX: Final = 10_000
+CACHED_MAX: Final = 10_000
 """The number of answers that `Permissions.allows` remembers."""
 
-REMEMBERED_CHARS_MAX: Final = 256
+CACHED_CHARS_MAX: Final = 256
 """The answers for longer names are not remembered: any caller can ask for a huge one."""
 
 
@@ -64,8 +64,8 @@ class Permissions:
         for policy, rules in policies:
             for rule in rules:
                 self._add(Grant(rule, policy))
-        self._lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
-        self._remembered: dict[tuple[str, Access, str], bool] = {}
+        self._prefix_lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
+        self._decision_cache: dict[tuple[str, Access, str], bool] = {}
         self._reads_all: dict[str, bool] = {}
 
     def _add(self, grant: Grant) -> None:
@@ -97,14 +97,14 @@ class Permissions:
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
         """Return whether `decide` allows it; the result is cached, for long lists."""
-        if len(name) > REMEMBERED_CHARS_MAX:
+        if len(name) > CACHED_CHARS_MAX:
             return self.decide(resource, wanted, name).allowed
-        question = resource, wanted, name
-        allowed = self._remembered.get(question)
+        cache_key = resource, wanted, name
+        allowed = self._decision_cache.get(cache_key)
         if allowed is None:
-            if len(self._remembered) >= REMEMBERED_MAX:
-                self._remembered.clear()
-            allowed = self._remembered[question] = self.decide(resource, wanted, name).allowed
+            if len(self._decision_cache) >= CACHED_MAX:
+                self._decision_cache.clear()
+            allowed = self._decision_cache[cache_key] = self.decide(resource, wanted, name).allowed
         return allowed
 
     def reads_all(self, resource: str) -> bool:
@@ -116,7 +116,9 @@ class Permissions:
     def reads_any(self, resource: str) -> bool:
         """Return true unless every name of a resource is hidden."""
         grants = chain(self._exact.items(), self._prefixes.items())
-        return self._decided(resource, Access.READ, self._longest(resource, "")).allowed or any(
+        return self._decision_for(
+            resource, Access.READ, self._longest_prefix_match(resource, "")
+        ).allowed or any(
             kind == resource and one.rule.access.includes(Access.READ) for (kind, _), one in grants
         )
 
@@ -125,12 +127,12 @@ class Permissions:
         if resource == ANY_WRITE.resource:
             grants = chain(self._exact.values(), self._prefixes.values())
             enough = (one for one in grants if one.rule.access.includes(wanted))
-            return self._decided(resource, wanted, next(enough, None))
+            return self._decision_for(resource, wanted, next(enough, None))
         resource, name = _key(resource, name)
-        grant = self._exact.get((resource, name)) or self._longest(resource, name)
-        return self._decided(resource, wanted, grant)
+        grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
+        return self._decision_for(resource, wanted, grant)
 
-    def _decided(self, resource: str, wanted: Access, grant: Grant | None) -> Decision:
+    def _decision_for(self, resource: str, wanted: Access, grant: Grant | None) -> Decision:
         if grant is not None:
             access = grant.rule.access
         else:
@@ -141,7 +143,9 @@ class Permissions:
         """Decide about all names that begin with a prefix: none of them may be denied."""
         resource, prefix = _key(resource, prefix)
         # A rule for exactly this name says nothing about longer names.
-        decision = self._decided(resource, wanted, self._longest(resource, prefix))
+        decision = self._decision_for(
+            resource, wanted, self._longest_prefix_match(resource, prefix)
+        )
         if decision.allowed:
             for (kind, name), grant in chain(self._exact.items(), self._prefixes.items()):
                 below = kind == resource and name.startswith(prefix)
@@ -149,8 +153,8 @@ class Permissions:
                     return Decision(allowed=False, grant=grant)
         return decision
 
-    def _longest(self, resource: str, name: str) -> Grant | None:
-        for length in self._lengths:
+    def _longest_prefix_match(self, resource: str, name: str) -> Grant | None:
+        for length in self._prefix_lengths:
             if length <= len(name):
                 grant = self._prefixes.get((resource, name[:length]))
                 if grant is not None:

@@ -69,11 +69,11 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
         settings = read_settings(text)
     except ValueError as error:
         raise RulesError(str(error)) from None
-    _refuse_repeats(one for one in settings if one.name.lower() in UNNAMED)
-    return tuple(rule for setting in settings for rule in _rules(setting))
+    _reject_duplicates(one for one in settings if one.name.lower() in UNNAMED)
+    return tuple(rule for setting in settings for rule in _parse_resource_rules(setting))
 
 
-def _refuse_repeats(settings: Iterable[Setting]) -> None:
+def _reject_duplicates(settings: Iterable[Setting]) -> None:
     """Refuse a name with two values; Consul silently uses the last one."""
     values: dict[str, object] = {}
     for one in settings:
@@ -81,12 +81,12 @@ def _refuse_repeats(settings: Iterable[Setting]) -> None:
             raise RulesError(f"line {one.line}: {one.name!r} is given twice; keep one of them")
 
 
-def _rules(setting: Setting) -> Iterator[Rule]:
+def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
     """Yield the rules of one top-level word, which may have several names."""
     word, place = setting.name.lower(), f"line {setting.line}"
     if word in UNNAMED:
         if setting.value:
-            yield Rule(word, _access(setting, word))
+            yield Rule(word, _parse_access(setting, word))
         return
     resource = word.removesuffix("_prefix")
     if resource not in NAMED:
@@ -95,7 +95,9 @@ def _rules(setting: Setting) -> Iterator[Rule]:
     if isinstance(setting.value, str):
         raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
     for block in setting.value:
-        yield Rule(resource, _access(_policy(block, word), word), block.name, word != resource)
+        yield Rule(
+            resource, _parse_access(_policy(block, word), word), block.name, word != resource
+        )
 
 
 def _policy(block: Setting, word: str) -> Setting:
@@ -108,11 +110,11 @@ def _policy(block: Setting, word: str) -> Setting:
             raise RulesError(f"{what} has no setting {one.name!r}, only 'policy'")
     if not settings:
         raise RulesError(f'{what} needs a policy, such as policy = "read"')
-    _refuse_repeats(settings)
+    _reject_duplicates(settings)
     return settings[0]
 
 
-def _access(setting: Setting, word: str) -> Access:
+def _parse_access(setting: Setting, word: str) -> Access:
     levels = [
         one.value for one in Access if one is not Access.LIST or word in ("key", "key_prefix")
     ]

@@ -115,7 +115,7 @@ def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str,
     return evolve_unchecked(usual, id=id, name=name, text=text, datacenters=datacenters)
 
 
-def _everything(id: str, name: str, description: str, access: Access) -> Policy:
+def _global_policy(id: str, name: str, description: str, access: Access) -> Policy:
     rules = (
         *(Rule(resource, access, prefix=True) for resource in NAMED),
         *(Rule(resource, access) for resource in UNNAMED),
@@ -126,13 +126,13 @@ def _everything(id: str, name: str, description: str, access: Access) -> Policy:
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """The beginning of the IDs of built-in policies and tokens."""
 MANAGEMENT_ID: Final = f"{RESERVED}01"
-MANAGEMENT: Final = _everything(
+MANAGEMENT: Final = _global_policy(
     MANAGEMENT_ID,
     "global-management",
     "Builtin Policy that grants unlimited access",
     Access.WRITE,
 )
-READ_ONLY: Final = _everything(
+READ_ONLY: Final = _global_policy(
     f"{RESERVED}02",
     "builtin/global-read-only",
     "Builtin Policy that grants unlimited read-only access to all components",

@@ -83,7 +83,7 @@ class Keys(quorum.lowlevel.Expiring):
         If no key matches, a change to any key wakes a blocked reader. Consul's clients poll several
         prefixes in turn, and would see changes late if an empty prefix blocked until its timeout.
         """
-        found, index = self._under(prefix)
+        found, index = self._scan_prefix(prefix)
         return reply(found, index if found else max(index, index_of(ANY_KEY)))
 
     @needs()
@@ -102,7 +102,7 @@ class Keys(quorum.lowlevel.Expiring):
     @needs(lambda _self, prefix: Need("key", READ, prefix, below=True))
     def tree(self, prefix: str) -> Reply[tuple[KeyValue, ...]]:
         """Like `items`, for subscribers: nothing is hidden, and other keys never wake them."""
-        return reply(*self._under(prefix))
+        return reply(*self._scan_prefix(prefix))
 
     @needs(lambda _self, key: Need("key", WRITE, key))
     def is_delayed(self, key: str) -> bool:
@@ -172,7 +172,7 @@ class Keys(quorum.lowlevel.Expiring):
         """Let lock indexes leap over those that the former cluster gave out after its backup."""
         self.floors.put("lost", Tombstone(at.index, at.index))
 
-    def _under(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
+    def _scan_prefix(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
         """Return the keys under a prefix, and the index of the last change there."""
         found = tuple(self.entries.starting_with(prefix).values())
         gone = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
@@ -220,22 +220,22 @@ class Keys(quorum.lowlevel.Expiring):
             self.entries.pop(entry.key)
             if entry.session:
                 announce("holder_changed", entry.key, entry.session, "")
-        graves = {entry.key: Tombstone(now().index, entry.lock_index) for entry in entries}
-        if len(self.tombstones) + len(graves) > TOMBSTONES_MAX:
-            self._sweep(graves)
-        for key, tombstone in graves.items():
+        new_tombstones = {entry.key: Tombstone(now().index, entry.lock_index) for entry in entries}
+        if len(self.tombstones) + len(new_tombstones) > TOMBSTONES_MAX:
+            self._reap_tombstones(new_tombstones)
+        for key, tombstone in new_tombstones.items():
             self.tombstones.put(key, tombstone)
         if entries:
             note_change(ANY_KEY)
 
-    def _sweep(self, new: dict[str, Tombstone]) -> None:
+    def _reap_tombstones(self, new: dict[str, Tombstone]) -> None:
         """Forget the oldest of the stored and the new tombstones. That wakes many readers."""
         by_age = sorted((self.tombstones.scan() | new).items(), key=lambda one: one[1].index)
-        swept = dict(by_age[: -TOMBSTONES_MAX // 2])
-        for key in swept:
+        reaped = dict(by_age[: -TOMBSTONES_MAX // 2])
+        for key in reaped:
             if new.pop(key, None) is None:
                 self.tombstones.pop(key)
-        gone = (self._floor("swept"), *swept.values())
+        gone = (self._floor("swept"), *reaped.values())
         floor = Tombstone(max(one.index for one in gone), max(one.lock_index for one in gone))
         self.floors.put("swept", floor)
 

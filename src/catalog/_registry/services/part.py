@@ -71,14 +71,14 @@ class Services(ServiceTables):
         view = self._view(name)
         if near or node_meta:
             found = (one for one in view.instances if has_meta(one.node, node_meta))
-            view = View(view.index, name, nearest_first(found, self._spelling(near)))
+            view = View(view.index, name, nearest_first(found, self._stored_node_name(near)))
         return reply(view, view.index)
 
     @needs()
     def names(self, node_meta: Pairs = ()) -> Reply[Tags]:
         """Return the names of all services with their tags."""
         if node_meta:
-            nodes = (on.node.name for on in self._nodes_with(node_meta))
+            nodes = (node_row.node.name for node_row in self._nodes_with(node_meta))
             listings = [row.listing for node in nodes for row in self._rows_on(node)]
         else:
             listings = self.instance_rows.distinct("listing")
@@ -94,17 +94,17 @@ class Services(ServiceTables):
         Without `instances`, changes to instances do not wake a blocking query.
         """
         found = (
-            on.view(self._rows_on(on.node.name) if instances else ())
-            for on in self._nodes_with(node_meta)
+            node_row.view(self._rows_on(node_row.node.name) if instances else ())
+            for node_row in self._nodes_with(node_meta)
         )
         topics = (NODES, DEFINITIONS, *STATUSES.values()) if instances else (NODES,)
-        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
+        return reply(nearest_first(found, self._stored_node_name(near)), max(map(index_of, topics)))
 
     @needs()
     def node(self, name: str) -> Reply[NodeView | None]:
         """Return a node with its instances."""
-        on = self._find_node(name)
-        view = None if on is None else on.view(self._rows_on(on.node.name))
+        node_row = self._find_node(name)
+        view = None if node_row is None else node_row.view(self._rows_on(node_row.node.name))
         return reply(view, index_of(node_topic(name)))
 
     @needs()
@@ -112,20 +112,20 @@ class Services(ServiceTables):
         self, near: str = "", node_meta: Pairs = (), *, status: Status | None = None
     ) -> Reply[tuple[NodeCheck, ...]]:
         """Return the checks with a status (any, if `None`), sorted by node and ID."""
-        nodes = {on.node.name: on for on in self._nodes_with(node_meta)}
+        nodes = {node_row.node.name: node_row for node_row in self._nodes_with(node_meta)}
         table = self.instance_rows
         rows = (table.scan() if status is None else table.where("statuses", status)).values()
-        owners: list[tuple[NodeRow, Owner]] = [(on, on) for on in nodes.values()]
+        owners: list[tuple[NodeRow, Owner]] = [(node_row, node_row) for node_row in nodes.values()]
         owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
         found = [
-            _node_check(on, owner, state)
-            for on, owner in owners
+            _node_check(node_row, owner, state)
+            for node_row, owner in owners
             for state in owner.states.values()
             if status in (None, state.status)
         ]
         found.sort(key=lambda one: (one.node.name, one.state.id))
         topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
-        return reply(nearest_first(found, self._spelling(near)), max(map(index_of, topics)))
+        return reply(nearest_first(found, self._stored_node_name(near)), max(map(index_of, topics)))
 
     @needs(Need("keyring", WRITE))
     def agent_names(self) -> tuple[str, ...]:
@@ -140,17 +140,20 @@ class Services(ServiceTables):
 
     def read_instance(self, node: str, service_id: str) -> Instance:
         """Return an instance."""
-        on = self._find_node(node)
-        if on is None or (row := self._find_instance(on, service_id, exact=False)) is None:
+        node_row = self._find_node(node)
+        if (
+            node_row is None
+            or (row := self._find_instance(node_row, service_id, exact=False)) is None
+        ):
             raise unknown_service(service_id, node)
-        return on.join(row)
+        return node_row.join(row)
 
     def read_check(self, node: str, check_id: str) -> NodeCheck:
         """Return a check of a node, or of one of its services."""
-        on = self._find_node(node)
-        if on is None or (found := self._find_check(on, check_id, exact=False)) is None:
+        node_row = self._find_node(node)
+        if node_row is None or (found := self._find_check(node_row, check_id, exact=False)) is None:
             raise unknown_check(check_id, node)
-        return _node_check(on, *found)
+        return _node_check(node_row, *found)
 
     # What the commands need. The rules for a node's own spelling count, not for the sender's.
 
@@ -158,7 +161,7 @@ class Services(ServiceTables):
         old, node = self._old_and_new(node, keep_identity=keep_identity)
         if old is not None and (old.node == node or not update):
             return []
-        former = [row.node.name for row in self._renamed(old, node)]
+        former = [row.node.name for row in self._nodes_replaced_by(old, node)]
         return [Need("node", WRITE, name) for name in (node.name, *former)]
 
     def _needs_to_register_node(
@@ -168,7 +171,7 @@ class Services(ServiceTables):
         unchanged = ANY_WRITE if cas is None else self._need(node.name, None)
         return self._needs_for_node(node, update=update, keep_identity=keep_identity) or [unchanged]
 
-    def _needs_each_spelling(self, node: str) -> list[Need]:
+    def _needs_for_case_variants(self, node: str) -> list[Need]:
         """After a removal, commands with this name reach a node with another spelling."""
         names = self.node_rows.where("lower_name", node.lower()) or [node]
         return [Need("node", WRITE, name) for name in names]
@@ -197,7 +200,7 @@ class Services(ServiceTables):
 
     def _need(self, node: str, owner: Owner | None, *, remove: bool = False) -> Need:
         name = owner.service.name if isinstance(owner, InstanceRow) else None
-        return need_to_change(self._spelling(node), name, remove=remove)
+        return need_to_change(self._stored_node_name(node), name, remove=remove)
 
     # Commands.
 
@@ -234,12 +237,12 @@ class Services(ServiceTables):
                 f"choose another name, or leave out the ID",
                 Refusal.ID_TAKEN,
             )
-        for row in self._renamed(old, node):
+        for row in self._nodes_replaced_by(old, node):
             self._remove_node(row)
         self._put_node(old, node, {} if old is None else old.states)
         return now().index
 
-    @needs(_needs_each_spelling)
+    @needs(_needs_for_case_variants)
     @quorum.command
     def deregister_node(self, node: str, *, cas: int | None = None) -> int:
         """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
@@ -274,7 +277,7 @@ class Services(ServiceTables):
         keep_checks: bool,
     ) -> None:
         """Do `register_service`, and `register_check` for each of `results`, in one write."""
-        on, old = self._require_node(node), self._instance_to_change(node, service.id)
+        node_row, old = self._require_node(node), self._instance_to_change(node, service.id)
         _require_raft(service)
         check_cas(cas, old and old.service, _SERVICE, service.id, node)
         if old is not None:
@@ -292,7 +295,7 @@ class Services(ServiceTables):
             if state.id not in states and state.id.lower() in map(str.lower, states):
                 raise Refused(f"check {state.id!r} has another spelling", CHECK_TAKEN)
             states[state.id] = state
-        self._put_instance(old, on.node.name, service, states)
+        self._put_instance(old, node_row.node.name, service, states)
 
     @needs(
         lambda self, node, service_id: self._need(
@@ -314,8 +317,8 @@ class Services(ServiceTables):
         self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
     ) -> int:
         """Add or replace a service or node check that no agent runs."""
-        on = self._require_node(node)
-        owner: Owner | None = self._instance_to_change(node, service_id) if service_id else on
+        node_row = self._require_node(node)
+        owner: Owner | None = self._instance_to_change(node, service_id) if service_id else node_row
         if owner is None:
             raise unknown_service(service_id, node)
         old = self._require_free(node, check.id, owner)
@@ -357,10 +360,10 @@ class Services(ServiceTables):
     @quorum.command
     def set_node_health(self, node: str, status: Status, output: str = "") -> int:
         """Store the health of a node as gossip reports it."""
-        on = self._require_node(node)
-        self._require_free(node, GOSSIP_CHECK, on)
+        node_row = self._require_node(node)
+        self._require_free(node, GOSSIP_CHECK, node_row)
         health = evolve_unchecked(ALIVE, status=status, output=output)
-        self._put_checks(on, {**on.states, GOSSIP_CHECK: health})
+        self._put_checks(node_row, {**node_row.states, GOSSIP_CHECK: health})
         return now().index
 
     @needs(_needs_for_agent)
@@ -402,27 +405,37 @@ class Services(ServiceTables):
                 if state.id == GOSSIP_CHECK:
                     self._require_free(node, state.id, None)
                 self._remove_check(*found)
-        on, states = self._require_node(node), {state.id: state for state in checks}
+        node_row, states = self._require_node(node), {state.id: state for state in checks}
         if service is None:
-            self._put_checks(on, states | ({GOSSIP_CHECK: on.health} if on.health else {}))
+            self._put_checks(
+                node_row, states | ({GOSSIP_CHECK: node_row.health} if node_row.health else {})
+            )
             return now().index
         _require_raft(service)
-        old = self._find_instance(on, service.id, exact=True)
+        old = self._find_instance(node_row, service.id, exact=True)
         if old is not None and service.enable_tag_override and not retag:
             service = evolve_unchecked(service, tags=old.service.tags)
-        self._put_instance(old, on.node.name, service, states)
+        self._put_instance(old, node_row.node.name, service, states)
         return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
 
     # What a command concerns. On the node of an agent only the exact ID counts. Otherwise a write
     # that follows a removal would reach another service, for which its sender has no permission.
 
     def _instance_to_change(self, node: str, id: str) -> InstanceRow | None:
-        on = self._find_node(node)
-        return None if on is None else self._find_instance(on, id, exact=on.health is not None)
+        node_row = self._find_node(node)
+        return (
+            None
+            if node_row is None
+            else self._find_instance(node_row, id, exact=node_row.health is not None)
+        )
 
     def _check_to_change(self, node: str, id: str) -> tuple[Owner, CheckState] | None:
-        on = self._find_node(node)
-        return None if on is None else self._find_check(on, id, exact=on.health is not None)
+        node_row = self._find_node(node)
+        return (
+            None
+            if node_row is None
+            else self._find_check(node_row, id, exact=node_row.health is not None)
+        )
 
     def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
         found = self._check_to_change(node, check_id)
@@ -439,7 +452,7 @@ class Services(ServiceTables):
             return None, node  # it may be an agent's, which needs the spelling that gossip has
         return old, evolve_unchecked(node, name=old.node.name)
 
-    def _renamed(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
+    def _nodes_replaced_by(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
         """Return the nodes that are removed, because this one takes their ID."""
         if not node.id or (old is not None and old.lower_id == node.id.lower()):
             return []
@@ -461,13 +474,13 @@ class Services(ServiceTables):
         if other is not owner:
             whose = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
             raise Refused(
-                f"check {check_id!r} on node {self._spelling(node)!r} belongs to "
+                f"check {check_id!r} on node {self._stored_node_name(node)!r} belongs to "
                 f"{whose or 'the node itself'}: choose another check id",
                 CHECK_TAKEN,
             )
         return state
 
-    def _spelling(self, node: str) -> str:
+    def _stored_node_name(self, node: str) -> str:
         return row.node.name if node and (row := self._find_node(node)) else node
 
     def _nodes_with(self, meta: Pairs) -> list[NodeRow]:
@@ -538,5 +551,7 @@ def _is_alive(row: NodeRow) -> bool:
     return row.health is not None and row.health.status is not Status.CRITICAL
 
 
-def _node_check(on: NodeRow, owner: Owner, state: CheckState) -> NodeCheck:
-    return NodeCheck(on.node, owner.service if isinstance(owner, InstanceRow) else None, state)
+def _node_check(node_row: NodeRow, owner: Owner, state: CheckState) -> NodeCheck:
+    return NodeCheck(
+        node_row.node, owner.service if isinstance(owner, InstanceRow) else None, state
+    )

@@ -137,27 +137,29 @@ class ServiceTables:
     def _find_node(self, name: str) -> NodeRow | None:
         if (row := self.node_rows.get(name)) is not None:
             return row
-        spellings = self.node_rows.where("lower_name", name.lower())
-        return spellings.get(_preferred(name, spellings))
+        case_variants = self.node_rows.where("lower_name", name.lower())
+        return case_variants.get(_stored_name(name, case_variants))
 
-    def _find_instance(self, on: NodeRow, id: str, *, exact: bool) -> InstanceRow | None:
-        if (row := self.instance_rows.get((on.node.name, id))) is not None or exact:
+    def _find_instance(self, node_row: NodeRow, id: str, *, exact: bool) -> InstanceRow | None:
+        if (row := self.instance_rows.get((node_row.node.name, id))) is not None or exact:
             return row
-        key = on.node.name, id.lower()
+        key = node_row.node.name, id.lower()
         with_capitals = self.instance_rows.where("lower_key", key).values()
         return self.instance_rows.get(key) or next(iter(with_capitals), None)
 
-    def _find_check(self, on: NodeRow, id: str, *, exact: bool) -> tuple[Owner, CheckState] | None:
+    def _find_check(
+        self, node_row: NodeRow, id: str, *, exact: bool
+    ) -> tuple[Owner, CheckState] | None:
         lower = id.lower()
-        services = self.instance_rows.where("check_keys", (on.node.name, lower)).values()
-        owners: tuple[Owner, ...] = (on, *services)
+        services = self.instance_rows.where("check_keys", (node_row.node.name, lower)).values()
+        owners: tuple[Owner, ...] = (node_row, *services)
         found = {
             state.id: (owner, state)
             for owner in owners
             for state in owner.states.values()
             if state.id.lower() == lower
         }
-        return found.get(id if exact else _preferred(id, found))
+        return found.get(id if exact else _stored_name(id, found))
 
     def _rows_on(self, node: str) -> Collection[InstanceRow]:
         return self.instance_rows.where("node", node).values()
@@ -176,9 +178,9 @@ class ServiceTables:
             known = {} if view is None else {one.key: one for one in view.instances}
             instances = []
             for key, row in self.instance_rows.where("lower_name", lower).items():
-                on, old = self.node_rows[row.node], known.get(key)
-                if old is None or old.modify_index != max(row.modify_index, on.modify_index):
-                    old = on.join(row)
+                node_row, old = self.node_rows[row.node], known.get(key)
+                if old is None or old.modify_index != max(row.modify_index, node_row.modify_index):
+                    old = node_row.join(row)
                 instances.append(old)
             view = View(index, name, tuple(instances))
             if instances:
@@ -188,7 +190,7 @@ class ServiceTables:
     def _put_node(self, old: NodeRow | None, node: Node, states: States) -> None:
         """Give a node this description, and exactly these checks of its own."""
         before = {} if old is None else old.states
-        after, is_redefined = _stamped(states, before), old is None or old.node != node
+        after, is_redefined = _with_indexes(states, before), old is None or old.node != node
         if old is not None and not is_redefined and after == before:
             return
         node = old.node if old and not is_redefined else written(node, old and old.node)
@@ -201,14 +203,14 @@ class ServiceTables:
             topics.add(service_topic(row.service.name))
             topics.update(STATUSES[state.status] for state in row.checks if is_redefined)
         note_change(*sorted(topics))
-        _note_checks(node.name, before, after, is_redefined=is_redefined)
+        _record_check_changes(node.name, before, after, is_redefined=is_redefined)
 
     def _put_instance(
         self, old: InstanceRow | None, node: str, service: Service, states: States
     ) -> None:
         """Give an instance this definition, and exactly these checks."""
         before = {} if old is None else old.states
-        after, is_redefined = _stamped(states, before), old is None or old.service != service
+        after, is_redefined = _with_indexes(states, before), old is None or old.service != service
         if old is not None and not is_redefined and after == before:
             return
         service = old.service if old and not is_redefined else written(service, old and old.service)
@@ -220,8 +222,8 @@ class ServiceTables:
         definitions = [DEFINITIONS] if is_redefined else []
         note_change(service_topic(service.name), node_topic(node), *definitions)
         if old is not None and old.service.name != service.name:
-            self._note_departure(old)
-        _note_checks(node, before, after, is_redefined=is_redefined)
+            self._record_instance_removal(old)
+        _record_check_changes(node, before, after, is_redefined=is_redefined)
 
     def _put_checks(self, owner: Owner, states: States) -> None:
         """Give a node or an instance exactly these checks."""
@@ -239,8 +241,8 @@ class ServiceTables:
         self.instance_rows.pop((row.node, row.service.id))
         announce("instance_changed", row, None)
         note_change(node_topic(row.node), DEFINITIONS)
-        self._note_departure(row)
-        _note_checks(row.node, row.states, {})
+        self._record_instance_removal(row)
+        _record_check_changes(row.node, row.states, {})
 
     def _remove_node(self, row: NodeRow) -> None:
         name = row.node.name
@@ -251,10 +253,10 @@ class ServiceTables:
         note_change(NODES, node_topic(name))
         if self._find_node(name) is None:
             note_end(node_topic(name))
-        _note_checks(name, row.states, {})
+        _record_check_changes(name, row.states, {})
         announce("node_removed", name)
 
-    def _note_departure(self, row: InstanceRow) -> None:
+    def _record_instance_removal(self, row: InstanceRow) -> None:
         """Note that a service has lost an instance, which may have been its last one."""
         if self.instance_rows.where("lower_name", row.lower_name, limit=1):
             note_change(service_topic(row.lower_name))
@@ -263,15 +265,15 @@ class ServiceTables:
             self._views.pop(row.lower_name, None)
 
 
-def _preferred(wanted: str, spellings: Collection[str]) -> str:
+def _stored_name(wanted: str, case_variants: Collection[str]) -> str:
     """Return the stored spelling of a name; an unknown one stays as it is."""
     for one in (wanted, wanted.lower()):
-        if one in spellings:
+        if one in case_variants:
             return one
-    return min(spellings, default=wanted)
+    return min(case_variants, default=wanted)
 
 
-def _stamped(states: States, before: States) -> States:
+def _with_indexes(states: States, before: States) -> States:
     """Return checks with their indexes. One that has not changed stays the same object."""
     stamped = {}
     for check_id, state in states.items():
@@ -280,7 +282,9 @@ def _stamped(states: States, before: States) -> States:
     return stamped
 
 
-def _note_checks(node: str, before: States, after: States, *, is_redefined: bool = False) -> None:
+def _record_check_changes(
+    node: str, before: States, after: States, *, is_redefined: bool = False
+) -> None:
     """Move the indexes of the statuses that a change concerns, and report the checks it loses."""
     for check_id in {**before, **after}:
         old, new = before.get(check_id), after.get(check_id)

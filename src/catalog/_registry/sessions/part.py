@@ -56,7 +56,7 @@ class Sessions(quorum.lowlevel.Expiring):
 
     def _needs_to_create(self, session: SessionRecord) -> Need:
         """The rules for the node's own spelling count, not those for the sender's."""
-        return Need("session", WRITE, registry().services._spelling(session.node))  # noqa: SLF001 - hidden from clients
+        return Need("session", WRITE, registry().services._stored_node_name(session.node))  # noqa: SLF001 - hidden from clients
 
     def _needs_to_change(self, session: str) -> Need:
         row = self.rows.get(session)

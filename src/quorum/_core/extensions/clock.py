@@ -29,7 +29,7 @@ STAMP_SECONDS_MAX = 600.0
 """The longest pause between the no-op entries of an idle leader."""
 
 
-def learn(state: State, term: Term, time: int) -> None:
+def observe(state: State, term: Term, time: int) -> None:
     """Record that the clock of this term's leader has reached `time`."""
     if term == state.log.last_term and (term, time) > state.known_time:
         state.known_time = term, time
@@ -49,15 +49,15 @@ def start(state: State) -> None:
 def stamp_if_idle(state: State) -> None:
     """Append a no-op entry if the leader has appended nothing for a while."""
     interval = state.config.tuning.stamp_interval
-    if interval is None or state.founding or state.is_handing_over:
+    if interval is None or state.is_bootstrapping or state.is_transferring:
         return
     is_idle = state.commit == state.log.last_index
     seconds = (state.stamp() - state.log.last_stamp) / 1000
-    if is_idle and seconds >= interval and seconds >= _doubled_pause(state.log):
+    if is_idle and seconds >= interval and seconds >= _idle_backoff_seconds(state.log):
         state.append(Kind.NOOP, (b"",))
 
 
-def _doubled_pause(log: Log) -> float:
+def _idle_backoff_seconds(log: Log) -> float:
     """Return twice the seconds before the last entry, if that is a no-op; otherwise 0."""
     if log.last_index <= log.first:
         return 0.0

@@ -5,25 +5,25 @@ deterministic or something else modifies the state. Each driver therefore report
 state (`quorum._trio.digest_taker`). The leader broadcasts all known digests whenever there are new
 ones, and once per election timeout. Each follower replies with its own.
 
-Each server judges its own state. The *jury* consists of the servers that respond to the leader and
-are not outvoted.
+Each server checks its own state. The *participants* are the servers that respond to the leader and
+have not diverged.
 
 1. The correct state is the one held by a majority of voters. Failing that, it is the state chosen
-   by an operator, or the only state in the jury.
-2. A server with a different state is *outvoted*. It serves no requests (see `outvoted`), even after
-   a restart. It still votes and stores entries, so failure tolerance is unaffected.
-3. An outvoted server adopts the leader's state once both run the same code (see `repair`), and
+   by an operator, or the only state among the participants.
+2. A server with a different state has *diverged*. It serves no requests (see `diverged`), even
+   after a restart. It still votes and stores entries, so failure tolerance is unaffected.
+3. A diverged server adopts the leader's state once both run the same code (see `repair`), and
    resumes serving when a comparison confirms its state.
 4. After startup or a repair, a server requests a comparison, which the leader triggers with a log
    entry. The server is not ready until then, so a rollout that waits for readiness stops at the
    first divergence.
-5. An outvoted leader transfers leadership to the jury. If the jury contains no voter, an operator
+5. A diverged leader transfers leadership to a participant. If none is a voter, an operator
    must choose a state.
 6. Any other divergence is a *tie*, and no state is replaced. Tied servers are not ready and reject
    linearizable reads. They send no snapshot, because a copy would count as a second vote. The tie
    lasts, even across restarts, until a majority agrees or an operator chooses.
 
-A rollout that ignores readiness deploys an outvoted server's code to more servers. The majority has
+A rollout that ignores readiness deploys a diverged server's code to more servers. The majority has
 already ruled against that code, so these servers do not cause a tie.
 """
 
@@ -36,78 +36,78 @@ from quorum._core.effects import Report
 from quorum._core.events import Digested
 from quorum._core.extensions import repair, schemas
 from quorum._core.messages import DIGESTS_MAX, Digest, Digests, Index, Kind, NodeId, ServerDigests
-from quorum._core.state import Difference, State, Transfer
+from quorum._core.state import Divergence, State, Transfer
 from quorum.errors import CHOOSE_A_STATE, END_A_TIE
 
 OWN_DIGESTS_MAX: Final = 1024
 """The number of its own digests that a server keeps, because the digests of other servers for the
 same indexes may arrive much later."""
 
-PATIENCE_TIMEOUTS: Final = 4
-"""Election timeouts without an answer after which a server leaves the jury."""
+SILENT_TIMEOUTS: Final = 4
+"""Election timeouts without an answer after which a server is left out of comparisons."""
 
-HAND_OVER_TIMEOUTS: Final = 4
-"""Election timeouts between two attempts to hand over, because each interrupts the writes."""
+TRANSFER_RETRY_TIMEOUTS: Final = 4
+"""Election timeouts between two leadership transfers, because each interrupts the writes."""
 
 COMPARE: Final = b"compare"
 """The payload of a no-op entry after which all servers take a digest."""
 
-VERDICTS: Final = ("state_differs", "state_tied", "state_agrees", "state_accepted")
-"""The events of the reports with which a server becomes outvoted or tied, or ceases to be."""
+DIVERGENCE_EVENTS: Final = ("state_differs", "state_tied", "state_agrees", "state_accepted")
+"""The events of the reports with which a server enters or leaves a divergence or a tie."""
 
 NO_TAG: Final = 0
 """The tag of a transfer that no caller has requested."""
 
 
-def start(state: State, code: int, difference: Difference | None) -> None:
-    """Take over the identity of the code, and a finding from before the restart."""
+def start(state: State, code: int, divergence: Divergence | None) -> None:
+    """Initialize the code identity, and a divergence from before the restart."""
     comparison = state.comparison
     comparison.code, comparison.is_required = code, bool(code)
-    if difference is not None and state.log.members.voters != (state.id,):
-        comparison.difference, comparison.decided = difference, difference.last
-        state.outvoted = comparison.has_restarted = difference.outvoted
-        comparison.is_tied = not difference.outvoted
+    if divergence is not None and state.log.members.voters != (state.id,):
+        comparison.divergence, comparison.decided_index = divergence, divergence.last
+        state.diverged = comparison.has_restarted = divergence.is_decided
+        comparison.is_tied = not divergence.is_decided
 
 
 def on_digested(state: State, event: Digested) -> None:
     """Keep a digest of our own state. A second one for an index replaces the first."""
-    own = state.comparison.own
+    own = state.comparison.own_digests
     own[event.digest.index] = event.digest
     state.comparison.environment = event.environment
-    state.comparison.next_exchange = state.now
+    state.comparison.next_exchange_at = state.now
     if len(own) > OWN_DIGESTS_MAX:
         del own[next(iter(own))]
 
 
 def exchange_if_due(state: State) -> None:
-    """On the leader: send the digests of the jury to the followers, which respond with theirs."""
+    """On the leader: send the participants' digests to the followers, which respond with theirs."""
     comparison, timeout = state.comparison, state.config.election_timeout
-    if not (comparison.own or comparison.code) or state.now < comparison.next_exchange:
+    if not (comparison.own_digests or comparison.code) or state.now < comparison.next_exchange_at:
         return
-    comparison.next_exchange = state.now + timeout
-    comparison.others = {
-        name: comparison.others.get(name, ServerDigests(name, "", ()))
+    comparison.next_exchange_at = state.now + timeout
+    comparison.peer_digests = {
+        name: comparison.peer_digests.get(name, ServerDigests(name, "", ()))
         for name, peer in state.peers.items()
-        if state.now - peer.contact < PATIENCE_TIMEOUTS * timeout and not peer.is_outvoted
+        if state.now - peer.last_contact < SILENT_TIMEOUTS * timeout and not peer.is_diverged
     }
-    ours = _own_row(state)
-    rows = (*([] if state.outvoted else [ours]), *comparison.others.values())
-    codes = [_outvoted_code(state), *(peer.outvoted_code for peer in state.peers.values())]
-    comparison.outvoted_code = max(codes)
+    ours = _own_server_digests(state)
+    rows = (*([] if state.diverged else [ours]), *comparison.peer_digests.values())
+    codes = [_diverged_code(state), *(peer.diverged_code for peer in state.peers.values())]
+    comparison.diverged_code = max(codes)
     message = Digests(
-        state.term, rows, outvoted_code=max(codes), schemas=schemas.for_followers(state)
+        state.term, rows, diverged_code=max(codes), schemas=schemas.for_followers(state)
     )
     for name in state.peers:
         state.send(name, message)
-    _order_comparison(state, ours.wanted)
-    if state.outvoted:
-        _hand_over(state)
+    _append_compare_entry(state, ours.wanted)
+    if state.diverged:
+        _transfer_leadership(state)
     elif (
-        comparison.own
+        comparison.own_digests
         and (state.peers or comparison.is_tied)
-        and not any(map(state.log.members.is_voter, comparison.others))
+        and not any(map(state.log.members.is_voter, comparison.peer_digests))
     ):
-        _compare_states(state, max(comparison.own), {})  # we are the whole jury
+        _compare_states(state, max(comparison.own_digests), {})  # we are the only participant
 
 
 def on_digests(state: State, sender: NodeId, message: Digests) -> None:
@@ -115,21 +115,21 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     comparison = state.comparison
     rows = {row.server: row for row in message.rows if row.server != state.id}
     if sender == state.leader:
-        comparison.others, comparison.outvoted_code = rows, message.outvoted_code
+        comparison.peer_digests, comparison.diverged_code = rows, message.diverged_code
         answer = Digests(
             state.term,
-            (_own_row(state),),
-            outvoted=state.outvoted or state.needs_state,
-            outvoted_code=_outvoted_code(state),
+            (_own_server_digests(state),),
+            diverged=state.diverged or state.needs_state,
+            diverged_code=_diverged_code(state),
             schemas=schemas.on_leader_schemas(state, message.schemas),
         )
         state.send(sender, answer)
-        if state.outvoted:
-            repair.ask_if_due(state, rows.get(sender))
+        if state.diverged:
+            repair.request_if_due(state, rows.get(sender))
     elif sender in state.peers and sender in rows:
-        state.peers[sender].outvoted_code = message.outvoted_code
+        state.peers[sender].diverged_code = message.diverged_code
         schemas.on_follower_schemas(state, message.schemas)
-        _on_follower_row(state, rows[sender], is_outvoted=message.outvoted)
+        _on_follower_digests(state, rows[sender], is_diverged=message.diverged)
     else:
         return
     _compare_environments(state)
@@ -142,68 +142,68 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
 
 
 def on_state_accepted(state: State) -> None:
-    """Join the jury again, because an operator has chosen our state."""
-    if state.outvoted or state.comparison.is_tied:
-        state.comparison.is_chosen = True
-        _rejoin_jury(state, max(state.comparison.own, default=0))
-        state.out.append(
+    """Resume serving, because an operator has chosen our state."""
+    if state.diverged or state.comparison.is_tied:
+        state.comparison.is_accepted = True
+        _clear_divergence(state, max(state.comparison.own_digests, default=0))
+        state.effects.append(
             Report("state_accepted", "goes on with its state, as an operator has chosen")
         )
 
 
-def _on_follower_row(state: State, row: ServerDigests, *, is_outvoted: bool) -> None:
+def _on_follower_digests(state: State, row: ServerDigests, *, is_diverged: bool) -> None:
     comparison = state.comparison
-    state.peers[row.server].is_outvoted = is_outvoted
-    if is_outvoted:
-        comparison.others.pop(row.server, None)
-    elif comparison.others.get(row.server) != row:
-        comparison.others[row.server], comparison.next_exchange = row, state.now
-    _order_comparison(state, row.wanted)
+    state.peers[row.server].is_diverged = is_diverged
+    if is_diverged:
+        comparison.peer_digests.pop(row.server, None)
+    elif comparison.peer_digests.get(row.server) != row:
+        comparison.peer_digests[row.server], comparison.next_exchange_at = row, state.now
+    _append_compare_entry(state, row.wanted)
 
 
-def _order_comparison(state: State, wanted: Index) -> None:
+def _append_compare_entry(state: State, wanted: Index) -> None:
     """On the leader: append a `COMPARE`, unless this term has one at this index or a later one."""
     comparison = state.comparison
-    may_append = not (state.founding or state.is_handing_over)
-    if wanted and may_append and comparison.ordered < (state.term, wanted):
-        comparison.ordered = state.term, state.append(Kind.NOOP, (COMPARE,))
+    may_append = not (state.is_bootstrapping or state.is_transferring)
+    if wanted and may_append and comparison.last_compare_entry < (state.term, wanted):
+        comparison.last_compare_entry = state.term, state.append(Kind.NOOP, (COMPARE,))
 
 
 def _is_incomparable(state: State) -> bool:
     """Return whether too many voters encode their states in another way than we do."""
     comparison = state.comparison
-    if not comparison.own:
+    if not comparison.own_digests:
         return False
-    ours = next(reversed(comparison.own.values()))
-    rows = comparison.others.items()
+    ours = next(reversed(comparison.own_digests.values()))
+    rows = comparison.peer_digests.items()
     votes = {name: row.digests[-1].format == ours.format for name, row in rows if row.digests}
     return majority.lost(state.log.members, votes)
 
 
-def _own_row(state: State) -> ServerDigests:
+def _own_server_digests(state: State) -> ServerDigests:
     comparison, wanted = state.comparison, 0
     if comparison.is_required and state.caught_up:
         wanted = state.catch_up_goal + 1
-    if state.outvoted and comparison.repaired_at:
-        wanted = comparison.repaired_at + 1
-    digests = tuple(comparison.own.values())[-DIGESTS_MAX:]
+    if state.diverged and comparison.repair_index:
+        wanted = comparison.repair_index + 1
+    digests = tuple(comparison.own_digests.values())[-DIGESTS_MAX:]
     return ServerDigests(
-        state.id, comparison.environment, digests, comparison.code, wanted, comparison.is_chosen
+        state.id, comparison.environment, digests, comparison.code, wanted, comparison.is_accepted
     )
 
 
-def _outvoted_code(state: State) -> int:
-    return state.comparison.code if state.outvoted else 0
+def _diverged_code(state: State) -> int:
+    return state.comparison.code if state.diverged else 0
 
 
 def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
     """Return the others' digests that match one of ours, from the last decided index on."""
     comparison = state.comparison
     found: dict[Index, dict[NodeId, Digest]] = {}
-    for name, row in comparison.others.items():
+    for name, row in comparison.peer_digests.items():
         for digest in row.digests:
-            ours = comparison.own.get(digest.index)
-            if ours and ours.format == digest.format and digest.index >= comparison.decided:
+            ours = comparison.own_digests.get(digest.index)
+            if ours and ours.format == digest.format and digest.index >= comparison.decided_index:
                 found.setdefault(digest.index, {})[name] = digest
     return sorted(found.items())
 
@@ -213,45 +213,49 @@ def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
 
 def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -> None:
     comparison = state.comparison
-    if state.needs_state and not state.outvoted:
+    if state.needs_state and not state.diverged:
         return  # the state of our digests was discarded
-    ours = comparison.own[index]
+    ours = comparison.own_digests[index]
     states = {name: digest.state for name, digest in digests.items()}
-    if not state.outvoted:
+    if not state.diverged:
         states[state.id] = ours.state
-    of_majority = _state_of_majority(state, states)
-    candidates = _right_states(state, states, of_majority, ours.format)
+    majority_state = _state_of_majority(state, states)
+    candidates = _correct_states(state, states, majority_state, ours.format)
     if not candidates:
         return
-    comparison.decided = index
+    comparison.decided_index = index
     if len(candidates) > 1:
-        _tie(state, index, sorted(name for name in states if states[name] != ours.state))
+        _record_tie(state, index, sorted(name for name in states if states[name] != ours.state))
     elif ours.state in candidates:
-        _agree(state, index, sorted(name for name in states if states[name] != ours.state))
-    elif not state.outvoted:
-        _differ(state, index, sorted(name for name in states if states[name] in candidates))
-    if of_majority:
-        comparison.is_chosen = False
+        _record_agreement(
+            state, index, sorted(name for name in states if states[name] != ours.state)
+        )
+    elif not state.diverged:
+        _record_divergence(
+            state, index, sorted(name for name in states if states[name] in candidates)
+        )
+    if majority_state:
+        comparison.is_accepted = False
 
 
-def _right_states(
-    state: State, states: dict[NodeId, bytes], of_majority: bytes | None, encoding: int
+def _correct_states(
+    state: State, states: dict[NodeId, bytes], majority_state: bytes | None, encoding: int
 ) -> set[bytes]:
-    """Return the right one of the jury's states; several in a tie; none if it is too early."""
+    """Return the correct state; several in a tie; none if it is too early."""
     comparison, members = state.comparison, state.log.members
-    if of_majority:
-        return {of_majority}
-    rows = comparison.others | {state.id: _own_row(state)}
+    if majority_state:
+        return {majority_state}
+    rows = comparison.peer_digests | {state.id: _own_server_digests(state)}
     if chosen := {each for name, each in states.items() if rows[name].is_chosen}:
         return chosen
-    for name, row in comparison.others.items():
+    for name, row in comparison.peer_digests.items():
         is_comparable = not row.digests or row.digests[-1].format == encoding
         if members.is_voter(name) and is_comparable and name not in states:
             return set()  # the missing digest may make a majority
     if comparison.is_tied or state.leader not in states:
         return set()  # a tie does not end because one side has gone
-    trusted = [name for name in states if rows[name].code != comparison.outvoted_code]
-    if not (comparison.outvoted_code and any(map(members.is_voter, trusted))):
+    trusted = [name for name in states if rows[name].code != comparison.diverged_code]
+    if not (comparison.diverged_code and any(map(members.is_voter, trusted))):
         trusted = list(states)
     return {states[name] for name in trusted}
 
@@ -264,78 +268,83 @@ def _state_of_majority(state: State, states: dict[NodeId, bytes]) -> bytes | Non
     return None
 
 
-def _tie(state: State, index: Index, others: list[NodeId]) -> None:
+def _record_tie(state: State, index: Index, others: list[NodeId]) -> None:
     comparison = state.comparison
-    if not (state.outvoted or comparison.is_tied):
-        comparison.difference = Difference(*_suspects(state, index), tuple(others), outvoted=False)
-        comparison.is_tied, comparison.is_chosen = True, False
-        text = f"reports that {comparison.difference}. {END_A_TIE}"
-        state.out.append(Report("state_tied", text))
+    if not (state.diverged or comparison.is_tied):
+        comparison.divergence = Divergence(
+            *_suspect_range(state, index), tuple(others), is_decided=False
+        )
+        comparison.is_tied, comparison.is_accepted = True, False
+        text = f"reports that {comparison.divergence}. {END_A_TIE}"
+        state.effects.append(Report("state_tied", text))
 
 
-def _suspects(state: State, index: Index) -> tuple[Index, Index]:
-    """Return the first and the last entry that a difference at `index` puts in doubt."""
+def _suspect_range(state: State, index: Index) -> tuple[Index, Index]:
+    """Return the first and the last entry that a divergence at `index` puts in doubt."""
     return min(state.comparison.last_agreed + 1, index), max(index, state.applying)
 
 
-def _agree(state: State, index: Index, others: list[NodeId]) -> None:
+def _record_agreement(state: State, index: Index, others: list[NodeId]) -> None:
     """Record that our state is right at this index, and that those of `others` are not."""
     comparison = state.comparison
-    comparison.agreed = index
+    comparison.agreed_index = index
     if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
         comparison.is_required = False
-    if state.outvoted or comparison.is_tied:
-        _rejoin_jury(state, index)
+    if state.diverged or comparison.is_tied:
+        _clear_divergence(state, index)
         text = f"has the right state again, at entry {index}"
-        state.out.append(Report("state_agrees", text, warning=False))
+        state.effects.append(Report("state_agrees", text, warning=False))
     if others:
         text = f"sees a wrong state at {', '.join(others)}"
         state.warn("peer_differs", f"{text} after entry {index}: see the log there")
 
 
-def _rejoin_jury(state: State, index: Index) -> None:
-    """Answer again. Forget our digests before this index, which must not outvote another server."""
+def _clear_divergence(state: State, index: Index) -> None:
+    """Resume serving. Drop our digests before this index, which must not count against a peer."""
     comparison = state.comparison
-    if state.outvoted:
+    if state.diverged:
         state.needs_state = False
-    state.outvoted = comparison.is_tied = False
-    comparison.own = {at: digest for at, digest in comparison.own.items() if at >= index}
+    state.diverged = comparison.is_tied = False
+    comparison.own_digests = {
+        at: digest for at, digest in comparison.own_digests.items() if at >= index
+    }
 
 
-def _differ(state: State, index: Index, others: list[NodeId]) -> None:
+def _record_divergence(state: State, index: Index, others: list[NodeId]) -> None:
     comparison = state.comparison
-    comparison.difference = Difference(*_suspects(state, index), tuple(others))
-    state.outvoted, comparison.is_tied, comparison.is_chosen = True, False, False
+    comparison.divergence = Divergence(*_suspect_range(state, index), tuple(others))
+    state.diverged, comparison.is_tied, comparison.is_accepted = True, False, False
     comparison.is_backed_up = comparison.has_restarted = False
     text = (
-        f"reports that {comparison.difference}. Its answers for these entries may have been wrong. "
+        f"reports that {comparison.divergence}. Its answers for these entries may have been wrong. "
         f"It answers nothing now, and repairs itself once it runs the leader's code. Look for a "
-        f'command that was edited or is not deterministic, and see "Replicas differ" in the runbook'
+        f'command that was edited or is not deterministic; see "Replicas diverge" in the runbook'
     )
-    state.out.append(Report("state_differs", text))
+    state.effects.append(Report("state_differs", text))
 
 
-def _hand_over(state: State) -> None:
-    """Transfer leadership to a voter of the jury, or ask for an operator if there is none."""
+def _transfer_leadership(state: State) -> None:
+    """Transfer leadership to a participating voter, or ask for an operator if there is none."""
     comparison, timeout = state.comparison, state.config.election_timeout
-    if state.transfer is not None or state.now < comparison.next_hand_over:
+    if state.transfer is not None or state.now < comparison.next_transfer_at:
         return
-    jury = {
+    voters = {
         name: peer
         for name, peer in state.peers.items()
-        if name in comparison.others and name in state.log.members.voters
+        if name in comparison.peer_digests and name in state.log.members.voters
         # We send no snapshot, so a server that needs one cannot become the leader.
-        if peer.counts and (peer.is_outvoted is None or peer.match + 1 >= state.log.first)
+        if peer.counts_for_quorum
+        and (peer.is_diverged is None or peer.match + 1 >= state.log.first)
     }
-    heirs = [
+    successors = [
         (peer.match, name)
-        for name, peer in jury.items()
-        if peer.is_outvoted is False and state.now - peer.contact < timeout
+        for name, peer in voters.items()
+        if peer.is_diverged is False and state.now - peer.last_contact < timeout
     ]
-    if heirs:
-        comparison.next_hand_over = state.now + HAND_OVER_TIMEOUTS * timeout
-        state.transfer = Transfer(max(heirs)[1], NO_TAG, state.now + timeout, state.term)
-    elif not jury:
+    if successors:
+        comparison.next_transfer_at = state.now + TRANSFER_RETRY_TIMEOUTS * timeout
+        state.transfer = Transfer(max(successors)[1], NO_TAG, state.now + timeout, state.term)
+    elif not voters:
         text = "finds no server with the right state, so none answers. Start one that has it"
         state.warn("state_lost", f"{text}. {CHOOSE_A_STATE}")
 
@@ -350,7 +359,7 @@ def _compare_results(state: State, name: NodeId, theirs: Digest) -> None:
     started. So two sums need not be equal, but their difference must stay the same.
     """
     comparison = state.comparison
-    ours = comparison.own[theirs.index]
+    ours = comparison.own_digests[theirs.index]
     starts, gap = (ours.start, theirs.start), ours.results - theirs.results
     known_starts, index, known_gap = comparison.results.get(name, (None, 0, 0))
     if known_starts != starts:
@@ -370,7 +379,7 @@ def _compare_environments(state: State) -> None:
     """Warn once for each peer whose interpreter could give a command another result."""
     comparison = state.comparison
     ours = comparison.environment.splitlines()
-    for name, row in comparison.others.items():
+    for name, row in comparison.peer_digests.items():
         theirs = row.environment.splitlines()
         if ours and theirs and comparison.environments.get(name) != row.environment:
             comparison.environments[name] = row.environment
@@ -381,4 +390,4 @@ def _compare_environments(state: State) -> None:
                     f"and {name} differ in settings that can change the result of a command. "
                     f"Here: {here}. There: {there}. Make them equal, unless no command uses them"
                 )
-                state.out.append(Report("environment_differs", text))
+                state.effects.append(Report("environment_differs", text))

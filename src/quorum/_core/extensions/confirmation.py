@@ -22,8 +22,8 @@ from quorum._core.messages import ConfirmLeader, ConfirmReply, NodeId, ServerId
 from quorum._core.state import State
 
 
-def try_short_step(state: State, event: Event) -> bool:
-    """Handle an event in a short step. Return False, and do nothing, if it needs a full step."""
+def try_fast_path(state: State, event: Event) -> bool:
+    """Handle an event on the fast path. Return False, and do nothing, if it needs a full step."""
     if type(event) is Received:
         message = event.message
         if type(message) is ConfirmLeader and is_current(state, event):
@@ -64,7 +64,7 @@ def send_round(state: State) -> None:
     recipients = state.begin_round(to_all=False)
     message = ConfirmLeader(state.term, state.round)
     for name, peer in recipients.items():
-        peer.told = state.round
+        peer.last_sent_round = state.round
         state.send(name, message)
 
 
@@ -82,5 +82,5 @@ def on_confirm_reply(
     peer = state.peers.get(sender)
     if peer is None or peer.server_id != server_id:
         return
-    if peer.since <= reply.round <= state.round and reply.round > peer.acked:
-        peer.acked = reply.round
+    if peer.first_round <= reply.round <= state.round and reply.round > peer.acked_round:
+        peer.acked_round = reply.round

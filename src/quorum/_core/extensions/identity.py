@@ -4,29 +4,30 @@ Raft assumes that a server never forgets its vote or its log. A name does not en
 may restart under its name with an empty disk, and a cluster may be bootstrapped again under its
 name. So each data directory has a random server ID, each cluster has a cluster ID, and the
 configuration holds both. Below, a "disk" is a data directory with its server ID, and a cluster is
-"founded" once its bootstrap is committed. There are five rules:
+"bootstrapped" once its first configuration is committed. There are five rules:
 
 1. **Bootstrap.** Servers with empty logs elect their first leader by name, as in the paper. That
    leader opens its term with a configuration that has the cluster ID and the server IDs of the
    voters that have answered. It appends nothing else before this configuration is committed. So a
-   log that holds more than configurations proves that the cluster was founded, and a server never
-   replaces such a log with another cluster's.
-2. **Counting.** In a founded cluster a vote, an acknowledgement or a sign of life counts only if it
-   comes from the disk that the configuration names for this voter. The quorum size is unchanged.
+   log that holds more than configurations proves that the cluster was bootstrapped, and a server
+   never replaces such a log with another cluster's.
+2. **Counting.** In a bootstrapped cluster a vote, an acknowledgement or a sign of life counts only
+   if it comes from the disk that the configuration names for this voter. The quorum size is
+   unchanged.
 3. **Another disk under the same name.** When a voter has been silent for an election timeout, and
    another disk answers under its name, that disk receives the log like a learner. When it has
    caught up, the leader changes the configuration twice: first no disk counts for this voter, then
    the new one does. In each step any majorities of the old and of the new configuration share a
    disk, which would not be true if one step replaced one disk by another.
-4. **No second bootstrap.** A server with an empty log that hears from a founded cluster takes no
-   part in the bootstrap of another one. It waits for the leader to send it the log. That alone is
-   not enough: if a majority of the founding members have lost their disks, they could elect a
+4. **No second bootstrap.** A server with an empty log that hears from a bootstrapped cluster takes
+   no part in the bootstrap of another one. It waits for the leader to send it the log. That alone
+   is not enough: if a majority of the initial voters have lost their disks, they could elect a
    leader among themselves before they hear from anyone. If the cluster grew from a single server,
    that server alone is such a majority. The driver therefore searches for an existing cluster first
    (`quorum._trio.loop`).
 5. **Logs from different bootstraps never mix,** even if they have the same indexes and terms. A
-   server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
-   discards its log when its leader's log has a different ID.
+   server of a bootstrapped cluster follows only leaders whose logs have its cluster ID. Any other
+   server discards its log when its leader's log has a different ID.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ CLUSTER_ID_DIGITS = 16
 """Hexadecimal digits of a cluster ID: two of a billion clusters share one with a chance of 3 %."""
 
 
-def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> bool:
+def accepts_message(state: State, sender: NodeId, message: Message, origin: Identity) -> bool:
     """Return whether the sender's cluster allows this message to be processed (rules 4 and 5)."""
     if not (origin.server_id or origin.cluster_id) and state.identity.server_id:
         text = (
@@ -69,7 +70,7 @@ def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> 
         state.warn("no_identity", text)
         return False
     if not state.identity.cluster_id:
-        note_cluster(state)  # an earlier event of this step may have changed the log
+        update_cluster_id(state)  # an earlier event of this step may have changed the log
     ours = state.identity.cluster_id
     if is_same_bootstrap(state, origin):
         return True
@@ -110,33 +111,33 @@ def _note_existing_cluster(state: State, sender: NodeId, cluster_id: ClusterId) 
             f"has an empty log, and {sender} belongs to the cluster with ID {cluster_id}. It does "
             f"not bootstrap another cluster, and waits until that cluster's leader sends it the log"
         )
-        state.out.append(Report("rejoining", text, warning=False))
+        state.effects.append(Report("rejoining", text, warning=False))
         become_follower(state, state.term, None, "the cluster exists already")
     state.known_cluster = cluster_id
 
 
-def note_cluster(state: State) -> None:
+def update_cluster_id(state: State) -> None:
     """Take the cluster ID from the log. It is final as soon as the bootstrap is committed."""
     ours = state.identity
     if ours.cluster_id:
         return
     cluster_id = state.log.members.cluster_id
-    if cluster_id and state.is_founded:
+    if cluster_id and state.is_bootstrapped:
         state.identity = Identity(ours.server_id, cluster_id)
     elif cluster_id != ours.proposed_id:
         state.identity = Identity(ours.server_id, proposed_id=cluster_id)
 
 
-def found(state: State) -> None:
+def bootstrap(state: State) -> None:
     """Append the configuration with all IDs, as the first leader of a cluster (rule 1).
 
     It waits up to one election timeout for the IDs of all voters. After that a majority is enough,
     and the other IDs are added when their servers answer.
     """
     log, members = state.log, state.log.members
-    state.founding = state.commit < state.term_start
-    if not state.founding:
-        state.leader, state.because = state.id, "elected"
+    state.is_bootstrapping = state.commit < state.term_start
+    if not state.is_bootstrapping:
+        state.leader, state.role_change_reason = state.id, "elected"
     if log.last_index >= state.term_start:
         return  # the configuration is in the log already, and waits for its commit
     known = {name: peer.server_id for name, peer in state.peers.items() if peer.server_id}
@@ -149,17 +150,17 @@ def found(state: State) -> None:
     if not members.cluster_id:
         members = evolve(members, cluster_id=_new_cluster_id(state, ids), server_ids=ids.items())
         text = f"founds the cluster with ID {members.cluster_id}: {', '.join(members.voters)}"
-        state.out.append(Report("founded", text, warning=False))
+        state.effects.append(Report("founded", text, warning=False))
     append_configuration(state, members)
 
 
 def _new_cluster_id(state: State, ids: dict[NodeId, ServerId]) -> ClusterId:
-    """Derive an ID from the random IDs of the founding servers, and from the term."""
+    """Derive an ID from the random IDs of the initial voters, and from the term."""
     text = " ".join((str(state.term), *sorted(ids.values())))
     return sha256(text.encode()).hexdigest()[:CLUSTER_ID_DIGITS]
 
 
-def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -> bool:
+def check_server_id(state: State, name: NodeId, peer: Progress, server_id: ServerId) -> bool:
     """Return True if an answer comes from the disk that this leader replicates to (rule 3).
 
     If that disk has been silent for an election timeout, the leader switches to the disk that
@@ -169,17 +170,17 @@ def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -
         return True
     if not peer.server_id:
         peer.server_id = server_id
-        peer.counts = state.log.members.counts(name, server_id)
-        state.disks_changed = True
+        peer.counts_for_quorum = state.log.members.counts(name, server_id)
+        state.server_ids_changed = True
         return True
-    if state.now - peer.contact < state.config.election_timeout:
+    if state.now - peer.last_contact < state.config.election_timeout:
         return False
     text = (
         f"finds {name} with another data directory: its server ID was {peer.server_id}, and is "
         f"{server_id} now. It receives the whole state again"
     )
-    state.out.append(Report("disk_replaced", text))
-    _start_over(state, name, server_id)
+    state.effects.append(Report("disk_replaced", text))
+    _reset_progress(state, name, server_id)
     return False
 
 
@@ -191,18 +192,18 @@ def on_entries_lost(state: State, name: NodeId, peer: Progress) -> None:
         f"start such a server with an empty directory instead"
     )
     state.warn("entries_lost", text)
-    _start_over(state, name, peer.server_id)
+    _reset_progress(state, name, peer.server_id)
 
 
-def _start_over(state: State, name: NodeId, server_id: ServerId) -> None:
+def _reset_progress(state: State, name: NodeId, server_id: ServerId) -> None:
     state.peers[name] = Progress(
         next=state.log.last_index + 1,
-        since=state.round + 1,
-        contact=state.now,
+        first_round=state.round + 1,
+        last_contact=state.now,
         server_id=server_id,
-        counts=state.log.members.counts(name, server_id),
+        counts_for_quorum=state.log.members.counts(name, server_id),
     )
-    state.disks_changed = True
+    state.server_ids_changed = True
 
 
 def update_server_ids(state: State) -> None:
@@ -213,12 +214,12 @@ def update_server_ids(state: State) -> None:
     needs a majority of the old voters, so two leaders cannot commit different IDs.
     """
     members = state.log.members
-    if not members.cluster_id or state.is_handing_over:
+    if not members.cluster_id or state.is_transferring:
         return
-    settled, ids = state.is_settled and not members.joint, dict(members.server_ids)
+    settled, ids = state.is_config_committed and not members.joint, dict(members.server_ids)
     if settled or ids:  # our own ID is missing while we are added, or after a recovery
         ids.setdefault(state.id, state.identity.server_id)
-    state.disks_changed = not ids
+    state.server_ids_changed = not ids
     for name, peer in state.peers.items():
         known = ids.get(name, "")
         if peer.server_id in (known, "") or not members.is_voter(name):
@@ -227,7 +228,7 @@ def update_server_ids(state: State) -> None:
             del ids[name]
         elif ids and not known and (settled or name not in (members.outgoing or members.voters)):
             ids[name] = peer.server_id
-        state.disks_changed = True
+        state.server_ids_changed = True
     if ids != dict(members.server_ids):
         append_configuration(state, evolve(members, server_ids=ids.items()))
 
@@ -238,5 +239,8 @@ def _has_majority(state: State) -> bool:
     If not, the missing disk stays in the configuration: only its return can revive the cluster.
     """
     since = state.now - state.config.election_timeout
-    answers = {name: peer.counts and peer.contact > since for name, peer in state.peers.items()}
+    answers = {
+        name: peer.counts_for_quorum and peer.last_contact > since
+        for name, peer in state.peers.items()
+    }
     return won(state.log.members, {**answers, state.id: True})

@@ -14,22 +14,22 @@ SILENT_TIMEOUTS = 3
 leader asks all voters at least once in two election timeouts."""
 
 
-def note_catching_up(state: State) -> None:
+def update_caught_up(state: State) -> None:
     """Check whether the state machine has applied the catch-up goal.
 
     The goal is the first commit index that is known to be current, because the log up to it has an
     entry of the current term. Before that, a new leader may not know how much is committed
     (§5.4.2). A restarted follower may have such an entry from before, so it must hear the leader.
     """
-    is_informed = state.is_leader or state.leader_commit >= state.commit
-    if state.catch_up_goal == 0 and is_informed and state.log.term_at(state.commit) == state.term:
+    knows_commit = state.is_leader or state.leader_commit >= state.commit
+    if state.catch_up_goal == 0 and knows_commit and state.log.term_at(state.commit) == state.term:
         state.catch_up_goal = max(state.commit, state.leader_commit)
     state.caught_up = 0 < state.catch_up_goal <= state.applied
     if state.caught_up and state.comparison.is_required:
-        state.comparison.is_required = _may_differ(state)
+        state.comparison.is_required = _may_have_diverged(state)
 
 
-def _may_differ(state: State) -> bool:
+def _may_have_diverged(state: State) -> bool:
     """Return False for the only voter, and for a server of a cluster that has no commands yet."""
     log = state.log
     if log.members.voters == (state.id,):
@@ -37,22 +37,25 @@ def _may_differ(state: State) -> bool:
     return log.mark.index > 0 or Kind.COMMAND in log.slice(1, state.catch_up_goal + 1).kinds
 
 
-def note_pace(state: State) -> None:
+def track_apply_lag(state: State) -> None:
     """Measure whether the state machine keeps up with the cluster, in rounds (thesis 4.2.1).
 
     The goal of a round is the cluster's commit index at its start. When the state machine has
     applied that index, the next round begins.
     """
-    if state.applied >= state.pace_goal:
-        state.pace_goal, state.pace_began = max(state.commit, state.leader_commit), state.now
+    if state.applied >= state.apply_target:
+        state.apply_target, state.apply_target_set_at = (
+            max(state.commit, state.leader_commit),
+            state.now,
+        )
 
 
 def keeps_up(state: State) -> bool:
-    """Return whether the current round of `note_pace` began less than an election timeout ago."""
-    return state.now - state.pace_began < state.config.election_timeout
+    """Return whether `apply_target` was set less than an election timeout ago."""
+    return state.now - state.apply_target_set_at < state.config.election_timeout
 
 
-def fall_behind(state: State) -> None:
+def reset_catch_up(state: State) -> None:
     """Mark the state as incomplete while a snapshot is being received."""
     state.caught_up, state.catch_up_goal = False, 0
 
@@ -72,18 +75,20 @@ def note_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: S
     members = state.log.members
     if not members.is_voter(sender):
         return
-    state.answered = {name: at for name, at in state.answered.items() if members.is_voter(name)}
-    state.answered[sender] = state.now
-    state.supporters = {
-        name: disk
-        for name, disk in state.supporters.items()
+    state.last_vote_reply_at = {
+        name: at for name, at in state.last_vote_reply_at.items() if members.is_voter(name)
+    }
+    state.last_vote_reply_at[sender] = state.now
+    state.granting_server_ids = {
+        name: voter_id
+        for name, voter_id in state.granting_server_ids.items()
         if name != sender and members.is_voter(name)
     }
     if reply.granted:
-        state.supporters[sender] = server_id
+        state.granting_server_ids[sender] = server_id
     if reply.removed and not state.removed:
         state.removed = True
-        state.because = "removed from the cluster"
+        state.role_change_reason = "removed from the cluster"
         state.announce(always=True)
 
 
@@ -91,9 +96,9 @@ def silent_voters(state: State) -> tuple[NodeId, ...]:
     """Return the voters that do not answer. A server that asks them nothing reports none."""
     timeout = state.config.election_timeout
     if state.is_leader:
-        answers = {name: peer.contact for name, peer in state.peers.items()}
-    elif state.leader is None and not state.awaits_search:
-        answers = state.answered
+        last_contacts = {name: peer.last_contact for name, peer in state.peers.items()}
+    elif state.leader is None and not state.awaits_discovery:
+        last_contacts = state.last_vote_reply_at
         timeout *= SILENT_TIMEOUTS / state.config.priority
     else:
         return ()
@@ -102,7 +107,7 @@ def silent_voters(state: State) -> tuple[NodeId, ...]:
     return tuple(
         name
         for name in sorted({*members.voters, *members.outgoing} - {state.id})
-        if answers.get(name, float("-inf")) < since
+        if last_contacts.get(name, float("-inf")) < since
     )
 
 
@@ -115,10 +120,10 @@ def lost_majority(state: State) -> tuple[NodeId, ...]:
     members, silent = state.log.members, silent_voters(state)
     if state.leader is not None:
         return ()
-    disks = state.supporters | {state.id: state.identity.server_id}
+    server_ids = state.granting_server_ids | {state.id: state.identity.server_id}
     names = tuple(
         name
-        for name, disk in sorted(disks.items())
-        if members.is_voter(name) and not members.may_vote(name, disk) and name not in silent
+        for name, voter_id in sorted(server_ids.items())
+        if members.is_voter(name) and not members.may_vote(name, voter_id) and name not in silent
     )
     return names if lost(members, dict.fromkeys(names, False)) else ()

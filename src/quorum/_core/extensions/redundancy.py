@@ -19,47 +19,47 @@ REVIEW_SECONDS = 10.0
 
 def review_if_due(state: State) -> None:
     """Report the members that are behind, and a cluster of two, each once. Leaders only."""
-    if state.now - max(state.reviewed, state.clock_origin) < REVIEW_SECONDS:
+    if state.now - max(state.last_review_at, state.clock_origin) < REVIEW_SECONDS:
         return
-    state.reviewed = state.now
+    state.last_review_at = state.now
     for name, peer in state.peers.items():
         _review_member(state, name, peer)
     members = state.log.members
     has_two_voters = len(members.voters) == 2 and not members.joining
     if has_two_voters and not state.had_two_voters:
         text = f"leads a cluster whose voters are {' and '.join(members.voters)}. {TWO_VOTERS}"
-        state.out.append(Report("two_voters", text))
+        state.effects.append(Report("two_voters", text))
     state.had_two_voters = has_two_voters
 
 
 def _review_member(state: State, name: NodeId, peer: Progress) -> None:
-    why = _why_not_promoted(state, name, peer) or _why_behind(state, peer)
-    if why and why != peer.why_behind:
+    reason = _why_not_promoted(state, name, peer) or _lag_reason(state, peer)
+    if reason and reason != peer.lag_reason:
         text = (
-            f"finds that {name} does not catch up: {why}. It has confirmed the log up to entry "
+            f"finds that {name} does not catch up: {reason}. It has confirmed the log up to entry "
             f"{peer.match} of {state.log.last_index}"
         )
-        state.out.append(Report("member_behind", text))
-    elif peer.why_behind and not why:
-        state.out.append(Report("member_caught_up", f"finds that {name} has caught up"))
-    peer.why_behind, peer.expected = why, state.commit
+        state.effects.append(Report("member_behind", text))
+    elif peer.lag_reason and not reason:
+        state.effects.append(Report("member_caught_up", f"finds that {name} has caught up"))
+    peer.lag_reason, peer.expected_match = reason, state.commit
 
 
 def _why_not_promoted(state: State, name: NodeId, peer: Progress) -> str:
     """Return why a learner's release has kept it from voting since the last review, or ""."""
-    is_overdue = name in state.log.members.learners and peer.release_index <= peer.expected
-    if is_overdue and peer.version and (why := versions.why_outdated(state, name)):
-        return f"{why}, so it gets no vote. If it has stopped, upgrade or remove it"
+    is_overdue = name in state.log.members.learners and peer.release_index <= peer.expected_match
+    if is_overdue and peer.version and (reason := versions.why_outdated(state, name)):
+        return f"{reason}, so it gets no vote. If it has stopped, upgrade or remove it"
     return ""
 
 
-def _why_behind(state: State, peer: Progress) -> str:
+def _lag_reason(state: State, peer: Progress) -> str:
     """Return why a member lacks what was committed at the last review; "" if it has that."""
-    if 0 < peer.state_needed_at <= peer.expected:
+    if 0 < peer.state_needed_at <= peer.expected_match:
         return "it cannot compute the state from its log, and waits for a snapshot"
-    if peer.match >= peer.expected:
+    if peer.match >= peer.expected_match:
         return ""
-    if state.now - peer.contact >= state.config.election_timeout:
+    if state.now - peer.last_contact >= state.config.election_timeout:
         return "it does not answer. Check that it runs, and that its address can be reached"
     if state.comparison.is_tied and peer.match + 1 < state.log.first:
         return f"it needs a snapshot, and gets none while the states differ. {END_A_TIE}"

@@ -6,7 +6,7 @@ but it applies nothing and does not campaign. Its replies report `NO_VERSION`. T
 a snapshot and sends it. Unlike a follower in Figure 13, this one restores the snapshot even though
 its log contains the same entries.
 
-An outvoted follower (see `comparison`) requests a repair in the same way. It keeps its state until
+A diverged follower (see `comparison`) requests a repair in the same way. It keeps its state until
 the snapshot arrives, so it can withdraw the request.
 """
 
@@ -26,8 +26,8 @@ def on_state_discarded(state: State) -> None:
         become_follower(state, state.term, None, "it needs the state of another server")
 
 
-def ask_if_due(state: State, leader: ServerDigests | None) -> None:
-    """On an outvoted follower: decide whether to ask. `leader` is None if it is outvoted too.
+def request_if_due(state: State, leader: ServerDigests | None) -> None:
+    """On a diverged follower: decide whether to ask. `leader` is None if it has diverged too.
 
     With other code, the state would soon differ again. So would it with a command that is not
     deterministic, which is why there is only one repair in a term. A restart allows one more with
@@ -42,16 +42,16 @@ def ask_if_due(state: State, leader: ServerDigests | None) -> None:
     )
 
 
-def note_replaced(state: State, mark: SnapshotMark) -> None:
+def on_state_replaced(state: State, mark: SnapshotMark) -> None:
     """On a follower: note that the leader's snapshot replaces the state."""
     state.needs_state = False
-    if state.outvoted:
+    if state.diverged:
         comparison = state.comparison
-        comparison.repair_term, comparison.repaired_at = state.term, mark.index
+        comparison.repair_term, comparison.repair_index = state.term, mark.index
         comparison.has_restarted = False
 
 
-def adopt(state: State, mark: SnapshotMark) -> None:
+def restore_snapshot(state: State, mark: SnapshotMark) -> None:
     """On a follower that needs the state: restore a snapshot whose entries are in our log.
 
     The entries after the snapshot stay, because the leader may have counted them. A snapshot that
@@ -62,8 +62,8 @@ def adopt(state: State, mark: SnapshotMark) -> None:
         log.compact(mark, 0)
         state.commit, state.applying = max(state.commit, mark.index), mark.index
         state.unsnapshotted_bytes = 0
-        note_replaced(state, mark)
-        state.out += Trim(mark, log.first, log.base_term), Restore(mark)
+        on_state_replaced(state, mark)
+        state.effects += Trim(mark, log.first, log.base_term), Restore(mark)
 
 
 def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
@@ -72,10 +72,10 @@ def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
     if state.log.mark.index < peer.state_needed_at:
         if state.applying >= peer.state_needed_at and not state.snapshotting:
             state.snapshot_requested = True
-    elif name in state.sending:
+    elif name in state.snapshot_recipients:
         # The follower asks until the snapshot has arrived, which is no reason to send another.
-        peer.next_repair = state.now + state.config.election_timeout
-    elif state.now >= peer.next_repair:
-        peer.next_repair = state.now + state.config.election_timeout
-        state.sending[name] = None
-        state.out.append(SendSnapshot(name, state.term, state.round, state.log.mark))
+        peer.next_repair_at = state.now + state.config.election_timeout
+    elif state.now >= peer.next_repair_at:
+        peer.next_repair_at = state.now + state.config.election_timeout
+        state.snapshot_recipients[name] = None
+        state.effects.append(SendSnapshot(name, state.term, state.round, state.log.mark))

@@ -24,20 +24,20 @@ SCHEMAS_CHANGED: Final = "releases_changed"
 def for_followers(state: State) -> MemberSchemas:
     """On the leader: return the schemas of all releases, or none if only one is in use."""
     known = {name: data for name, data in state.member_schemas.items() if name in state.peers}
-    _replace(state, known)
+    _set_member_schemas(state, known)
     differs = any(peer.release not in (0, state.machine_release) for peer in state.peers.values())
     return ((state.id, state.machine_schemas), *known.items()) if known or differs else ()
 
 
 def on_leader_schemas(state: State, schemas: MemberSchemas) -> MemberSchemas:
     """On a follower: adopt what the leader knows, and return the response."""
-    _replace(state, dict(schemas))
+    _set_member_schemas(state, dict(schemas))
     return ((state.id, state.machine_schemas),) if schemas else ()
 
 
 def on_follower_schemas(state: State, schemas: MemberSchemas) -> None:
     """On the leader: record a follower's response."""
-    _replace(state, state.member_schemas | dict(schemas))
+    _set_member_schemas(state, state.member_schemas | dict(schemas))
 
 
 def on_release_changed(state: State, name: NodeId, release: int) -> None:
@@ -45,16 +45,16 @@ def on_release_changed(state: State, name: NodeId, release: int) -> None:
     if release == state.machine_release:
         on_follower_schemas(state, ((name, state.machine_schemas),))
     else:
-        state.comparison.next_exchange = state.now
+        state.comparison.next_exchange_at = state.now
 
 
-def _replace(state: State, schemas: dict[NodeId, bytes]) -> None:
+def _set_member_schemas(state: State, schemas: dict[NodeId, bytes]) -> None:
     others = {
         name: data
         for name, data in schemas.items()
         if name != state.id and data not in (b"", state.machine_schemas)
     }
     if others != state.member_schemas:
-        state.member_schemas, state.comparison.next_exchange = others, state.now
+        state.member_schemas, state.comparison.next_exchange_at = others, state.now
         text = f"sees a release with other commands at {', '.join(sorted(others)) or 'no member'}"
-        state.out.append(Report(SCHEMAS_CHANGED, text, warning=False))
+        state.effects.append(Report(SCHEMAS_CHANGED, text, warning=False))

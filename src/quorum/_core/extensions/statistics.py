@@ -9,9 +9,11 @@ from quorum._core.extensions import readiness
 from quorum._core.extensions.versions import oldest_voter, other_releases
 from quorum._core.lease import lease_end
 from quorum._core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
-from quorum._core.state import Difference, State
+from quorum._core.state import Divergence, State
+from quorumkit._renamed import renamed_fields
 
 
+@renamed_fields(difference="divergence", last_difference="last_divergence", outvoted="diverged")
 @frozen
 class Statistics:
     """The state of a server, for monitoring and tests."""
@@ -66,12 +68,12 @@ class Statistics:
     """Identifies the cluster; empty before its bootstrap."""
     compared: Index = 0
     """The newest index at which a majority is known to have had this server's state."""
-    difference: Difference | None = None
+    divergence: Divergence | None = None
     """How this server's state has diverged from others; None if no divergence is known."""
-    outvoted: tuple[NodeId, ...] = ()
+    diverged: tuple[NodeId, ...] = ()
     """On a leader, the followers that report an incorrect or missing state."""
-    last_difference: Difference | None = None
-    """Like `difference`, but retained after a repair."""
+    last_divergence: Divergence | None = None
+    """Like `divergence`, but retained after a repair."""
     awaits_agreement: bool = False
     """No comparison since startup has confirmed that this server agrees with a majority."""
     needs_state: bool = False
@@ -110,7 +112,7 @@ def statistics_of(state: State) -> Statistics:
         members=log.members,
         members_index=log.members_index,
         match=tuple((name, peer.match) for name, peer in state.peers.items()),
-        contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
+        contacts=tuple((name, peer.last_contact) for name, peer in state.peers.items()),
         lease_end=lease_end(state),
         uncommitted_bytes=state.uncommitted_bytes,
         version=log.version_at(state.commit),
@@ -125,15 +127,15 @@ def statistics_of(state: State) -> Statistics:
         vote_counts=readiness.vote_counts(state),
         lost=readiness.lost_majority(state),
         awaited_cluster="" if log.last_index else state.known_cluster,
-        searching=state.awaits_search,
+        searching=state.awaits_discovery,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
-        compared=state.comparison.agreed,
-        difference=state.comparison.difference
-        if state.outvoted or state.comparison.is_tied
+        compared=state.comparison.agreed_index,
+        divergence=state.comparison.divergence
+        if state.diverged or state.comparison.is_tied
         else None,
-        last_difference=state.comparison.difference,
+        last_divergence=state.comparison.divergence,
         awaits_agreement=state.comparison.is_required,
         needs_state=state.needs_state,
-        outvoted=tuple(name for name, peer in state.peers.items() if peer.is_outvoted),
+        diverged=tuple(name for name, peer in state.peers.items() if peer.is_diverged),
     )

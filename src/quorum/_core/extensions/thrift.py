@@ -27,22 +27,22 @@ from quorum._core.progress import Progress
 DELAYS_MAX = 4
 """The longest deferral, as a multiple of `Config.commit_delay`."""
 
-PROMPT = 0.1
+PROMPT_FRACTION = 0.1
 """A round is prompt if it takes at most this fraction of `Config.commit_delay`. The chosen
 followers are then fast enough, so the leader does not look for faster ones."""
 
 
 class Leader(Protocol):
-    """The fields of `State` that this module uses. It changes only `commit_notice`."""
+    """The fields of `State` that this module uses. It changes only `commit_notice_at`."""
 
     id: NodeId
     config: Config
     now: float
     log: Log
     commit: Index
-    commit_notice: float
+    commit_notice_at: float
     peers: dict[NodeId, Progress]
-    holders: dict[tuple[NodeId, ServerId], float]
+    lease_holders: dict[tuple[NodeId, ServerId], float]
 
     @property
     def reads(self) -> Sized:
@@ -54,10 +54,10 @@ class Thrift:
     """Decides which followers a leader's rounds leave out, and until when."""
 
     deferred: tuple[NodeId, ...] = ()
-    """Followers that receive nothing before `State.commit_notice`."""
+    """Followers that receive nothing before `State.commit_notice_at`."""
     deferred_until: float = 0.0
-    """Further rounds do not postpone `State.commit_notice` beyond this time."""
-    round_began: float = 0.0
+    """Further rounds do not postpone `State.commit_notice_at` beyond this time."""
+    round_started_at: float = 0.0
     quick_rounds: int = 0
     """Counts the rounds that began within `Config.commit_delay` of the round before. Any other
     round halves the count."""
@@ -65,7 +65,7 @@ class Thrift:
     def begin_round(self, state: Leader, *, to_all: bool) -> None:
         """Set `deferred` for a new round."""
         now, delay, after = state.now, state.config.commit_delay, state.config.tuning.thrifty_after
-        is_quick = now - self.round_began < delay
+        is_quick = now - self.round_started_at < delay
         if is_quick:
             self.quick_rounds += 1
         else:  # one slow sync does not end a long series
@@ -76,31 +76,31 @@ class Thrift:
             if now + delay > self.deferred_until and self._batch_is_useless(state):
                 self.deferred_until = now + DELAYS_MAX * delay
             if now + delay <= self.deferred_until:
-                state.commit_notice = now + delay
+                state.commit_notice_at = now + delay
         elif is_quick and self.quick_rounds >= after:
-            self.deferred = _not_needed(state)
+            self.deferred = _deferrable_followers(state)
             if self.deferred:
                 self.deferred_until = now + DELAYS_MAX * delay
-                state.commit_notice = min(state.commit_notice, now + delay)
-        self.round_began = now
+                state.commit_notice_at = min(state.commit_notice_at, now + delay)
+        self.round_started_at = now
 
     def note_request(self, state: Leader, follower: NodeId) -> None:
         """Stop deferring a follower that has sent a request: its callers wait for our entries."""
         if follower in state.peers:
-            state.peers[follower].last_request = state.now
+            state.peers[follower].last_request_at = state.now
         if follower in self.deferred:
-            state.commit_notice = state.now
+            state.commit_notice_at = state.now
 
     def _batch_is_useless(self, state: Leader) -> bool:
         """Return whether reads are confirmed promptly, and no follower lacks an entry or commit."""
-        is_prompt = state.now - self.round_began <= PROMPT * state.config.commit_delay
+        is_prompt = state.now - self.round_started_at <= PROMPT_FRACTION * state.config.commit_delay
         if len(state.reads) != 1 or not is_prompt:
             return False
         last = state.log.last_index
         return all(peer.match == peer.commit == last for peer in state.peers.values())
 
 
-def _not_needed(state: Leader) -> tuple[NodeId, ...]:
+def _deferrable_followers(state: Leader) -> tuple[NodeId, ...]:
     """Return all followers but the most advanced ones that form a majority with the leader.
 
     A follower that is catching up is not deferred: each batch would bring it only as many entries
@@ -110,16 +110,23 @@ def _not_needed(state: Leader) -> tuple[NodeId, ...]:
     members, peers = state.log.members, state.peers
     if members.joint or state.id not in members.voters:
         return ()
-    voters = [name for name, peer in peers.items() if peer.counts and name in members.voters]
-    lately = state.now - DELAYS_MAX * state.config.commit_delay
+    voters = [
+        name for name, peer in peers.items() if peer.counts_for_quorum and name in members.voters
+    ]
+    recent_cutoff = state.now - DELAYS_MAX * state.config.commit_delay
     with_callers = [
         name
         for name, peer in peers.items()
-        if peer.last_request > lately or peer.awaited > peer.match
+        if peer.last_request_at > recent_cutoff or peer.awaited_index > peer.match
     ]
     # Callers only break a tie. Otherwise a slow follower with callers would slow down all commits.
     voters.sort(
-        key=lambda name: (peers[name].match, peers[name].acked, name in with_callers), reverse=True
+        key=lambda name: (peers[name].match, peers[name].acked_round, name in with_callers),
+        reverse=True,
     )
-    needed = voters[: len(members.voters) // 2] + with_callers + [name for name, _ in state.holders]
+    needed = (
+        voters[: len(members.voters) // 2]
+        + with_callers
+        + [name for name, _ in state.lease_holders]
+    )
     return tuple(name for name in peers if name not in needed and peers[name].next > state.commit)

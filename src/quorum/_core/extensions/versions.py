@@ -12,7 +12,7 @@ it at that entry or at a later snapshot, so it never applies a command with the 
 a server must not become a voter first, because its exit could cost the quorum: see `why_outdated`.
 
 A migration may fail on the real data, and an entry cannot be revoked. The migration is therefore
-*rehearsed* first, on the exact state that it will run against:
+tested in a *dry run* first, on the exact state that it will run against:
 
 1. The proposer requests a pause. The leader appends a no-op entry and starts rejecting commands.
 2. The proposer applies that entry and does a dry run of the migration. Meanwhile it renews the
@@ -20,7 +20,7 @@ A migration may fail on the real data, and an entry cannot be revoked. The migra
 3. The proposer requests the version entry. The leader appends it only if the pause was
    uninterrupted.
 
-So a failed migration leaves nothing in the log, and the next release may correct it. A rehearsal
+So a failed migration leaves nothing in the log, and the next release may correct it. A dry run
 proves something only about the code that ran in it, so all members must have reported the leader's
 release.
 """
@@ -31,7 +31,7 @@ from typing import Final
 
 from quorum._core import forwarding
 from quorum._core.effects import Admit, Refusal
-from quorum._core.events import NOT_REHEARSED, UpgradeProposed
+from quorum._core.events import NO_DRY_RUN, UpgradeProposed
 from quorum._core.messages import NO_VERSION, Index, Kind, NodeId
 from quorum._core.state import Pause, State
 
@@ -41,8 +41,8 @@ PAUSE_TIMEOUTS: Final = 4
 
 def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
     """Append a version entry, or refuse the request. The request is idempotent."""
-    # A repeated request, whose version is in the log already, needs no rehearsal.
-    rehearsed = event.rehearsed if event.version > state.log.version else None
+    # A repeated request, whose version is in the log already, needs no dry run.
+    dry_run_index = event.rehearsed if event.version > state.log.version else None
     if state.leader != state.id:
         payload = b"%d" % event.version
         forwarding.forward_change(state, event.tag, Kind.VERSION, payload, event.rehearsed)
@@ -50,28 +50,28 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.version < state.log.version:
         state.refuse(event.tag, Refusal.PASSED)
-    elif too_old := _too_old(state, event):
+    elif too_old := _describe_outdated_members(state, event):
         state.refuse(event.tag, Refusal.TOO_OLD, too_old)
-    elif rehearsed is not None and (others := other_releases(state)):
+    elif dry_run_index is not None and (others := other_releases(state)):
         text = ", ".join(f"{name} has another release" for name in sorted(others))
         state.refuse(event.tag, Refusal.TOO_OLD, text)
-    elif rehearsed == NOT_REHEARSED:
-        _pause(state, event)
-    elif rehearsed is not None and not _is_paused_since(state, rehearsed):
+    elif dry_run_index == NO_DRY_RUN:
+        _pause_commands(state, event)
+    elif dry_run_index is not None and not _is_paused_since(state, dry_run_index):
         state.refuse(event.tag, Refusal.REHEARSAL_OUTDATED)
     else:
         state.pause = None
         first = state.append(Kind.VERSION, (b"%d" % event.version,))
-        state.out.append(Admit(event.tag, first, state.term))
+        state.effects.append(Admit(event.tag, first, state.term))
 
 
-def _pause(state: State, event: UpgradeProposed) -> None:
+def _pause_commands(state: State, event: UpgradeProposed) -> None:
     """Begin or renew a pause, and admit the request at an entry that follows all commands."""
     index = state.append(Kind.NOOP, (b"",))
     first = state.pause.first if state.pause and state.is_paused else index
     deadline = state.now + PAUSE_TIMEOUTS * state.config.election_timeout
     state.pause = Pause(state.term, first, deadline)
-    state.out.append(Admit(event.tag, index, state.term))
+    state.effects.append(Admit(event.tag, index, state.term))
 
 
 def _is_paused_since(state: State, index: Index) -> bool:
@@ -92,7 +92,7 @@ def why_outdated(state: State, name: NodeId) -> str:
     version enough, because commands and snapshots can require a newer library or newer types. So a
     learner with another release must report a digest, which shows how far it has applied the log.
     """
-    peer, row = state.peers[name], state.comparison.others.get(name)
+    peer, row = state.peers[name], state.comparison.peer_digests.get(name)
     if not peer.release_index:
         return ""
     if peer.version == NO_VERSION:
@@ -117,7 +117,7 @@ def oldest_voter(state: State) -> NodeId | None:
     return min(older)[1] if older else None
 
 
-def _too_old(state: State, event: UpgradeProposed) -> str:
+def _describe_outdated_members(state: State, event: UpgradeProposed) -> str:
     """Name the members that are not known to support a version, if there are any; leaders only."""
     known = {name: peer.version for name, peer in state.peers.items()}
     known[state.id] = state.machine_version

@@ -22,12 +22,12 @@ class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
     def __init__(self, servers: Servers, *, is_pinned: bool = True) -> None:
-        self._find = servers if callable(servers) else None
+        self._resolve_servers = servers if callable(servers) else None
         self.given: dict[Address, str] = (
             {} if callable(servers) else dict(map(_parse_server, servers))
         )
-        self._learned: dict[Address, str] = {}
-        if not self.given and self._find is None:
+        self._learned_addresses: dict[Address, str] = {}
+        if not self.given and self._resolve_servers is None:
             raise ConfigError("a client needs the address of at least one server")
         self.names: dict[Address, str] = self.given
         """The name that each server's certificate must contain, by the server's address."""
@@ -37,13 +37,13 @@ class KnownCluster:
 
     def refresh(self) -> str:
         """Ask the user's function for the addresses, if there is one; return what went wrong."""
-        if self._find is None:
+        if self._resolve_servers is None:
             return ""
         try:
-            self.given = dict(map(_parse_server, address_list(self._find())))
+            self.given = dict(map(_parse_server, address_list(self._resolve_servers())))
         except Exception as error:  # noqa: BLE001 - the known addresses may still work
             return f"the function for the servers' addresses has raised {error!r}"
-        self.names = self._learned | self.given
+        self.names = self._learned_addresses | self.given
         return "" if self.given else "the function for the servers' addresses has returned none"
 
     def check(self, members: Members) -> None:
@@ -65,11 +65,11 @@ class KnownCluster:
         for name, address in members.addresses:
             with suppress(ValueError):  # a server with a `Link` of its own may have any address
                 learned[parse_address(address)] = name
-        self._learned = learned
+        self._learned_addresses = learned
         self.id, self.names = members.cluster_id, learned | self.given
 
 
-class View:
+class ClusterView:
     """The ID of the cluster that a caller last knew. A recovery or a restore changes that ID.
 
     A client has one view, and each watch has another, so that each is told of a recovery once.
@@ -88,7 +88,7 @@ class View:
         self.cluster_id = self.cluster_id or cluster_id
         return self.cluster_id == cluster_id
 
-    def tell_again(self) -> None:
+    def report_recovery_again(self) -> None:
         """Make the next request fail too, because the error has not reached the application."""
         self.cluster_id = "an earlier cluster"
 

@@ -28,7 +28,7 @@ class ClientDriver(ABC):
 
     def _submit_new_calls(self) -> None:
         calls, self._new_calls = self._new_calls, []
-        self._core.submit([call for call in calls if not call.is_over], self._now())
+        self._core.submit([call for call in calls if not call.is_done], self._now())
 
     def _advance(self) -> None:
         """Step the core and perform its effects, until there are no more."""

@@ -12,12 +12,12 @@ from typing import Any, TypeVar
 
 from quorum._calls.batches import BATCH_CALLS_MAX
 from quorum._objects.large_results import is_large_answer
-from quorum._remote.core.choice import FAULTS, Dial
+from quorum._remote.core.choice import CONNECTION_ERRORS, Dial
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
-from quorumkit._dialler import DialError, on_asyncio
+from quorumkit._dialer import DialError, on_asyncio
 from quorumkit._net.addresses import Address
 from quorumkit._net.streams import READ_BYTES
 
@@ -29,11 +29,11 @@ class _Protocol(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, connection: ClientConnection, on_room: Callable[[], None]) -> None:
-        self.connection, self._on_room = connection, on_room
-        self.on_data: Callable[[bytes], None] = self._shake_hands
+    def __init__(self, connection: ClientConnection, on_writable: Callable[[], None]) -> None:
+        self.connection, self._on_writable = connection, on_writable
+        self.on_data: Callable[[bytes], None] = self._handshake
         """Called with the bytes from the server, and with empty bytes when the connection ends."""
-        self.greeted = asyncio.Event()
+        self.handshake_done = asyncio.Event()
         self.failure: Exception | None = None
         self._buffer = memoryview(bytearray(READ_BYTES))
 
@@ -59,16 +59,16 @@ class _Protocol(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self.connection.is_full = False
-        asyncio.get_running_loop().call_soon(self._on_room)
+        asyncio.get_running_loop().call_soon(self._on_writable)
 
-    def _shake_hands(self, data: bytes) -> None:
+    def _handshake(self, data: bytes) -> None:
         try:
             self.connection.receive(data)
             self.transport.write(self.connection.take_output())
-        except (OSError, *FAULTS) as error:
+        except (OSError, *CONNECTION_ERRORS) as error:
             self.failure = self.failure or error
-        if self.failure or self.connection.greeting:
-            self.greeted.set()
+        if self.failure or self.connection.hello_reply:
+            self.handshake_done.set()
 
 
 class AsyncioDriver(ClientDriver):
@@ -86,10 +86,10 @@ class AsyncioDriver(ClientDriver):
         call.waiter = self.loop.create_future()
         self._new_calls.append(call)
         if len(self._new_calls) == 1:
-            self.loop.call_soon(self._end_turn)
+            self.loop.call_soon(self._flush_new_calls)
         elif len(self._new_calls) == BATCH_CALLS_MAX:
             # Send a full batch now, so that the server works while the next one fills.
-            self._end_turn()
+            self._flush_new_calls()
         try:
             await call.waiter
         except asyncio.CancelledError:
@@ -112,7 +112,7 @@ class AsyncioDriver(ClientDriver):
             if pending is not None:
                 pending.cancel()
 
-    def _end_turn(self) -> None:
+    def _flush_new_calls(self) -> None:
         # A task that was cancelled in this turn has not run its `except` clause yet.
         self._new_calls = [call for call in self._new_calls if not call.waiter.cancelled()]
         self._submit_new_calls()
@@ -142,7 +142,7 @@ class AsyncioDriver(ClientDriver):
 
     async def _connect(self, dial: Dial) -> None:
         try:
-            protocol = await on_asyncio.dial(dial.dialler, self._shake_hands)
+            protocol = await on_asyncio.dial(dial.dialer, self._handshake)
         except DialError as error:
             self._core.dial_failed(dial, error, self._now())
         except asyncio.CancelledError:  # perhaps by an application that cancels all tasks
@@ -156,11 +156,11 @@ class AsyncioDriver(ClientDriver):
                 protocol.on_data(b"")
         self._advance()
 
-    async def _shake_hands(self, connected: socket.socket, server: Address) -> _Protocol:
+    async def _handshake(self, connected: socket.socket, server: Address) -> _Protocol:
         protocol = _Protocol(self._core.new_connection(server), self._advance)
         await self.loop.create_connection(lambda: protocol, sock=connected)
         try:
-            await protocol.greeted.wait()
+            await protocol.handshake_done.wait()
             if protocol.failure is not None:
                 raise protocol.failure  # noqa: TRY301 - closed like after a cancellation
         except BaseException:

@@ -24,7 +24,7 @@ from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum.errors import Indeterminate
 from quorumkit._bridge.from_threads import seconds_left, timed_out
-from quorumkit._dialler import DialError, on_threads
+from quorumkit._dialer import DialError, on_threads
 from quorumkit._net.addresses import Address
 from quorumkit._net.streams import READ_BYTES
 from quorumkit._system import acquire, wait_for_sockets
@@ -74,12 +74,12 @@ class ThreadDriver(ClientDriver):
         """The call of each thread that is inside `run`."""
         self._threads: set[int] = set()
         """The threads inside `run`. Unlike `_calls`, it is set before a thread takes the lock."""
-        self._woken: set[RemoteCall[Any]] = set()
+        self._completed_calls: set[RemoteCall[Any]] = set()
         """Calls that are over, and whose threads have not left yet. The last of these threads
         submits the new calls, so that the threads that were answered together share a batch."""
-        self._reader: RemoteCall[Any] | None = None
+        self._reader_call: RemoteCall[Any] | None = None
         self._is_reader_asleep = self._is_closing = False
-        self._doorbell: tuple[socket.socket, socket.socket] | None = None
+        self._wakeup_sockets: tuple[socket.socket, socket.socket] | None = None
         """A byte that is sent to the second socket wakes the reader."""
         self._timer_changed = Event()
 
@@ -94,11 +94,11 @@ class ThreadDriver(ClientDriver):
         call.waiter.acquire()
         try:
             self._threads.add(get_ident())
-            self._locked(self._begin, call)
+            self._call_with_lock(self._start_call, call)
             self._wait(call)
-            self._locked(self._leave, call)
-        except BaseException:  # also KeyboardInterrupt, even from within `_leave`
-            self._locked(self._leave, call)
+            self._call_with_lock(self._finish_call, call)
+        except BaseException:  # also KeyboardInterrupt, even from within `_finish_call`
+            self._call_with_lock(self._finish_call, call)
             raise
         finally:
             self._threads.discard(get_ident())
@@ -114,16 +114,16 @@ class ThreadDriver(ClientDriver):
                 self._lock.release()
         self._timer_changed.set()
 
-    def _locked(self, function: Callable[[T], None], argument: T) -> None:
+    def _call_with_lock(self, function: Callable[[T], None], argument: T) -> None:
         """Call a function with the lock, in the thread of a caller."""
         with self._lock:
             try:
                 function(argument)
             except BaseException:
-                self._start_afresh()
+                self._reset_core()
                 raise
 
-    def _start_afresh(self) -> None:
+    def _reset_core(self) -> None:
         """Replace the core after an exception, such as a `KeyboardInterrupt`, inside the lock.
 
         A signal handler can raise between any two lines, so the old core may be inconsistent. Reads
@@ -134,10 +134,10 @@ class ThreadDriver(ClientDriver):
             self._hang_up(connection)
         for call in self._calls.values():
             call.request = None
-            if call.writes and not call.is_over:
+            if call.writes and not call.is_done:
                 call.error = Indeterminate("a signal has interrupted the client in another thread")
-                call.is_over = True
-            if call.is_over:
+                call.is_done = True
+            if call.is_done:
                 self._wake(call)
             else:
                 self._new_calls.append(call)
@@ -150,97 +150,97 @@ class ThreadDriver(ClientDriver):
 
     # The callers.
 
-    def _begin(self, call: RemoteCall[Any]) -> None:
+    def _start_call(self, call: RemoteCall[Any]) -> None:
         self._calls[get_ident()] = call
-        if self._doorbell is None and not self._is_closing:
-            self._doorbell = socket.socketpair()
-            for end in self._doorbell:
+        if self._wakeup_sockets is None and not self._is_closing:
+            self._wakeup_sockets = socket.socketpair()
+            for end in self._wakeup_sockets:
                 end.setblocking(False)
-            Thread(target=self._keep_time, name="quorum client", daemon=True).start()
-        self._reader = self._reader or call
+            Thread(target=self._run_timer, name="quorum client", daemon=True).start()
+        self._reader_call = self._reader_call or call
         self._new_calls.append(call)
-        if not self._woken:
+        if not self._completed_calls:
             self._submit_new_calls()
             self._advance()
 
     def _wait(self, call: RemoteCall[Any]) -> None:
-        while not call.is_over:
+        while not call.is_done:
             if (seconds := seconds_left()) <= 0:
                 raise timed_out(writes=call.writes)
-            if self._reader is call:
+            if self._reader_call is call:
                 self._read(seconds)
             else:
                 acquire(call.waiter, seconds)
 
-    def _leave(self, call: RemoteCall[Any]) -> None:
+    def _finish_call(self, call: RemoteCall[Any]) -> None:
         self._calls.pop(get_ident(), None)
-        self._woken.discard(call)
-        was_cancelled = not call.is_over
+        self._completed_calls.discard(call)
+        was_cancelled = not call.is_done
         if was_cancelled:
             self._core.cancel(call)
-        if self._reader is call:
-            waiting = (other for other in self._calls.values() if not other.is_over)
-            self._reader, self._is_reader_asleep = next(waiting, None), False
-            if self._reader is not None:
-                _release(self._reader.waiter)
-        if was_cancelled or (self._new_calls and not self._woken):
+        if self._reader_call is call:
+            waiting = (other for other in self._calls.values() if not other.is_done)
+            self._reader_call, self._is_reader_asleep = next(waiting, None), False
+            if self._reader_call is not None:
+                _release(self._reader_call.waiter)
+        if was_cancelled or (self._new_calls and not self._completed_calls):
             self._submit_new_calls()
             self._advance()
 
     def _wake(self, call: RemoteCall[Any]) -> None:
-        self._woken.add(call)
-        if call is self._reader:
-            self._ring()
+        self._completed_calls.add(call)
+        if call is self._reader_call:
+            self._wake_reader()
         else:
             _release(call.waiter)
 
     # The sockets.
 
     def _read(self, seconds: float) -> None:
-        """Wait until a socket is ready or the doorbell rings, and then serve the sockets."""
+        """Wait until a socket is ready or `_wake_reader` is called, and then serve the sockets."""
         with self._lock:
-            if self._doorbell is None or self._reader in self._woken:
+            if self._wakeup_sockets is None or self._reader_call in self._completed_calls:
                 return
-            doorbell, sockets = self._doorbell[0], self._sockets.values()
-            to_read = [doorbell, *(each.socket for each in sockets)]
-            to_write = [each.socket for each in sockets if each.unsent]
+            wakeup, sockets = self._wakeup_sockets[0], self._sockets.values()
+            to_read = [wakeup, *(sock.socket for sock in sockets)]
+            to_write = [sock.socket for sock in sockets if sock.unsent]
             self._is_reader_asleep = True
         wait_for_sockets(to_read, to_write, min(seconds, CHECK_SECONDS))
-        self._locked(self._after_sleep, doorbell)
+        self._call_with_lock(self._after_select, wakeup)
 
-    def _after_sleep(self, doorbell: socket.socket) -> None:
+    def _after_select(self, wakeup: socket.socket) -> None:
         if not self._is_reader_asleep:
             with suppress(OSError):
-                doorbell.recv(READ_BYTES)
+                wakeup.recv(READ_BYTES)
         self._is_reader_asleep = False
         self._serve_sockets()
         self._advance()
 
-    def _ring(self) -> None:
+    def _wake_reader(self) -> None:
         """Wake the reader, because its call is over or the sockets have changed."""
-        if self._is_reader_asleep and self._doorbell is not None:
+        if self._is_reader_asleep and self._wakeup_sockets is not None:
             self._is_reader_asleep = False
             with suppress(OSError):
-                self._doorbell[1].send(b"!")
+                self._wakeup_sockets[1].send(b"!")
 
     def _serve_sockets(self) -> None:
-        for each in self._sockets.values():
-            if each.unsent:
-                each.send_unsent()
-            if (data := each.receive()) is not None:
-                self._core.received(each.connection, data, self._now())
+        for sock in self._sockets.values():
+            if sock.unsent:
+                sock.send_unsent()
+            if (data := sock.receive()) is not None:
+                self._core.received(sock.connection, data, self._now())
 
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:
-        each = self._sockets[connection]
-        each.unsent += data
-        each.send_unsent()
-        if each.unsent:
-            self._ring()
+        sock = self._sockets[connection]
+        sock.unsent += data
+        sock.send_unsent()
+        if sock.unsent:
+            self._wake_reader()
 
     def _hang_up(self, connection: ClientConnection) -> None:
-        if each := self._sockets.pop(connection, None):
-            self._ring()
-            each.close()
+        if sock := self._sockets.pop(connection, None):
+            self._wake_reader()
+            sock.close()
 
     def _dial(self, dial: Dial) -> None:
         connect = partial(self._connect, self._core, dial)
@@ -248,24 +248,24 @@ class ThreadDriver(ClientDriver):
 
     def _connect(self, core: ClientCore, dial: Dial) -> None:
         try:
-            new = on_threads.dial(dial.dialler, self._shake_hands)
+            new = on_threads.dial(dial.dialer, self._handshake)
         except DialError as error:
             with self._lock:
                 core.dial_failed(dial, error, self._now())
                 self._advance()
             return
         with self._lock:
-            if core is not self._core:  # see `_start_afresh`
+            if core is not self._core:  # see `_reset_core`
                 new.close()
                 return
             self._sockets[new.connection] = new
             core.connected(dial, new.connection, self._now())
-            self._ring()
+            self._wake_reader()
             self._advance()
 
-    def _shake_hands(self, connected: socket.socket, server: Address) -> _Socket:
+    def _handshake(self, connected: socket.socket, server: Address) -> _Socket:
         connection = self._core.new_connection(server)
-        while connection.greeting is None:
+        while connection.hello_reply is None:
             connected.sendall(connection.take_output())
             data = b""
             with suppress(ConnectionResetError):
@@ -279,7 +279,7 @@ class ThreadDriver(ClientDriver):
     def _set_timer(self) -> None:
         self._timer_changed.set()
 
-    def _keep_time(self) -> None:
+    def _run_timer(self) -> None:
         while not self._core.is_closed:
             seconds = self._timer_at - self._now()
             self._timer_changed.wait(None if seconds == inf else seconds)
@@ -291,8 +291,8 @@ class ThreadDriver(ClientDriver):
                 if self._is_closing:  # `close` may have set the event just before it was cleared
                     self._advance()
         with self._lock:
-            doorbell, self._doorbell = self._doorbell, None
-            for end in doorbell or ():
+            wakeup, self._wakeup_sockets = self._wakeup_sockets, None
+            for end in wakeup or ():
                 end.close()
 
 

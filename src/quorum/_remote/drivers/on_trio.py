@@ -14,8 +14,8 @@ from quorum._remote.core.client import ClientCore, closed
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
-from quorumkit._dialler import DialError, on_trio
-from quorumkit._dialler.on_trio import OpenStream
+from quorumkit._dialer import DialError, on_trio
+from quorumkit._dialer.on_trio import OpenStream
 from quorumkit._net.addresses import Address
 from quorumkit._net.streams import encrypt_for, raw_stream, receive_next, send_now
 from quorumkit._tasks.nursery import shielded_tasks
@@ -47,10 +47,10 @@ class TrioDriver(ClientDriver):
         self._open_stream = open_stream
         self._streams: dict[ClientConnection, _Stream] = {}
         self._has_new_calls, self._timer = Wakeup(), trio.CancelScope()
-        self._senders = 0
+        self._sender_count = 0
         self._has_sent_all = trio.lowlevel.ParkingLot()
-        nursery.start_soon(self._submit_in_turns)
-        nursery.start_soon(self._keep_time)
+        nursery.start_soon(self._run_submit_loop)
+        nursery.start_soon(self._run_timer)
 
     async def run(self, call: RemoteCall[R]) -> R:
         """Make a call, and return its result."""
@@ -85,16 +85,16 @@ class TrioDriver(ClientDriver):
 
     async def wait_sent(self) -> None:
         """Wait until the network has taken all bytes."""
-        if self._senders:
+        if self._sender_count:
             await self._has_sent_all.park()
 
-    async def _submit_in_turns(self) -> None:
+    async def _run_submit_loop(self) -> None:
         while True:
             self._submit_new_calls()
             self._advance()
             await self._has_new_calls.wait()
 
-    async def _keep_time(self) -> None:
+    async def _run_timer(self) -> None:
         while True:
             with trio.CancelScope(deadline=self._timer_at) as self._timer:
                 await trio.sleep_forever()
@@ -118,27 +118,27 @@ class TrioDriver(ClientDriver):
 
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:
         stream = self._streams[connection]
-        if rest := (encrypt_for if connection.is_full else send_now)(stream.stream, data):
-            stream.unsent += rest
+        if unsent := (encrypt_for if connection.is_full else send_now)(stream.stream, data):
+            stream.unsent += unsent
             if not connection.is_full:
                 connection.is_full = True
-                self._senders += 1
-                self.nursery.start_soon(self._send_rest, stream)
+                self._sender_count += 1
+                self.nursery.start_soon(self._drain, stream)
 
-    async def _send_rest(self, stream: _Stream) -> None:
+    async def _drain(self, stream: _Stream) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the reader reports it
             while stream.unsent:
                 data, stream.unsent = stream.unsent, bytearray()
                 await raw_stream(stream.stream).send_all(data)
             stream.connection.is_full = False
-        self._senders -= 1
-        if not self._senders:
+        self._sender_count -= 1
+        if not self._sender_count:
             self._has_sent_all.unpark_all()
         self._advance()
 
-    async def _shake_hands(self, stream: trio.abc.Stream, server: Address) -> _Stream:
+    async def _handshake(self, stream: trio.abc.Stream, server: Address) -> _Stream:
         connection = self._core.new_connection(server)
-        while connection.greeting is None:
+        while connection.hello_reply is None:
             await stream.send_all(connection.take_output())
             connection.receive(await _receive(stream))
         return _Stream(stream, connection)
@@ -146,7 +146,7 @@ class TrioDriver(ClientDriver):
     async def _connect_and_read(self, dial: Dial) -> None:
         try:
             stream = await on_trio.dial(
-                dial.dialler, self._shake_hands, self.nursery, open_stream=self._open_stream
+                dial.dialer, self._handshake, self.nursery, open_stream=self._open_stream
             )
         except DialError as error:
             self._core.dial_failed(dial, error, self._now())

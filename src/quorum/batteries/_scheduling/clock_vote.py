@@ -28,16 +28,16 @@ VOTE_SECONDS: Final = 3.0
 VOTE_SECONDS_MAX: Final = 15.0
 """The time that they have while most voters are missing, which may be reconnecting."""
 
-ROUTINE_SECONDS: Final = 60.0
+PERIODIC_VOTE_SECONDS: Final = 60.0
 """The least interval of votes without a cause. They find a clock that was always wrong."""
 
-ROLL_CALL_SECONDS: Final = 5.0
+LIVENESS_VOTE_SECONDS: Final = 5.0
 """The least interval of votes while the copies have different schedules for a job."""
 
 
-def machine_of(copy: str) -> str:
+def machine_of(worker: str) -> str:
     """Return the first part of `machine/process`."""
-    return copy.rpartition("/")[0]
+    return worker.rpartition("/")[0]
 
 
 @define
@@ -57,67 +57,75 @@ class ClockVote:
     is_in_doubt: bool = False
     """True while the open vote must be awaited, because a clock has jumped."""
 
-    def report(self, copy: str, clock: float, cluster_time: float) -> None:
+    def report(self, worker: str, clock: float, cluster_time: float) -> None:
         """Add a copy's clock, in seconds since 1970, to the vote that is open.
 
         If it contradicts that copy's report in this vote, or in the last one if none is open, a new
         vote begins. That report may have been long on its way, or be from before an outage.
         """
-        own = clock - cluster_time
-        earlier = self.reported.setdefault(copy, own) if self.reported else self.counted.get(copy)
-        if earlier is not None and abs(own - earlier) > TOLERANCE_SECONDS:
-            self._begin(copy, own, cluster_time)
+        own_offset = clock - cluster_time
+        earlier = (
+            self.reported.setdefault(worker, own_offset)
+            if self.reported
+            else self.counted.get(worker)
+        )
+        if earlier is not None and abs(own_offset - earlier) > TOLERANCE_SECONDS:
+            self._begin_vote(worker, own_offset, cluster_time)
             self.is_in_doubt = True
 
-    def time_for(self, copy: str, clock: float, cluster_time: float) -> float | None:
+    def time_for(self, worker: str, clock: float, cluster_time: float) -> float | None:
         """Return a copy's clock if it is right, or else the agreed time; None during a doubt."""
-        own = clock - cluster_time
+        own_offset = clock - cluster_time
         if not self.number:
-            self.offset = own
-            self._begin(copy, own, cluster_time)
-        self.report(copy, clock, cluster_time)
+            self.offset = own_offset
+            self._begin_vote(worker, own_offset, cluster_time)
+        self.report(worker, clock, cluster_time)
         if self._is_complete(cluster_time):
-            self._count()
+            self._tally()
         if self.is_in_doubt:
             return None
-        if abs(own - self.counted.get(copy, self.offset)) > TOLERANCE_SECONDS:
-            self._begin(copy, own, cluster_time)
+        if abs(own_offset - self.counted.get(worker, self.offset)) > TOLERANCE_SECONDS:
+            self._begin_vote(worker, own_offset, cluster_time)
             self.is_in_doubt = True
             return None
-        if cluster_time >= self.began + ROUTINE_SECONDS:
-            self._begin(copy, own, cluster_time)
-        return clock if abs(own - self.offset) <= TOLERANCE_SECONDS else cluster_time + self.offset
+        if cluster_time >= self.began + PERIODIC_VOTE_SECONDS:
+            self._begin_vote(worker, own_offset, cluster_time)
+        return (
+            clock
+            if abs(own_offset - self.offset) <= TOLERANCE_SECONDS
+            else cluster_time + self.offset
+        )
 
-    def repeat_if_outdated(self, copy: str, clock: float, cluster_time: float) -> None:
+    def repeat_if_outdated(self, worker: str, clock: float, cluster_time: float) -> None:
         """Begin again if a new copy contradicts a vote that may be from before an outage."""
-        own, is_new = clock - cluster_time, copy not in self.reported | self.counted
+        own_offset, is_new = clock - cluster_time, worker not in self.reported | self.counted
         if (
             is_new
             and self._is_complete(cluster_time)
-            and abs(own - self.offset) > TOLERANCE_SECONDS
+            and abs(own_offset - self.offset) > TOLERANCE_SECONDS
         ):
-            self._begin(copy, own, cluster_time)
+            self._begin_vote(worker, own_offset, cluster_time)
             self.is_in_doubt = True
 
-    def begin_early(self, copy: str, clock: float, cluster_time: float) -> None:
+    def begin_early(self, worker: str, clock: float, cluster_time: float) -> None:
         """Begin a vote to learn which copies are alive, unless one has begun just now."""
-        self.report(copy, clock, cluster_time)
-        if not self.reported and cluster_time >= self.began + ROLL_CALL_SECONDS:
-            self._begin(copy, clock - cluster_time, cluster_time)
+        self.report(worker, clock, cluster_time)
+        if not self.reported and cluster_time >= self.began + LIVENESS_VOTE_SECONDS:
+            self._begin_vote(worker, clock - cluster_time, cluster_time)
 
-    def _begin(self, copy: str, offset: float, cluster_time: float) -> None:
+    def _begin_vote(self, worker: str, offset: float, cluster_time: float) -> None:
         self.number += 1
-        self.began, self.reported = cluster_time, {copy: offset}
+        self.began, self.reported = cluster_time, {worker: offset}
 
     def _is_complete(self, cluster_time: float) -> bool:
         has_most_voters = 2 * len(self.reported) > len(self.counted)
         seconds = VOTE_SECONDS if has_most_voters else VOTE_SECONDS_MAX
         return bool(self.reported) and cluster_time >= self.began + seconds
 
-    def _count(self) -> None:
+    def _tally(self) -> None:
         by_machine = defaultdict(list)
-        for copy, offset in self.reported.items():
-            by_machine[machine_of(copy)].append(offset)
+        for worker, offset in self.reported.items():
+            by_machine[machine_of(worker)].append(offset)
         self.offset = self._median([self._median(each) for each in by_machine.values()])
         self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
 

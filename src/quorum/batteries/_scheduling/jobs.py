@@ -197,7 +197,9 @@ async def _every(
 
 def _in_same_process(scheduler: Scheduler) -> list[Scheduler]:
     """Leave out the blocks of a forked process's parent, and those of other machines in a test."""
-    return [each for each in _schedulers if each.worker.copy == scheduler.worker.copy]
+    return [
+        each for each in _schedulers if each.worker.process_name == scheduler.worker.process_name
+    ]
 
 
 async def _stop(scheduler: Scheduler) -> None:

@@ -64,7 +64,7 @@ class Scheduler:
         self.worker, self.name = worker, settings.name
         self._schedules, self._timetable = worker.schedules, settings.timetable
         self._settings, self._job = settings, job
-        self._running = trio.Semaphore(1)
+        self._run_lock = trio.Semaphore(1)
         """Is held from before a claim until after the last command of its run."""
         self._is_stopping = False
         self._awaited_token = 0
@@ -81,7 +81,7 @@ class Scheduler:
         if not self._is_stopping:
             self._is_stopping = True
             with trio.move_on_at(since + self._settings.grace):
-                await self._running.acquire()
+                await self._run_lock.acquire()
 
     async def leave(self) -> None:
         """Report that this worker no longer has the job. If that fails, the next vote shows it."""
@@ -99,18 +99,18 @@ class Scheduler:
             return
         run, due = record.unfinished_run, record.status.next_due
         if record.needs_plan(worker.id, now):
-            await self._plan(record, now)
+            await self._store_next_due(record, now)
         elif run and run.token != self._awaited_token and worker.is_locked(self.name):
             self._awaited_token = run.token  # most runs end before a claim has to test their lease
             await _wait(changed, self._settings.lease / 3)
         elif not run and not record.is_requested and due > now:
             await self._wait_until_due(record, changed, (due - now).total_seconds())
-        elif not await _wait(changed, self._delay(record)):
-            async with self._running:
+        elif not await _wait(changed, self._claim_delay(record)):
+            async with self._run_lock:
                 pause = inf if self._is_stopping else await self._claim_and_run(record, now)
             await _wait(changed, pause)
 
-    async def _plan(self, record: JobRecord, now: datetime) -> None:
+    async def _store_next_due(self, record: JobRecord, now: datetime) -> None:
         schedule, stored = self._timetable.text, record.status.next_due
         after = record.settled_until(now) or now
         if schedule != record.status.schedule and stored and stored > now:
@@ -128,18 +128,21 @@ class Scheduler:
         elif not await _wait(changed, OTHER_SCHEDULE_SECONDS):
             await self._schedules.do(Schedules.call_roll, worker.id, await worker.clock())
 
-    def _delay(self, record: JobRecord) -> float:
+    def _claim_delay(self, record: JobRecord) -> float:
         """Return the seconds for which this worker leaves a run to the others."""
-        own, last = self.worker.id, record.status.last_run
-        rank = record.rank(own)
-        has_just_succeeded = last and (last.copy, last.outcome) == (self.worker.copy, "succeeded")
-        if has_just_succeeded and own not in record.avoided:
+        worker_id, last = self.worker.id, record.status.last_run
+        rank = record.rank(worker_id)
+        has_just_succeeded = last and (last.copy, last.outcome) == (
+            self.worker.process_name,
+            "succeeded",
+        )
+        if has_just_succeeded and worker_id not in record.avoided:
             rank = 0  # the preferred workers may be dead
         if self.is_shutting_down:
             rank += 1
         first = crc32(f"{self.name} {record.revision}".encode())  # spreads runs over the workers
-        place = (list(record.workers).index(own) - first) % len(record.workers)
-        stagger = min(place * STAGGER_SECONDS, HEAD_START_SECONDS / 4)
+        position = (list(record.workers).index(worker_id) - first) % len(record.workers)
+        stagger = min(position * STAGGER_SECONDS, HEAD_START_SECONDS / 4)
         return min(rank, RANK_MAX) * HEAD_START_SECONDS + stagger
 
     async def _claim_and_run(self, record: JobRecord, now: datetime) -> float:
@@ -148,10 +151,14 @@ class Scheduler:
         due = stored = record.status.next_due or now
         if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
             due = timetable.last_until(now)
-        clock, asked, next_due = await worker.clock(), trio.current_time(), timetable.following(due)
-        claim = Claim(worker.id, worker.copy, clock, lease, record.revision, due, next_due)
+        clock, requested_at, next_due = (
+            await worker.clock(),
+            trio.current_time(),
+            timetable.following(due),
+        )
+        claim = Claim(worker.id, worker.process_name, clock, lease, record.revision, due, next_due)
         run, locked_for = await self._schedules.do_or_undo(
-            lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._give_back
+            lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._undo_acquire
         )
         if run is None:
             return float(locked_for) + RETRY_SECONDS
@@ -162,7 +169,7 @@ class Scheduler:
                 "run_interrupted",
                 text,
                 job=self.name,
-                due=self._due(last),
+                due=self._format_due(last),
                 attempt=last.attempt,
                 copy=last.copy,
             )
@@ -172,16 +179,18 @@ class Scheduler:
         if run.outcome == "failed":
             self._log_failure(run, run.error)
         else:
-            await self._run(run, asked)
+            await self._run(run, requested_at)
         return 0.0
 
-    async def _give_back(self, schedules: Any, result: tuple[RunStatus | None, float]) -> None:
+    async def _undo_acquire(self, schedules: Any, result: tuple[RunStatus | None, float]) -> None:
         if run := result[0]:
             await schedules.do(Schedules.release, self.name, run.token)
 
-    async def _run(self, run: RunStatus, asked: float) -> None:
+    async def _run(self, run: RunStatus, requested_at: float) -> None:
         """Make an attempt. If it is cancelled, it keeps the lease until the job has returned."""
-        lease = hold_acquired(self._schedules, self.name, run.token, self._settings.lease, asked)
+        lease = hold_acquired(
+            self._schedules, self.name, run.token, self._settings.lease, requested_at
+        )
         async with background_tasks() as nursery:
             nursery.start_soon(self._warn_at_next_due_time, run)
             try:
@@ -193,21 +202,25 @@ class Scheduler:
 
     async def _supervise(self, run: RunStatus, token: Token, attempt: trio.CancelScope) -> None:
         """Call the job, and record its end. Its timeout and an operator can cancel the attempt."""
-        began, error = trio.current_time(), None
+        started_at, error = trio.current_time(), None
         try:
             async with background_tasks() as nursery:
-                nursery.start_soon(self._end_at_timeout, run, began, attempt)
-                nursery.start_soon(self.worker.repeat, partial(self._end_if_told, run, attempt))
+                nursery.start_soon(self._end_at_timeout, run, started_at, attempt)
+                nursery.start_soon(
+                    self.worker.repeat, partial(self._cancel_if_requested, run, attempt)
+                )
                 error = await self._call_job(run, token)
         finally:  # a thread may finish its work although its worker is stopping
             if error is not None and not attempt.cancel_called:
-                await self._complete(run, began, error)
+                await self._complete(run, started_at, error)
 
     async def _call_job(self, run: RunStatus, token: Token) -> str:
         """Return the job's error, or an empty text. Raise if it was interrupted."""
         token.check()
         text = "the job %(job)s runs for %(due)s, in attempt %(attempt)s"
-        log_event(INFO, "run_began", text, job=self.name, due=self._due(run), attempt=run.attempt)
+        log_event(
+            INFO, "run_began", text, job=self.name, due=self._format_due(run), attempt=run.attempt
+        )
         try:
             await self._job(Run(self._timetable.local(run.due), token, run.attempt))
         except Exception as error:  # noqa: BLE001 - it is logged and recorded
@@ -220,24 +233,24 @@ class Scheduler:
     async def _warn_at_next_due_time(self, run: RunStatus) -> None:
         next_due = self._timetable.first_after(run.began)
         interval = (self._timetable.first_after(next_due) - next_due).total_seconds()
-        least = min(interval, CATCH_UP_SECONDS)  # a late run may begin just before a due time
-        await trio.sleep(max((next_due - run.began).total_seconds(), least))
+        delay_min = min(interval, CATCH_UP_SECONDS)  # a late run may begin just before a due time
+        await trio.sleep(max((next_due - run.began).total_seconds(), delay_min))
         text = (
             "the job %(job)s is due again, but still runs for %(due)s. If it hangs, end it with "
             "`quorum jobs --end`, and give it a `timeout`"
         )
-        log_event(WARNING, "run_overdue", text, job=self.name, due=self._due(run))
+        log_event(WARNING, "run_overdue", text, job=self.name, due=self._format_due(run))
 
     async def _end_at_timeout(
-        self, run: RunStatus, began: float, attempt: trio.CancelScope
+        self, run: RunStatus, started_at: float, attempt: trio.CancelScope
     ) -> None:
         await trio.sleep(self._settings.timeout)
         error = f"the run has exceeded its timeout of {self._settings.timeout:g} s"
         self._log_failure(run, error)
         attempt.cancel()
-        await self._complete(run, began, error)
+        await self._complete(run, started_at, error)
 
-    async def _end_if_told(self, run: RunStatus, attempt: trio.CancelScope) -> None:
+    async def _cancel_if_requested(self, run: RunStatus, attempt: trio.CancelScope) -> None:
         changed = self.worker.next_change(self.name)
         record = await self._schedules.read(Schedules.record, self.name)
         last = record.status.last_run if record else None
@@ -246,9 +259,9 @@ class Scheduler:
             attempt.cancel()
         await changed.wait()
 
-    async def _complete(self, run: RunStatus, began: float, error: str) -> None:
+    async def _complete(self, run: RunStatus, started_at: float, error: str) -> None:
         """Record the end of a run, even if cancelled: otherwise the run would be repeated."""
-        ended = run.began + timedelta(seconds=trio.current_time() - began)
+        ended = run.began + timedelta(seconds=trio.current_time() - started_at)
         while not await self._send(RELEASE_SECONDS, Schedules.complete, run.token, ended, error):
             await trio.sleep(RETRY_SECONDS)
             with suppress(Indeterminate, Unavailable):
@@ -259,17 +272,17 @@ class Scheduler:
         """Send a command even if cancelled. Return False if that goes on in the background."""
         with trio.move_on_after(seconds, shield=True), suppress(Indeterminate, Unavailable):
             await self._schedules.do_or_undo(
-                lambda schedules: schedules.do(command, self.name, *arguments), _leave_as_it_is
+                lambda schedules: schedules.do(command, self.name, *arguments), _no_undo
             )
             return True
         return False
 
     def _log_failure(self, run: RunStatus, reason: str, error: Exception | None = None) -> None:
         text = "the job %(job)s has failed for %(due)s, and waits for its next time: %(error)s"
-        due = self._due(run)
+        due = self._format_due(run)
         log_event(ERROR, "run_failed", text, job=self.name, due=due, error=reason, exc_info=error)
 
-    def _due(self, run: RunStatus) -> str:
+    def _format_due(self, run: RunStatus) -> str:
         return str(self._timetable.local(run.due))
 
 
@@ -280,5 +293,5 @@ async def _wait(event: trio.Event, seconds: float) -> bool:
     return event.is_set()
 
 
-async def _leave_as_it_is(_schedules: object, _result: None) -> None:
+async def _no_undo(_schedules: object, _result: None) -> None:
     """Do nothing: these commands are not undone."""

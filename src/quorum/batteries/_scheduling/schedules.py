@@ -78,7 +78,7 @@ class Schedules(Locks):
                 no time zone.
 
         """
-        record = self._existing(name)
+        record = self._require_record(name)
         if not record.workers:
             raise ValueError(f"no worker has the job {name!r}: start one, and ask again")
         if record.is_requested:
@@ -99,7 +99,7 @@ class Schedules(Locks):
             ValueError: there is no such job.
 
         """
-        record = self._existing(name)
+        record = self._require_record(name)
         if run := record.unfinished_run:
             now = datetime.fromtimestamp(at.time + self.clocks.offset, UTC)
             self.complete(name, run.token, max(now, run.began), "an operator has ended the run")
@@ -172,7 +172,9 @@ class Schedules(Locks):
             error = f"{last.attempt} attempts were interrupted, as their workers stopped or died"
             self.complete(name, last.token, now, error)
         else:
-            due, attempt = (last.due, last.attempt + 1) if last else (_take(record, claim, now), 1)
+            due, attempt = (
+                (last.due, last.attempt + 1) if last else (_consume_due_time(record, claim, now), 1)
+            )
             run = RunStatus(due, attempt, claim.copy, token, began=now)
             record.status = evolve(record.status, last_run=run)
             others = [each for each in record.avoided if each != claim.worker]
@@ -198,8 +200,8 @@ class Schedules(Locks):
         seconds = self.clocks.time_for(worker, clock, at.time)
         if self.clocks.counted is not former_result:
             for name, record in self.records.items():
-                for silent in record.workers.keys() - self.clocks.counted.keys():
-                    self.remove_worker(name, silent)
+                for dead_worker in record.workers.keys() - self.clocks.counted.keys():
+                    self.remove_worker(name, dead_worker)
         return seconds
 
     def _forget_removed_jobs(self, at: Moment) -> None:
@@ -209,13 +211,13 @@ class Schedules(Locks):
             elif at.time > record.last_held + FORGET_SECONDS:
                 del self.records[name]
 
-    def _existing(self, name: str) -> JobRecord:
+    def _require_record(self, name: str) -> JobRecord:
         if name not in self.records:
             raise ValueError(f"there is no job {name!r}: choose one of {sorted(self.records)}")
         return self.records[name]
 
 
-def _take(record: JobRecord, claim: Claim, now: datetime) -> datetime:
+def _consume_due_time(record: JobRecord, claim: Claim, now: datetime) -> datetime:
     """Return the due time for a new run, and make sure that no other claim gets it."""
     if record.is_requested:
         record.is_requested = False

@@ -21,7 +21,7 @@ import trio
 from quorum import Client, Indeterminate, QuorumError, Unavailable
 from quorum._log import log_event
 from quorum.batteries._lock import RETRY_SECONDS
-from quorum.batteries._scheduling.clock_vote import ROUTINE_SECONDS, VOTE_SECONDS
+from quorum.batteries._scheduling.clock_vote import PERIODIC_VOTE_SECONDS, VOTE_SECONDS
 from quorum.batteries._scheduling.schedules import Schedules
 from quorumkit._tasks.nursery import background_tasks
 
@@ -47,19 +47,19 @@ class Worker:
     def __init__(self, schedules: Any) -> None:
         self.schedules = schedules
         machine = socket.gethostname() if isinstance(schedules, Client) else schedules.server.id
-        self.copy = f"{machine}/{os.getpid()}"
+        self.process_name = f"{machine}/{os.getpid()}"
         """The name that people see."""
         self.id = f"{machine}-{_machine_id()}/{uuid.uuid4().hex[:12]}"
         """A name that also differs between clones, whose host names and process IDs are equal."""
-        self._vote = 0
+        self._vote_number = 0
         self._revisions: dict[str, tuple[int, bool]] = {}
         self._changes: dict[str, trio.Event] = {}
-        self._correction = 0.0
+        self._clock_correction = 0.0
         """The agreed time minus this machine's clock, in seconds."""
         self._clock_base = 0.0
         """This machine's clock minus trio's, when it was last set."""
         self._next_check_in = -inf
-        self._checking_in, self._following = trio.Lock(), trio.Lock()
+        self._check_in_lock, self._watch_lock = trio.Lock(), trio.Lock()
         self._has_warned = False
 
     def next_change(self, name: str) -> trio.Event:
@@ -81,33 +81,35 @@ class Worker:
 
     async def now(self) -> datetime:
         """Return the time on which the workers agree. This rarely needs a request."""
-        async with self._checking_in:
+        async with self._check_in_lock:
             while True:
                 clock = await self.clock()
                 if abs(clock - trio.current_time() - self._clock_base) > JUMP_SECONDS:
                     self._clock_base, self._next_check_in = clock - trio.current_time(), -inf
                     self._wake_all()
                 if trio.current_time() < self._next_check_in:
-                    return datetime.fromtimestamp(clock + self._correction, UTC)
+                    return datetime.fromtimestamp(clock + self._clock_correction, UTC)
                 await self._check_in(clock)
 
     async def _check_in(self, clock: float) -> None:
-        vote = self._vote
-        agreed, is_vote_open = await self.schedules.do(Schedules.check_in, self.id, clock)
+        vote = self._vote_number
+        agreed_time, is_vote_open = await self.schedules.do(Schedules.check_in, self.id, clock)
         self._has_warned = False
-        if agreed is None:
+        if agreed_time is None:
             await trio.sleep(RETRY_SECONDS)
             return
-        if abs(agreed - clock - self._correction) > JUMP_SECONDS:
+        if abs(agreed_time - clock - self._clock_correction) > JUMP_SECONDS:
             self._wake_all()
-        self._correction = agreed - clock
-        if vote == self._vote:  # otherwise the report may have been too early for the new vote
-            pause = ROUTINE_SECONDS if self._correction else CHECK_IN_SECONDS
+        self._clock_correction = agreed_time - clock
+        if (
+            vote == self._vote_number
+        ):  # otherwise the report may have been too early for the new vote
+            pause = PERIODIC_VOTE_SECONDS if self._clock_correction else CHECK_IN_SECONDS
             self._next_check_in = trio.current_time() + (VOTE_SECONDS if is_vote_open else pause)
 
     async def follow(self) -> None:
         """Watch the records and the clock. Each block calls this, and one at a time does it."""
-        async with self._following, background_tasks() as nursery:
+        async with self._watch_lock, background_tasks() as nursery:
             nursery.start_soon(self.repeat, self._watch_clock)
             await self.repeat(self._watch_records)
 
@@ -117,8 +119,8 @@ class Worker:
 
     async def _watch_records(self) -> None:
         async for vote, revisions in self.schedules.watch(Schedules.revisions):
-            if vote != self._vote:
-                self._vote, self._next_check_in = vote, -inf
+            if vote != self._vote_number:
+                self._vote_number, self._next_check_in = vote, -inf
             for name in list(self._changes):
                 if revisions.get(name) != self._revisions.get(name):
                     self._changes.pop(name).set()

@@ -68,7 +68,7 @@ from catalog._registry.steps import (
 from catalog._registry.transactions import Transactions
 from catalog._servers.options import ReadOptions
 from catalog._wan.route import Wan
-from quorum._objects.commands import marked
+from quorum._objects.commands import command_or_none
 
 
 @frozen
@@ -84,7 +84,13 @@ class Case:
 
     async def send(self, catalog: Any) -> Any:
         """Make the call with a catalog; for the class also with a part of a client of quorum."""
-        how = "call" if hasattr(self.method, "offer") else "do" if marked(self.method) else "read"
+        how = (
+            "call"
+            if hasattr(self.method, "offer")
+            else "do"
+            if command_or_none(self.method)
+            else "read"
+        )
         return await getattr(catalog, how)(self.method, *self.args, **self.kwargs)
 
 

@@ -70,8 +70,12 @@ async def test_without_a_token_the_anonymous_one_decides(agent):
 
 async def test_an_unknown_token_is_refused_even_for_lists(agent):
     """An empty list would look like an empty catalog."""
-    stranger = agent.with_token("x")
-    for call in (stranger.keys, lambda: stranger.call(Lookups.nodes), lambda: stranger.get("a")):
+    unauthorized = agent.with_token("x")
+    for call in (
+        unauthorized.keys,
+        lambda: unauthorized.call(Lookups.nodes),
+        lambda: unauthorized.get("a"),
+    ):
         with pytest.raises(TokenNotFound, match="ACL not found"):
             await call()
 
@@ -128,7 +132,7 @@ async def test_a_batch_runs_only_its_permitted_commands(agent, root):
     assert ("a/1", "a/2") == await root.keys()
 
 
-async def test_arguments_whose_needs_cannot_be_found_are_called_invalid(root, caplog):
+async def test_arguments_that_break_the_permission_function_are_reported_as_invalid(root, caplog):
     """Otherwise anybody could fill the server's log with errors, and would not learn the reason."""
     with pytest.raises(PermissionDenied, match="an argument is invalid: a transaction has 1 to"):
         await root.read(Transactions.read, ())

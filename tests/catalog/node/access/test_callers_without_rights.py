@@ -60,18 +60,18 @@ async def test_commands_that_change_nothing_are_answered_without_an_entry(
     assert server.node.raft.statistics().last_index - before < 5  # the agents' own work
 
 
-async def test_a_real_change_is_never_taken_for_a_no_op(autojump_clock, cluster):
+async def test_a_real_change_is_never_mistaken_for_a_no_op(autojump_clock, cluster):
     """That includes a comparison, and a name that quotes the denial of a no-op."""
-    stranger, tricky = cluster.nodes["c1"], Node("a lacks permission '*:write'", "10.0.0.8")
+    unauthorized, tricky = cluster.nodes["c1"], Node("a lacks permission '*:write'", "10.0.0.8")
     for node, cas in ((evolve(NODE, address="10.0.0.8"), None), (NODE, 1), (tricky, None)):
         with pytest.raises(PermissionDenied, match="node:write"):
-            await stranger.do(Services.register_node, node, cas=cas)
+            await unauthorized.do(Services.register_node, node, cas=cas)
         with pytest.raises(Aborted, match="node:write"):
-            await stranger.transact([RegisterNode(node, cas=cas)])
+            await unauthorized.transact([RegisterNode(node, cas=cas)])
 
 
 async def test_only_a_caller_with_a_write_permission_gets_a_session(agent, monkeypatch):
-    """Sessions are limited, so a stranger could evict those of others."""
+    """Sessions are limited, so an anonymous caller could evict those of others."""
     writer = await create(agent, {"session": {"n1": {"policy": "write"}}})
     new_id = Mock(wraps=new_session_id)
     monkeypatch.setattr("quorum._remote.service.new_session_id", new_id)

@@ -107,7 +107,9 @@ async def permitted(registry) -> set[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["s1", "c1"])
-async def test_what_declares_nothing_needs_the_permission_of_its_feature(autojump_clock, name):
+async def test_a_method_without_declared_permissions_needs_its_feature_permission(
+    autojump_clock, name
+):
     """That is now a management token, both for the class and for the methods of an agent."""
     async with protected() as cluster:
         agent = cluster.nodes[name]
@@ -170,7 +172,7 @@ async def test_a_subscription_needs_the_feature_and_gets_only_visible_rows(autoj
         assert (await anext(notes)).value == (Note("a", "red"), Note("d", "red"))
 
 
-async def test_a_query_does_not_inherit_the_openness_of_another(autojump_clock):
+async def test_a_query_does_not_inherit_public_access_from_another(autojump_clock):
     """An override may return other things. Naming the method of the base class does not help."""
 
     @define
@@ -256,12 +258,12 @@ async def test_report_only_mode_protects_tables_and_built_in_methods(autojump_cl
     """They declare nothing either, but some of them return the secrets of tokens."""
     async with protected(evolve(DENY, report_only=True)) as cluster:
         await cluster.nodes["s1"].read(Notes.exists)  # waits until access control is on
-        stranger = cluster.nodes["s1"].node.server.replica.with_token("")
-        tokens = stranger.part(attrgetter("tokens"))
+        unauthorized = cluster.nodes["s1"].node.server.replica.with_token("")
+        tokens = unauthorized.part(attrgetter("tokens"))
         for part, query in (
             (tokens.part(attrgetter("token_rows")), Table.scan),
-            (stranger.part(attrgetter("rows")), Table.scan),
-            (stranger, BaseRegistry.check_operator),
+            (unauthorized.part(attrgetter("rows")), Table.scan),
+            (unauthorized, BaseRegistry.check_operator),
         ):
             with pytest.raises(PermissionDenied, match="lacks permission 'acl:write'"):
                 await part.read(query)

@@ -29,7 +29,7 @@ def acl() -> AccessConfig:
 async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, make_token):
     """A client agent checks the tokens itself."""
     client = await agents.start("c", join=[agent.address], acl=acl)
-    writer, reader, stranger = [
+    writer, reader, unauthorized = [
         client.with_token(await make_token(agent, NODES | {"service": {"web": {"policy": one}}}))
         for one in ("write", "read", "deny")
     ]
@@ -43,7 +43,7 @@ async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, mak
         (Lookups.nodes,),
         (Lookups.gossip_services,),
     ):
-        for caller in (reader, stranger, client):
+        for caller in (reader, unauthorized, client):
             value = getattr(found := await caller.call(*read), "value", found)
             assert ("'web'" in repr(getattr(value, "instances", value))) == (caller is reader)
     with pytest.raises(TokenNotFound):

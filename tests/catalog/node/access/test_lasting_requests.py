@@ -47,7 +47,9 @@ async def root(autojump_clock):
 
 @pytest.mark.long
 @REVOCATIONS
-async def test_no_wait_returns_a_change_after_a_revocation(autojump_clock, root, revocation):
+async def test_no_blocking_query_returns_a_change_after_a_revocation(
+    autojump_clock, root, revocation
+):
     """Each one fails, or its result is empty."""
     user, results = root.with_token(TOKEN.secret), []
     await root.register(Service("web", replication="gossip"))
@@ -95,7 +97,7 @@ async def test_an_idle_subscription_learns_of_a_revocation(
             await anext(changes)
 
 
-async def test_the_later_of_two_tokens_counts(autojump_clock, root):
+async def test_with_token_replaces_the_previous_token(autojump_clock, root):
     """A catalog that is narrowed to a weak token does not keep the strong one."""
     with pytest.raises(PermissionDenied):
         await root.with_token("unknown").put("key", b"")
@@ -129,8 +131,8 @@ async def test_a_subscription_loses_and_gains_rows_with_its_permissions(autojump
     assert [("a",), ("a", "b")] == seen
 
 
-async def test_a_copy_serves_only_its_own_token(autojump_clock, root):
-    """An equal query with a management token has made a copy before."""
+async def test_a_cache_entry_serves_only_its_own_token(autojump_clock, root):
+    """An equal query with a management token has filled the cache before."""
     await root.put("a", b"")
     cached = ReadOptions(max_age=60.0)
 

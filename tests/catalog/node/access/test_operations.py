@@ -99,13 +99,13 @@ async def resolved(agent, monkeypatch):
 
 async def test_a_server_resolves_a_token_once_for_each_entry(agent, resolved, monkeypatch):
     """Each request checks its token twice."""
-    ask, secrets = KnownTokens._ask, []
+    ask, secrets = KnownTokens._resolve, []
 
     async def counted(known, secret, *, fresh):
         secrets.append(secret)
         return await ask(known, secret, fresh=fresh)
 
-    monkeypatch.setattr(KnownTokens, "_ask", counted)
+    monkeypatch.setattr(KnownTokens, "_resolve", counted)
     raft = agent.node.server.raft
     before = raft.applied_index
     for _ in range(20):
@@ -291,8 +291,10 @@ async def test_a_resolver_does_not_show_secrets(agent, make_token):
     """Error reporters print the local variables of a traceback."""
     secret = await make_token(agent, READ_A)
     await agent.node.access.caller(secret)
-    known = agent.node.access._known
-    assert secret not in repr([known, *known._watched.values(), known._servers.with_token(secret)])
+    known = agent.node.access._token_cache
+    assert secret not in repr(
+        [known, *known._watched_tokens.values(), known._servers.with_token(secret)]
+    )
 
 
 async def test_hidden_agents_prevent_a_key_change_that_would_lock_them_out(agents, acl, make_token):

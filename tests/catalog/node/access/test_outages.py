@@ -74,7 +74,7 @@ async def is_healthy(cluster) -> bool:
 
 
 @pytest.mark.long
-async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster, autojump_clock):
+async def test_a_dead_instance_is_removed_even_after_its_token_is_deleted(cluster, autojump_clock):
     """The agent removes it, and a heartbeat with a new token brings it back."""
     token = await create(cluster, WRITE_WEB, "first")
     await create(cluster, WRITE_WEB, "second")
@@ -91,13 +91,13 @@ async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster, autojump
 
 
 @pytest.mark.long
-async def test_the_token_of_the_agent_may_end_too(cluster, autojump_clock):
+async def test_deregistration_works_after_the_agent_token_is_deleted(cluster, autojump_clock):
     """The tokens of the service and of its deregistration are enough."""
     await create(cluster, WRITE_WEB | READ_NODES, "web")
     web = user(cluster, "c1", "web")
     await web.register(Service("web"))
     await delete(cluster, (await user(cluster, "s1", AGENT).read(Tokens.inspect)).token)
-    cluster.nodes["c1"].node.registrar.anti_entropy.compare_soon()
+    cluster.nodes["c1"].node.registrar.anti_entropy.full_sync_soon()
     await trio.sleep(5)
     await web.deregister("web")
     assert not await is_healthy(cluster)
@@ -130,7 +130,7 @@ async def test_a_deleted_token_registers_nothing_after_a_failed_write(
         patch.setattr(Servers, "do", AsyncMock(side_effect=Unavailable("no server")))
         with pytest.raises(Unavailable):
             await user(cluster, "c1", "old").register(Service("web"))
-    cluster.nodes["c1"].node.registrar.anti_entropy.compare_soon()
+    cluster.nodes["c1"].node.registrar.anti_entropy.full_sync_soon()
     await trio.sleep(10)
     assert not await is_healthy(cluster)
 
@@ -147,7 +147,9 @@ async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock,
 
 
 @pytest.mark.long
-async def test_a_block_deregisters_after_its_token_has_ended(autojump_clock, cluster):
+async def test_a_service_is_deregistered_on_exit_even_with_an_invalid_token(
+    autojump_clock, cluster
+):
     """The token can remove nothing else."""
     token = await create(cluster, WRITE_WEB, "old")
     old = user(cluster, "s1", "old")
@@ -208,12 +210,12 @@ async def test_a_server_that_has_not_caught_up_reports_no_permissions(
 ):
     """An agent would replace those that it knows by the ones of an empty replica."""
     await create(cluster, READ_NODES, "new")
-    look = Servers.look_with_age
+    look = Servers.read_stale_with_age
 
     async def of_unknown_age(*args):
         return (await look(*args))[0], inf
 
-    monkeypatch.setattr(Servers, "look_with_age", of_unknown_age)
+    monkeypatch.setattr(Servers, "read_stale_with_age", of_unknown_age)
     monkeypatch.setattr(Servers, "read", AsyncMock(side_effect=Unavailable("no leader")))
     for agent in cluster.nodes.values():
         with pytest.raises(Unavailable):
@@ -221,7 +223,7 @@ async def test_a_server_that_has_not_caught_up_reports_no_permissions(
 
 
 @pytest.mark.long
-async def test_known_tokens_go_on_while_no_server_answers(autojump_clock, cluster):
+async def test_cached_tokens_keep_working_while_no_server_answers(autojump_clock, cluster):
     """All others are refused, but not as unknown."""
     for secret in ("seen", "unseen"):
         await create(cluster, {"agent": {"c1": {"policy": "read"}}}, secret)
@@ -257,7 +259,7 @@ async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autoj
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", ["deregistered", "killed"])
-async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clock, cluster, end):
+async def test_an_owner_with_an_invalid_token_gets_its_service_back(autojump_clock, cluster, end):
     """After a rollback the catalog has the port of the old release, and not the dead one."""
     token = await create(cluster, WRITE_WEB, "old")
     await create(cluster, WRITE_WEB, "new")

@@ -41,7 +41,7 @@ OWN_CHECK = Service("mine", checks=[TtlCheck(10, id="UP")])
         (RegisterService("Vault", OWN_CHECK), [DeregisterCheck("Vault", "UP")] * 2),
     ],
 )
-async def test_removing_an_own_name_does_not_uncover_that_of_another(
+async def test_removing_a_name_gives_no_access_to_a_case_variant(
     agent, make_token, own, steps, has_agent
 ):
     """The sender first registers the other spelling as its own."""

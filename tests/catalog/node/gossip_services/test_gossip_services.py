@@ -11,7 +11,7 @@ from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._registry.services.part import Services
 from catalog._wan.route import Wan
-from tests.catalog.conftest import PATIENCE
+from tests.catalog.conftest import TEST_TIMEOUT
 
 
 def web(id: str, **fields) -> Service:
@@ -26,7 +26,7 @@ def ids(view) -> list[str]:
 
 async def finds(catalog, *wanted: str) -> None:
     """Wait with blocking queries until exactly these instances of `web` are healthy."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         found = await catalog.lookup("web")
         while ids(found) != sorted(wanted):
             found = await catalog.wait_change("web", found.index)
@@ -34,7 +34,7 @@ async def finds(catalog, *wanted: str) -> None:
 
 async def next_change(subscription) -> tuple[str, str]:
     """Return the kind and the ID of the next change."""
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         change = await anext(subscription)
     return change.kind.value, change.instance.service.id
 
@@ -110,7 +110,7 @@ async def test_records_have_no_check_definitions_and_invalid_ones_are_ignored(pa
     await finds(bob, "one")
 
 
-async def test_kept_services_are_published_again_after_a_restart(agents, tmp_path):
+async def test_persisted_services_are_published_again_after_a_restart(agents, tmp_path):
     """The other services of the old process disappear."""
     bob = await agents.start("bob", serverless=True)
     settings = {"serverless": True, "join": [bob.address], "data_dir": tmp_path}
@@ -124,7 +124,7 @@ async def test_kept_services_are_published_again_after_a_restart(agents, tmp_pat
 
 
 @pytest.mark.long
-async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
+async def test_results_merge_raft_and_gossip_instances_but_only_raft_ones_are_logged(mixed):
     """A subscription that began at the servers goes on with changes of both kinds."""
     server, x, y = mixed
     async with y.subscribe("web") as changes:

@@ -10,7 +10,7 @@ from catalog import Service, Status, TtlCheck, Unavailable
 from catalog._node.lookups import Lookups
 from catalog._servers.options import ReadOptions
 from catalog.testing import open_cluster
-from tests.catalog.conftest import PATIENCE
+from tests.catalog.conftest import TEST_TIMEOUT
 
 WEB = Service("web", replication="gossip")
 
@@ -81,7 +81,7 @@ async def test_a_subscriber_sees_the_last_instance_go_without_servers(
     [(Lookups.lookup, "web"), (Lookups.services,), (Lookups.nodes,), (Lookups.checks, None)],
     ids=lambda query: query[0].__name__,
 )
-async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query, autojump_clock):
+async def test_a_blocking_query_index_is_valid_across_agents(pair, query, autojump_clock):
     """It waits while nothing changes, misses no change, and its index never goes back."""
     await pair[0].register(Service("web", "gone", replication="gossip"))
     await pair[0].deregister("gone")  # the other agent never sees it
@@ -138,7 +138,7 @@ async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
     assert () == (await consumer.lookup("web")).instances
 
 
-async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
+async def test_an_agent_persists_its_peers_and_reports_when_it_reaches_none(
     agents, eventually, tmp_path
 ):
     """Its seed has gone for good, and the other agent returns only after its own restart."""
@@ -162,5 +162,5 @@ async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
 
     other = await agents.start("b", serverless=True, bind=other.address)
     await other.register(WEB)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         assert (await anext(aiter(agent.subscribe("web")))).instances

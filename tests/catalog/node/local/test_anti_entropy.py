@@ -94,7 +94,9 @@ async def test_a_local_blocking_query_waits_until_the_service_differs(registrar,
     assert await registrar.service(ANYONE, "db", before, wait=7.0) is None
 
 
-async def test_tampering_is_repaired(catalog, registrar, autojump_clock):
+async def test_anti_entropy_reverts_external_changes_to_the_catalog(
+    catalog, registrar, autojump_clock
+):
     """The full comparison repairs it within two intervals."""
     await registrar.register(ANYONE, Service("web"))
     catalog.store.do(Services.deregister_service, "n", "web")
@@ -178,7 +180,7 @@ async def test_an_oversized_batch_is_split(autojump_clock):
         assert 100 == len((await agent.lookup("web")).instances)
 
 
-async def test_outputs_alone_are_written_now_and_then(catalog, registrar, autojump_clock):
+async def test_output_only_changes_are_synced_periodically(catalog, registrar, autojump_clock):
     """A status is written at once; an output that changes with every report, rarely."""
     await registrar.register(ANYONE, Service("web", checks=[TtlCheck(5)]))
     await registrar.heartbeat(ANYONE, "web")
@@ -295,7 +297,7 @@ async def test_the_node_follows_the_address_of_its_agent(registrar, agents, auto
     assert "10.0.0.7" == registrar.local.node.address
 
 
-async def test_an_outage_is_logged_once_and_so_is_its_end(
+async def test_an_outage_and_its_end_are_each_logged_once(
     catalog, registrar, caplog, autojump_clock
 ):
     """The agent makes many attempts meanwhile."""
@@ -311,9 +313,7 @@ async def test_an_outage_is_logged_once_and_so_is_its_end(
     ] == [message.partition(":")[0] for message in caplog.messages]
 
 
-async def test_a_new_server_triggers_an_early_comparison(
-    catalog, registrar, agents, autojump_clock
-):
+async def test_a_new_server_triggers_an_early_full_sync(catalog, registrar, agents, autojump_clock):
     """A new server may lack entries; a server that leaves causes no comparison."""
     await registrar.register(ANYONE, Service("web"))
     catalog.store.do(Services.deregister_service, "n", "web")
@@ -335,7 +335,9 @@ async def test_leaving_deregisters_all_services(catalog, registrar, autojump_clo
     assert {} == catalog.statuses()
 
 
-async def test_the_index_is_one_at_which_the_catalog_has_it(catalog, nursery, autojump_clock):
+async def test_register_returns_an_index_that_includes_the_service(
+    catalog, nursery, autojump_clock
+):
     """This holds even if the answer to the write was lost."""
     registrar = registrar_for(catalog)
     await registrar.register(ANYONE, Service("web", "first"))
@@ -387,7 +389,9 @@ async def test_services_that_are_registered_again_keep_their_status(
     assert {"web": Status.PASSING} == catalog.statuses()
 
 
-async def test_an_old_result_does_not_count(catalog, tmp_path, autojump_clock, monkeypatch):
+async def test_an_outdated_check_result_is_not_restored(
+    catalog, tmp_path, autojump_clock, monkeypatch
+):
     """A TTL goes on while the agent is stopped."""
     registrar = registrar_for(catalog, tmp_path)
     await registrar.register(ANYONE, Service("web", checks=[TtlCheck(600)]))

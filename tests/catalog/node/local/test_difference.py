@@ -108,7 +108,7 @@ def test_tags_may_be_edited_in_the_catalog_if_the_service_says_so() -> None:
     assert [] == catalog.difference(local)
 
 
-def test_outputs_wait_for_a_rarer_pass(local: LocalState, synced: Catalog) -> None:
+def test_check_output_is_synced_less_often_than_status(local: LocalState, synced: Catalog) -> None:
     """Output changes often and matters little; the first one says why a service is not healthy."""
     local.report("extra", Status.CRITICAL, "no route", now=1.0)
     assert ["web"] == synced.difference(local, outputs=False)

@@ -52,9 +52,9 @@ async def test_busy_callers_share_their_writes(autojump_clock):
     assert 21 == store.writes
 
 
-@pytest.mark.parametrize(("failures", "patience"), [(1, 1.0), (0, WRITE_SECONDS / 2)])
+@pytest.mark.parametrize(("failures", "timeout"), [(1, 1.0), (0, WRITE_SECONDS / 2)])
 async def test_others_continue_if_the_writer_fails_or_is_cancelled(
-    failures, patience, autojump_clock
+    failures, timeout, autojump_clock
 ):
     """One of them writes for all."""
     store = Store()
@@ -62,7 +62,7 @@ async def test_others_continue_if_the_writer_fails_or_is_cancelled(
     async with trio.open_nursery() as nursery:
         for _ in range(3):
             nursery.start_soon(store.change)
-        with suppress(ConnectionError), trio.move_on_after(patience):
+        with suppress(ConnectionError), trio.move_on_after(timeout):
             await store.change(pause=0)
 
     assert (4, 1) == (store.written, store.writes)

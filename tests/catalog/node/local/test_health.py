@@ -36,7 +36,7 @@ def feed(check: Check, *results: Status) -> list[Status]:
     ids=["none", "success", "success from zero", "warning is success", "failure", "from warning"],
 )
 @pytest.mark.parametrize("kind", [HttpCheck, TcpCheck])
-def test_thresholds_count_results_in_a_row(
+def test_thresholds_count_consecutive_results(
     kind: type[HttpCheck | TcpCheck],
     success: int,
     failures: int,
@@ -82,7 +82,7 @@ def test_a_repeated_status_is_not_a_change() -> None:
     assert "busy" == run.state.output
 
 
-def test_silence_turns_critical_at_the_ttl_and_not_before() -> None:
+def test_a_ttl_check_turns_critical_at_its_ttl_and_not_before() -> None:
     """The TTL runs from the last report, good or bad, and expires once."""
     run = CheckRun.begin("c", TtlCheck(10), now=0.0)
     run.observe(P, "busy", now=5.0)
@@ -98,7 +98,7 @@ def test_silence_turns_critical_at_the_ttl_and_not_before() -> None:
     assert run.expires_at == 110.0
 
 
-def test_a_registered_check_has_all_its_ttl() -> None:
+def test_a_new_check_starts_with_its_full_ttl() -> None:
     """A check that starts as passing has a full TTL until its first report."""
     run = CheckRun.begin("c", TtlCheck(10, status=P), now=7.0)
 

@@ -88,7 +88,7 @@ async def test_an_owner_that_is_cancelled_while_it_registers_leaves_nothing(agen
             assert () == await client.call(Registrar.services)
 
 
-async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nursery):
+async def test_a_killed_owner_is_replaced_and_leaves_no_state(agent, eventually, nursery):
     """The other owner gets its definition back, and its end removes the service."""
     async with agent.registered(OLD):
         process = await nursery.start(own_until_killed, agent.address, NEW, "9")
@@ -263,7 +263,7 @@ async def test_a_deregistration_by_the_operator_forgets_draining_and_maintenance
 
 
 @pytest.mark.parametrize("order", [Registrar.drain, Registrar.maintain])
-async def test_an_owner_that_outlives_a_deregistration_stays_out_of_use(agent, order):
+async def test_a_service_stays_unhealthy_if_its_owner_outlives_a_deregistration(agent, order):
     """The operator drains and deregisters it, and it registers again before it is stopped."""
     await agent.call(Registrar.register, OLD, owner="1")
     await agent.call(order, "web")

@@ -60,7 +60,7 @@ async def test_a_scripts_exit_code_is_the_state(checker, text, status, says):
 
 
 @pytest.mark.parametrize(("needed", "status"), [(1.0, Status.PASSING), (2.1, Status.CRITICAL)])
-async def test_a_stall_of_the_agent_is_not_the_fault_of_the_service(
+async def test_an_agent_stall_does_not_fail_the_check(
     autojump_clock, checker, monkeypatch, needed, status
 ):
     """The agent stalls for longer than the timeout. A slow service still fails."""
@@ -117,7 +117,7 @@ async def test_a_script_ends_before_its_background_processes(checker, tmp_path):
         sign.touch()
 
 
-async def test_a_datagram_is_critical_only_if_it_is_refused(checker, unused_address):
+async def test_a_udp_check_is_critical_only_if_the_port_is_closed(checker, unused_address):
     """Silence is no fault: many servers do not answer an empty datagram."""
     with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as socket:
         await socket.bind(("127.0.0.1", 0))
@@ -163,7 +163,9 @@ async def http2_server(task_status, body: bytes, status: bytes = b"200") -> None
         (SERVING, b"503", Status.CRITICAL),
     ],
 )
-async def test_grpc_is_asked_by_its_health_protocol(checker, nursery, body, status, expected):
+async def test_a_grpc_check_uses_the_health_checking_protocol(
+    checker, nursery, body, status, expected
+):
     """SERVING passes; another state, none, or an error is critical."""
 
     async def serve(task_status) -> None:
@@ -184,7 +186,7 @@ async def test_grpc_without_a_server_is_critical(checker, unused_address):
     assert output.startswith("gRPC check")
 
 
-async def test_a_request_is_made_as_it_is_described(checker, nursery):
+async def test_an_http_check_sends_the_configured_request(checker, nursery):
     """Method, headers and body are those of the check."""
     heard = []
 

@@ -38,7 +38,7 @@ def synced(local: LocalState) -> Catalog:
     return catalog
 
 
-def test_an_unknown_node_is_entered_with_all_it_has(synced: Catalog) -> None:
+def test_an_unknown_node_is_registered_with_all_its_services_and_checks(synced: Catalog) -> None:
     """A new node comes with its health (or it would count as external), services and checks."""
     (web,) = synced.instances()
 
@@ -46,12 +46,12 @@ def test_an_unknown_node_is_entered_with_all_it_has(synced: Catalog) -> None:
     assert [(Status.PASSING, "fine")] == [(one.status, one.output) for one in web.checks]
 
 
-def test_nothing_is_written_without_a_difference(local: LocalState, synced: Catalog) -> None:
+def test_nothing_is_written_when_the_catalog_is_in_sync(local: LocalState, synced: Catalog) -> None:
     """An agent in step with the catalog writes nothing."""
     assert [] == synced.difference(local)
 
 
-def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Catalog) -> None:
+def test_local_state_overrides_the_catalog(local: LocalState, synced: Catalog) -> None:
     """Extra catalog entries are removed, and differing ones are rewritten."""
     synced.store.do(Services.register_service, "n1", Service("web", port=1, checks=WEB.checks))
     synced.store.do(Services.register_service, "n1", Service("ghost"))
@@ -63,7 +63,7 @@ def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Catalog) -> 
     assert (WEB, Status.PASSING) == (web.service, web.status)
 
 
-def test_only_the_leader_describes_the_node(local: LocalState, synced: Catalog) -> None:
+def test_only_the_leader_updates_the_node_entry(local: LocalState, synced: Catalog) -> None:
     """The leader writes it from gossip, and the agent does not overwrite it."""
     synced.store.do(Services.register_node, Node("n1", "10.0.0.9"))
     synced.store.do(Services.set_node_health, "n1", Status.CRITICAL)
@@ -71,7 +71,7 @@ def test_only_the_leader_describes_the_node(local: LocalState, synced: Catalog) 
     assert [] == synced.difference(local)
 
 
-def test_output_alone_may_wait(local: LocalState, synced: Catalog) -> None:
+def test_an_output_only_change_can_be_deferred(local: LocalState, synced: Catalog) -> None:
     """A new output is written only in a full comparison, and a new status at once."""
     local.report("c", Status.PASSING, "busy", now=1.0)
     assert [] == synced.difference(local, outputs=False)
@@ -105,7 +105,7 @@ def test_a_service_is_registered_and_deregistered(local: LocalState) -> None:
     assert inf == local.deadline
 
 
-def test_registering_again_keeps_the_checks_it_keeps(local: LocalState) -> None:
+def test_registering_again_preserves_the_state_of_retained_checks(local: LocalState) -> None:
     """A service that is edited keeps the states of its checks; dropped checks are forgotten."""
     local.register(Service("web", checks=[TtlCheck(1, id="d"), TtlCheck(20, id="c")]), now=1.0)
     assert Status.PASSING is local.states["c"].status
@@ -163,7 +163,7 @@ services = st.builds(
     st.lists(services, max_size=3),
     st.dictionaries(st.sampled_from(["c1", "c2", "c3"]), st.sampled_from(Status)),
 )
-def test_one_pass_makes_the_catalog_agree(
+def test_one_pass_brings_the_catalog_in_sync(
     ours: list[Service], theirs: list[Service], results: dict[str, Status]
 ) -> None:
     """Whatever the catalog had, after one pass it has what the agent has; no command fails."""
@@ -212,7 +212,7 @@ def test_a_separate_check_needs_a_unique_id_and_its_service(local: LocalState) -
     assert before == local.entries()
 
 
-def test_a_check_may_leave_its_service(local: LocalState) -> None:
+def test_a_check_can_be_removed_from_its_service(local: LocalState) -> None:
     """A separately registered check can also replace it, and stays with the service."""
     local.register_check(TtlCheck(7, id="c"), "web", now=0.0)
     (entry,) = local.entries()

@@ -50,7 +50,7 @@ async def test_a_node_may_start_in_maintenance_mode(agents):
 
 
 @pytest.mark.long
-async def test_the_maintenance_of_a_start_outlasts_a_restart(agents, eventually):
+async def test_maintenance_enabled_at_startup_survives_a_restart(agents, eventually):
     """It is saved although nothing else changes."""
     settings = {"server": True, "bootstrap_expect": 1, "data_dir": agents.directory / "s"}
     await agents.start("s", maintenance="new disks", **settings)

@@ -19,7 +19,7 @@ def test_the_interval_grows_with_each_doubling_of_the_cluster(agents, expected):
     assert expected == spread(agents)
 
 
-def test_comparisons_come_within_their_bounds():
+def test_full_sync_intervals_stay_within_their_bounds():
     """The delay is at least one interval, plus a random part that grows with the cluster."""
     small, pace = (SyncInterval(60.0, Random(1), partial(int, agents)) for agents in (100, 1024))
     few = [small.next_full() for _ in range(1000)]
@@ -34,7 +34,7 @@ def test_comparisons_come_within_their_bounds():
     assert all(150 <= pace.next_outputs() <= 450 for _ in range(100))
 
 
-def test_attempts_grow_rarer_until_one_succeeds():
+def test_retries_back_off_until_one_succeeds():
     """The backoff limits the load on a cluster without a leader."""
     pace = SyncInterval(60.0, Random(1), lambda: 1)
     gaps = [pace.next_attempt() for _ in range(20)]

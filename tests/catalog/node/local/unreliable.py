@@ -13,7 +13,7 @@ import trio
 from catalog import AgentConfig
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._members import MemberHealth, Role
-from catalog._node.local.difference import difference, stored_of
+from catalog._node.local.difference import catalog_state_of, difference
 from catalog._node.local.registrar import Registrar
 from catalog._node.local.registrations import LocalState
 from catalog._node.local.writer import NodeWriter
@@ -70,7 +70,7 @@ class Catalog:
     def difference(self, local: LocalState, *, outputs: bool = True) -> list[str]:
         """Return the keys of the registrations that the agent would write."""
         return difference(
-            local, stored_of(self.node(local.node.name), local.node.role), outputs=outputs
+            local, catalog_state_of(self.node(local.node.name), local.node.role), outputs=outputs
         )
 
     def repair(self, local: LocalState) -> None:

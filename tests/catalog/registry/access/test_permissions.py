@@ -102,7 +102,7 @@ def test_a_rule_covers_a_feature_or_names_in_it(rule, whole, one_name, other_fea
     assert permissions.allows("feature", Access.WRITE, "gpus2") is other_feature
 
 
-def test_long_names_are_not_remembered():
+def test_long_names_are_not_cached():
     """Callers choose them, and even those who are denied must not fill a server's memory."""
     allowed, name = permissions(Rule("key", Access.READ, "k", prefix=True)), "k" * 5000
     references = getrefcount(name)

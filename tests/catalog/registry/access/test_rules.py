@@ -57,7 +57,7 @@ def test_rules_are_printed_as_they_are_written():
         ("#" * (RULES_BYTES_MAX + 1), "split the policy"),
     ],
 )
-def test_a_mistake_is_rejected_with_its_line(text, message):
+def test_a_syntax_error_is_reported_with_its_line(text, message):
     """A rule that was silently dropped would allow or deny something else than was meant."""
     with pytest.raises(RulesError, match=message):
         parse_rules(text)
@@ -86,7 +86,7 @@ def test_no_name_is_dropped_or_changed(name):
         '{"key_prefix": {}, "key_prefix": {"app/": {"policy": "read",},},}',
     ],
 )
-def test_each_spelling_that_consul_accepts_means_the_same(text):
+def test_all_syntax_variants_that_consul_accepts_are_equivalent(text):
     """Consul reads the first version of HCL; these forms come from a comparison with 1.7.3."""
     assert (Rule("key", Access.READ, "app/", prefix=True),) == parse_rules(text)
 
@@ -94,7 +94,7 @@ def test_each_spelling_that_consul_accepts_means_the_same(text):
 @pytest.mark.parametrize(
     "text", ["a " * 999, "a = [{" * 999, r'key "\q" {}', '"' + "${" * 999], ids=len
 )
-def test_a_hostile_text_is_only_a_mistake(text):
+def test_malicious_input_raises_only_a_rules_error(text):
     """Neither the depth of the stack nor the time depends much on the input."""
     with pytest.raises(RulesError, match="not valid HCL"):
         parse_rules(text)

@@ -86,7 +86,7 @@ def test_an_unknown_session_holds_nothing(held: Store) -> None:
     assert answer.parts[0].detail.startswith("invalid session")
 
 
-def test_a_plain_write_leaves_the_holder(held: Store) -> None:
+def test_a_plain_write_keeps_the_lock_holder(held: Store) -> None:
     """Locks are advisory; the token stays with the session."""
     write(held, PutKey("lock", b"x"))
 
@@ -120,7 +120,7 @@ def test_without_a_delay_the_lock_is_free_at_once(held: Store) -> None:
     assert refusal(held, Acquire("other", b"", "a")) is None
 
 
-def test_a_session_may_take_its_keys_along(held: Store) -> None:
+def test_a_session_with_delete_behaviour_deletes_its_keys(held: Store) -> None:
     """With `DELETE` its keys are deleted. The lock-delay applies, and tokens keep growing."""
     write(held, CreateSession(SessionRecord("d", "n2", behaviour=Behaviour.DELETE, lock_delay=1)))
     write(held, Acquire("mine", b"", "d"), DestroySession("d"), at=2.0)

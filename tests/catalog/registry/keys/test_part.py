@@ -92,7 +92,7 @@ def test_cas_guards_a_deletion(store: Store) -> None:
     assert entry(store, DeleteKey("a", cas=1)) == []
 
 
-def test_a_prefix_is_a_slice(store: Store) -> None:
+def test_a_prefix_query_returns_a_key_range(store: Store) -> None:
     """Keys come sorted; a prefix is compared as text, not by path."""
     entry(store, PutKey("ab", b""), PutKey("b", b""))
 
@@ -104,7 +104,7 @@ def test_a_prefix_is_a_slice(store: Store) -> None:
     assert tuple(one.value for one in store.read(Keys.items, "a/").value) == (b"2",)
 
 
-def test_a_recursive_deletion_takes_the_prefix(store: Store) -> None:
+def test_a_recursive_deletion_removes_all_keys_under_the_prefix(store: Store) -> None:
     """All keys under the prefix go, the key of that name included, and nothing else."""
     entry(store, PutKey("b", b""))
 
@@ -112,7 +112,7 @@ def test_a_recursive_deletion_takes_the_prefix(store: Store) -> None:
     assert names(store) == ("b",)
 
 
-def test_a_deletion_moves_the_index(store: Store) -> None:
+def test_a_deletion_advances_the_index(store: Store) -> None:
     """Blocking queries for the key or a prefix notice the deletion by its index."""
     entry(store, DeleteKey("a/b"))
 
@@ -121,7 +121,7 @@ def test_a_deletion_moves_the_index(store: Store) -> None:
     assert index(store, "a") == 1
 
 
-def test_an_absent_key_is_not_moved_by_others(store: Store) -> None:
+def test_writes_to_other_keys_do_not_advance_the_index_of_an_absent_key(store: Store) -> None:
     """A blocking query for an absent key is not woken by other keys."""
     assert index(store, "later") == store.read(Keys.tree, "later").index == 1
 
@@ -139,7 +139,7 @@ def test_an_absent_key_is_not_moved_by_others(store: Store) -> None:
         (Keys.tree, "b", True),
     ],
 )
-def test_a_watch_sleeps_through_writes_elsewhere(store: Store, query, name, wakes) -> None:
+def test_a_watch_is_not_woken_by_writes_to_other_keys(store: Store, query, name, wakes) -> None:
     """Only a list without any key depends on all keys."""
     for step in PutKey("b/c", b""), DeleteKey("b/c"):
         before = store.read(query, name).index
@@ -149,7 +149,7 @@ def test_a_watch_sleeps_through_writes_elsewhere(store: Store, query, name, wake
 
 
 @pytest.mark.usefixtures("few_tombstones")
-def test_forgotten_tombstones_leave_a_lower_bound() -> None:
+def test_reaped_tombstones_leave_a_lower_bound_for_the_index() -> None:
     """When tombstones are dropped, no index goes back: all rise to the newest one dropped."""
     come_and_go(store := Store(), 5)
 
@@ -167,7 +167,7 @@ def test_prefixes_agree_with_startswith(keys: set[str], prefix: str) -> None:
     assert sorted(key for key in keys if key.startswith(prefix)) == list(names(store, prefix))
 
 
-def test_a_snapshot_brings_the_table_back() -> None:
+def test_the_table_round_trips_through_a_snapshot() -> None:
     """A table from a snapshot answers as the one that made it, tombstones included."""
     store = with_session()
     write(store, PutKey("a", b""), PutKey("a/b", b""), Acquire("held", b"", "s"), DeleteKey("a"))
@@ -179,7 +179,7 @@ def test_a_snapshot_brings_the_table_back() -> None:
     assert list(copy.state.keys.entries.where("session", "s")) == ["held"]
 
 
-def test_a_key_that_came_back_has_no_tombstone(store: Store) -> None:
+def test_a_recreated_key_has_no_tombstone(store: Store) -> None:
     """Each tombstone is of its latest deletion."""
     write(store, DeleteKey("a"), DeleteKey("a/b"), PutKey("a", b""))
     assert store.state.keys.tombstones.scan() == {"a/b": Tombstone(4)}
@@ -197,7 +197,7 @@ def test_a_key_recreated_and_deleted_in_one_entry_keeps_its_tombstone(store: Sto
 
 
 @pytest.mark.usefixtures("few_tombstones")
-def test_lock_indexes_never_come_twice() -> None:
+def test_lock_indexes_are_never_reused() -> None:
     """A key that was deleted goes on counting, even when its tombstone has been swept."""
     store = with_session()
     outcome = store.do(Transactions.apply, (Acquire("k", b"", "s"), DeleteKey("k")) * 2)
@@ -211,7 +211,7 @@ def test_lock_indexes_never_come_twice() -> None:
     assert store.do(Keys.acquire, "k", b"", "s").lock_index == 3
 
 
-def test_lock_indexes_leap_when_a_backup_is_restored() -> None:
+def test_lock_indexes_jump_ahead_when_a_backup_is_restored() -> None:
     """The former cluster may have given out further tokens after its backup."""
     store = with_session()
     store.do(Keys.acquire, "k", b"", "s")

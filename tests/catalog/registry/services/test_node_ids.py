@@ -57,7 +57,7 @@ def test_nodes_without_an_id_or_with_another_one_stay(before):
     ("status", "left"), [(Status.PASSING, ["after", "before"]), (Status.CRITICAL, ["after"])]
 )
 def test_the_node_of_an_agent_is_removed_only_if_that_has_failed(before, status, left):
-    """Two living agents with one ID would otherwise remove each other for ever."""
+    """Two live agents with one ID would otherwise remove each other for ever."""
     before.do(Services.set_node_health, "before", status)
     register(before, "after")
     assert left == node_names(before)

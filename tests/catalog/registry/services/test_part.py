@@ -147,7 +147,7 @@ def test_node_health_reaches_every_instance(store: Store) -> None:
     assert (5, ["n1"]) == (index_of(store, "web"), changed_nodes(store))
 
 
-def test_a_moved_node_reaches_every_instance(store: Store) -> None:
+def test_a_node_address_change_updates_every_instance(store: Store) -> None:
     """An instance shows its node's new address, and so do its checks."""
     store.do(Services.register_node, Node("n1", "10.0.0.9"))
 
@@ -155,7 +155,7 @@ def test_a_moved_node_reaches_every_instance(store: Store) -> None:
     assert {Status.CRITICAL} == changed_statuses(store)
 
 
-def test_a_node_takes_its_services_with_it(store: Store) -> None:
+def test_deregistering_a_node_removes_its_services(store: Store) -> None:
     """Deregistering a node leaves nothing of it behind."""
     store.do(Services.deregister_node, "n1")
 
@@ -193,7 +193,7 @@ def test_another_service_leaves_an_index_alone(store: Store) -> None:
     assert 4 == index_of(store, "db") == store.read(Services.names).index
 
 
-def test_a_vanished_service_has_the_index_of_the_last_extinction(store: Store) -> None:
+def test_a_removed_service_has_the_index_of_the_last_service_removal(store: Store) -> None:
     """A reader of a service that just lost its last instance sees the index grow."""
     store.do(Services.deregister_service, "n1", "w")
 
@@ -201,7 +201,7 @@ def test_a_vanished_service_has_the_index_of_the_last_extinction(store: Store) -
     assert "service/web" not in store.state.indexes.changed
 
 
-def test_losing_one_of_two_is_no_extinction(store: Store) -> None:
+def test_removing_one_of_two_instances_does_not_remove_the_service(store: Store) -> None:
     """The index of the service moves, that of absent services does not."""
     store.do(Services.register_service, "n2", WEB)
     store.do(Services.deregister_service, "n2", "w")
@@ -249,7 +249,7 @@ def test_an_instance_added_and_removed_in_one_entry_is_no_change(store: Store) -
     assert before is only(store)
 
 
-def test_a_check_from_outside_stays_with_its_service(store: Store) -> None:
+def test_an_external_check_stays_with_its_service(store: Store) -> None:
     """An external check counts, and survives a new registration of the service."""
     outside = CheckState("x", Status.WARNING, "slow", "probe from abroad")
     store.do(Services.register_check, "n1", outside, "w")
@@ -312,7 +312,7 @@ def test_registering_again_notifies_only_for_changed_checks(store: Store) -> Non
     assert {Status.PASSING} == changed_statuses(store)
 
 
-def test_a_comparison_that_fails_changes_nothing(store: Store) -> None:
+def test_a_failed_cas_changes_nothing(store: Store) -> None:
     """Each command may name the index that it expects to replace."""
     before, plain = store.snapshot(), Service("web", "w")
     for command, *arguments, cas in (
@@ -373,7 +373,7 @@ def test_a_node_is_shown_with_its_health_and_instances(store: Store) -> None:
     assert [4, 5] == [store.read(Services.nodes, instances=one).index for one in (False, True)]
 
 
-def test_a_snapshot_brings_the_table_back(store: Store) -> None:
+def test_the_table_round_trips_through_a_snapshot(store: Store) -> None:
     """A table from a snapshot answers, and goes on, as the one that made it."""
     store.do(Services.set_node_health, "n1", Status.PASSING)
     before = store.read(Services.lookup, "web"), store.read(Services.node, "n1")
@@ -408,7 +408,7 @@ def test_lookups_reuse_whatever_has_not_changed(store: Store) -> None:
     assert view.instances[0] is instances(store, "web")[0]
 
 
-def test_long_texts_of_checks_are_cut(store: Store) -> None:
+def test_long_check_texts_are_truncated(store: Store) -> None:
     """As in Consul."""
     store.do(Services.set_check, "n1", "c", Status.PASSING, "x" * 5000)
 

@@ -25,7 +25,7 @@ def test_agents_and_their_services_may_differ_in_case_alone() -> None:
     assert [("A", "Web"), ("A", "web")] == [one.key for one in instances(store, "WEB")]
 
 
-def test_other_spellings_are_found_after_an_undo_and_in_a_snapshot() -> None:
+def test_case_variants_are_found_after_a_rollback_and_in_a_snapshot() -> None:
     """Otherwise replicas would apply the same command differently."""
     store = Store(Scripted())
     store.do(Services.register_node, Node("Host", ""))
@@ -52,7 +52,7 @@ def test_a_repeated_removal_spares_the_other_service_of_an_agent() -> None:
 
 
 @pytest.mark.parametrize("was_agent", [True, False])
-def test_an_agent_gets_a_node_with_its_own_spelling(was_agent: bool) -> None:
+def test_the_node_of_an_agent_keeps_the_case_of_its_name(was_agent: bool) -> None:
     """The leader has nothing more to write then, also while gossip remembers an earlier name."""
     store, old = Store(), Node("Host", "", id="1" if was_agent else "")
     members = {"host": MemberView(Node("host", "", id="1"))}

@@ -54,7 +54,7 @@ class Touchy(Registry):
             raise KeyError("a fault of the application")
 
 
-def test_a_faulty_reaction_to_one_session_does_not_keep_the_others_alive(caplog):
+def test_a_failing_trigger_for_one_session_does_not_block_the_expiry_of_others(caplog):
     """Their locks would never become free."""
     store = Store(Touchy())
     store.do(Services.register_node, Node("n", "10.0.0.1"))

@@ -95,7 +95,7 @@ def test_a_rollback_restores_the_table(full: Store) -> None:
     assert ["c"] == ids(full)
 
 
-def test_a_snapshot_brings_the_table_back(full: Store) -> None:
+def test_the_table_round_trips_through_a_snapshot(full: Store) -> None:
     """A table from a snapshot answers, and goes on, as the one that made it."""
     write(full, DestroySession("b"))
     copy = full.copy()

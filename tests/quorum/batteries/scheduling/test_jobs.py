@@ -79,8 +79,8 @@ async def run_until(time, schedules, schedule, job):
         await trio.sleep_until(time)
 
 
-async def test_a_restart_skips_and_repeats_nothing(autojump_clock, schedules):
-    """The run that is under way finishes, and the next copy catches up after a short gap."""
+async def test_a_restart_neither_skips_nor_repeats_a_job_run(autojump_clock, schedules):
+    """The run that is in progress finishes, and the next worker catches up after a short gap."""
     job = Job(0.5)
     await run_until(5.2, schedules, 1, job)
     await trio.sleep(3)
@@ -90,7 +90,7 @@ async def test_a_restart_skips_and_repeats_nothing(autojump_clock, schedules):
     assert {1} == set(job.attempts)
 
 
-async def test_the_times_that_an_outage_has_missed_lead_to_one_run(autojump_clock, schedules):
+async def test_runs_missed_during_an_outage_are_coalesced_into_one(autojump_clock, schedules):
     """It is for the last of them."""
     job = Job()
     await run_until(15, schedules, 10, job)
@@ -114,7 +114,9 @@ async def test_a_cluster_that_waits_for_a_nightly_job_rarely_writes(autojump_clo
         assert replica.server.applied_index - before <= 30
 
 
-async def test_a_run_that_is_interrupted_is_repeated_and_can_tell(autojump_clock, schedules):
+async def test_an_interrupted_run_is_retried_with_a_higher_attempt_number(
+    autojump_clock, schedules
+):
     """It has the same due time, and a higher token and attempt."""
     job = Job(60)
     await run_until(11, schedules, 10, job)
@@ -211,8 +213,8 @@ async def status_of(schedules):
     return status
 
 
-async def test_a_run_that_is_interrupted_again_and_again_fails(autojump_clock, schedules, caplog):
-    """It outlasts each of its workers. The schedule then goes on."""
+async def test_a_run_that_is_interrupted_repeatedly_fails(autojump_clock, schedules, caplog):
+    """It outlasts each of its workers. The schedule then continues."""
     job = Job(60)
     for attempt in range(ATTEMPTS_MAX):
         await run_until(51 + 7 * attempt, schedules, 50, job)
@@ -247,7 +249,7 @@ async def test_a_hung_run_is_logged_exported_and_ended_by_its_timeout(
     assert 1 == (await status_of(schedules)).failures == events(caplog).count("run_failed")
 
 
-async def test_an_operator_runs_a_job_and_ends_a_run(autojump_clock, schedules):
+async def test_an_operator_triggers_a_job_and_cancels_a_run(autojump_clock, schedules):
     """A second request waits for the first run, and the schedule stays as it is."""
     job = Job(YEAR)
     async with every(schedules, 30, job.run, name="sweep"):
@@ -266,7 +268,7 @@ async def test_an_operator_runs_a_job_and_ends_a_run(autojump_clock, schedules):
     assert 1 == (await status_of(schedules)).failures
 
 
-async def test_a_run_that_ignores_its_end_blocks_the_job_until_it_is_forced(
+async def test_a_run_that_ignores_cancellation_blocks_the_job_until_it_is_forced(
     autojump_clock, schedules
 ):
     """The shield stands for a thread that hangs. The failure shows before it returns."""
@@ -286,7 +288,7 @@ async def test_a_run_that_ignores_its_end_blocks_the_job_until_it_is_forced(
             assert other.due
 
 
-async def test_all_runs_of_a_stopping_worker_get_their_time_at_once(autojump_clock, schedules):
+async def test_all_runs_of_a_stopping_worker_share_one_grace_period(autojump_clock, schedules):
     """With 20 seconds each, one after the other, the outer runs would finish too."""
     async with AsyncExitStack() as blocks:
         for name, seconds in {"a": 30, "b": 15, "c": 30, "d": 30}.items():
@@ -354,10 +356,8 @@ async def test_the_schedule_of_the_newest_worker_applies(autojump_clock, schedul
     assert [10, 18, 27, 30, 40] == job.due
 
 
-async def test_the_schedule_of_a_worker_lasts_as_long_as_that_lives(
-    autojump_clock, schedules, monkeypatch
-):
-    """The canary has made the job nightly by mistake, and dies without a farewell."""
+async def test_a_workers_schedule_expires_with_the_worker(autojump_clock, schedules, monkeypatch):
+    """The canary has made the job nightly by mistake, and then crashes."""
     job = Job()
     monkeypatch.setattr(Scheduler, "leave", AsyncMock())
     async with every(schedules, 10, job.run):
@@ -368,14 +368,14 @@ async def test_the_schedule_of_a_worker_lasts_as_long_as_that_lives(
         assert 140 == job.due[-1]
 
 
-def test_a_unit_test_can_make_a_run():
+def test_a_unit_test_can_construct_a_job_run():
     """It needs neither trio nor a server."""
     run = Run(START)
     run.token.wait(0)
     assert (1, 1) == (run.token, run.attempt)
 
 
-def test_cloned_machines_count_separately(monkeypatch):
+def test_cloned_machines_vote_separately_on_the_time(monkeypatch):
     """They have the same name and process ID. The clone with the wrong clock has most workers."""
     vote, replica = ClockVote(), SimpleNamespace(server=SimpleNamespace(id="box"))
     for boot, clock in [("a", 30)] * 3 + [("b", 0), ("c", 0)]:
@@ -386,7 +386,7 @@ def test_cloned_machines_count_separately(monkeypatch):
     assert 10 == vote.time_for(worker, 10, 10)
 
 
-def test_a_vote_from_before_an_outage_does_not_overrule_new_workers():
+def test_a_clock_vote_from_before_an_outage_does_not_overrule_new_workers():
     """The power failed while that vote was open."""
     state = Schedules()
     state.check_in("ann/1", 0.0, Moment(1, 0.0))
@@ -396,7 +396,7 @@ def test_a_vote_from_before_an_outage_does_not_overrule_new_workers():
 
 
 def test_a_lambda_needs_a_name():
-    """Two of them would be taken for one job."""
+    """Two of them would be mistaken for one job."""
     with pytest.raises(ValueError, match="name="):
         every(None, 1, lambda _: None)  # type: ignore[call-overload]
 
@@ -421,7 +421,7 @@ async def three_copies(schedule, job):
 
 
 @pytest.mark.long
-async def test_a_job_leaves_broken_machines(autojump_clock, errors):
+async def test_a_job_moves_away_from_machines_on_which_it_fails(autojump_clock, errors):
     """The first two machines that get a run fail every run."""
     machines = []
 
@@ -450,7 +450,7 @@ async def test_clocks_in_1970_have_no_vote(autojump_clock, errors, caplog):
 
 @pytest.mark.long
 @pytest.mark.parametrize("error", [YEAR, -YEAR])
-async def test_the_others_outvote_the_clock_of_the_copy_that_runs_the_job(
+async def test_the_majority_overrules_the_clock_of_the_worker_that_runs_the_job(
     autojump_clock, errors, error
 ):
     """No due time is skipped or repeated, neither when it jumps nor when it is corrected."""
@@ -465,9 +465,7 @@ async def test_the_others_outvote_the_clock_of_the_copy_that_runs_the_job(
     assert list(range(int(job.due[0]), 45, 2)) == job.due
 
 
-async def test_a_job_goes_on_when_the_only_clock_returns_from_the_future(
-    autojump_clock, schedules, errors
-):
+async def test_a_job_continues_after_the_only_clock_is_set_back(autojump_clock, schedules, errors):
     """There is no other clock to outvote it, so the job has run for a time in the next year."""
     job = Job()
     async with every(schedules, 10, job.run):
@@ -480,7 +478,7 @@ async def test_a_job_goes_on_when_the_only_clock_returns_from_the_future(
     assert [10, YEAR + 20, 30, 40] == job.due
 
 
-def test_a_machine_has_one_vote_however_many_workers_it_has():
+def test_a_machine_has_one_clock_vote_however_many_workers_it_has():
     """The holder is one of five workers whose clock is an hour ahead."""
     vote = ClockVote()
     vote.time_for("ann/0", 3600, 0)
@@ -492,7 +490,7 @@ def test_a_machine_has_one_vote_however_many_workers_it_has():
     assert 10 == vote.time_for("ann/0", 3610, 10)
 
 
-def test_a_report_that_was_long_on_its_way_is_no_second_wrong_clock():
+def test_a_delayed_clock_report_is_not_mistaken_for_clock_skew():
     """Bob was frozen for 30 seconds with a request in flight. Cem's clock is an hour behind."""
     vote = ClockVote()
     vote.time_for("bob/0", 70, 100)
@@ -543,7 +541,7 @@ def test_asyncio_runs_a_job_in_its_own_loop_and_lets_it_finish():
 
 
 def test_asyncio_runs_a_plain_job_in_a_thread_and_a_coroutine_that_it_returns_in_the_loop():
-    """The plain job waits for the loop, so it would wait for ever if it blocked the loop."""
+    """The plain job waits for the loop, so it would wait forever if it blocked the loop."""
 
     async def main():
         loop, results = asyncio.get_running_loop(), asyncio.Queue()
@@ -589,7 +587,7 @@ def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
     assert (first.due, 2, 1) == (second.due, second.attempt, third.attempt)
 
 
-def test_a_thread_is_woken_at_the_end_and_its_run_is_repeated():
+def test_a_job_thread_is_woken_at_shutdown_and_its_run_is_retried():
     """The run has not finished in its time."""
     runs = queue.Queue()
 
@@ -667,7 +665,7 @@ def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
         assert "--field" in capsys.readouterr().err
 
 
-def test_the_command_runs_a_job_and_ends_the_run(capsys):
+def test_the_cli_triggers_a_job_and_cancels_the_run(capsys):
     """The job's thread is woken."""
     links, runs = TcpLinks("ann", "test", listen=("127.0.0.1", 0)), queue.Queue()
 
@@ -690,7 +688,7 @@ def test_the_command_runs_a_job_and_ends_the_run(capsys):
         assert "choose one of ['sweep']" in capsys.readouterr().err
 
 
-def test_a_run_inherits_no_thread():
+def test_each_job_run_gets_a_new_thread():
     """Django keeps its connection for each thread, even a broken one."""
     local, inherited = threading.local(), queue.Queue()
 

@@ -20,7 +20,7 @@ SPRING = datetime(2027, 3, 27, 23, 45, tzinfo=UTC)
 AUTUMN = datetime(2027, 10, 30, 23, 45, tzinfo=UTC)
 
 
-def test_a_nightly_job_runs_once_in_both_nights_of_a_change():
+def test_a_nightly_job_runs_once_at_both_daylight_saving_transitions():
     """02:30 is missing in spring, and occurs twice in autumn."""
     assert ["28 03:00+0200", "29 02:30+0200"] == due_times("30 2 * * *", SPRING, 2)
     assert ["31 02:30+0200", "01 02:30+0100"] == due_times("30 2 * * *", AUTUMN, 2)
@@ -34,7 +34,7 @@ def test_a_daily_job_runs_on_a_day_that_has_no_midnight():
     assert ["11 01:00", "12 00:00"] == [f"{timetable.local(each):%d %H:%M}" for each in both]
 
 
-def test_a_copy_that_starts_in_the_repeated_hour_waits_for_the_next_night():
+def test_a_worker_that_starts_in_the_repeated_hour_waits_for_the_next_night():
     """It is 02:10 for the second time, and the job ran at the first 02:30."""
     assert ["01 02:30+0100"] == due_times("30 2 * * *", AUTUMN + timedelta(minutes=85), 1)
 

@@ -23,14 +23,16 @@ def step(raft, event, now=0.0):
     """Give a core an event, finish its writes, and return the effects."""
     effects, events = [], [event] if event else []
     while True:
-        news = raft.step(events, now=now)
-        effects += news
-        if not (events := [Persisted(each.ticket) for each in news if hasattr(each, "ticket")]):
+        follow_up = raft.step(events, now=now)
+        effects += follow_up
+        if not (
+            events := [Persisted(each.ticket) for each in follow_up if hasattr(each, "ticket")]
+        ):
             return effects
 
 
 def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
-    """It takes them again when the machine has applied some."""
+    """It accepts them again when the machine has applied some."""
     raft = core("a")
     step(raft, None, 10.0)
 
@@ -43,7 +45,7 @@ def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
     assert [False, True] == [is_refused() for _ in range(2)]
 
 
-def test_a_follower_takes_no_entries_while_its_machine_is_far_behind():
+def test_a_follower_accepts_no_entries_while_its_apply_backlog_is_full():
     """Its log would otherwise grow as fast as the leader's."""
     raft = core("a", "b", "c")
 

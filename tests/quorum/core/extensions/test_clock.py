@@ -23,7 +23,7 @@ def last_stamp(group, name):
 def idle_group(make_group):
     group = make_group()
     group.elect("a")
-    group.pass_time(30)
+    group.advance_time(30)
     return group
 
 
@@ -39,7 +39,7 @@ def test_idle_time_survives_a_crash_of_the_leader(make_group):
     """The election costs only its own duration."""
     group = idle_group(make_group)
     del group.nodes["a"]
-    group.pass_time(10)
+    group.advance_time(10)
 
     assert 29.8 <= last_stamp(group, group.leader()) <= 32
 
@@ -57,37 +57,37 @@ def test_a_candidate_that_has_restarted_takes_the_time_from_its_voters(make_grou
     group.add("a", MEMBERS, recovered)
     for name in "bc":
         group.step(name, PeerStopped("a"))
-    group.pass_time(1.0)
+    group.advance_time(1.0)
 
     assert group.leader() == "a"
     assert 29.8 <= last_stamp(group, "a") <= 32
 
 
-def test_an_idle_leader_writes_its_time_only_if_asked(make_group):
+def test_an_idle_leader_logs_cluster_time_only_if_configured(make_group):
     """So a restart of all servers loses only a part of an idle period."""
     silent, stamping = (
         idle_group(make_group),
         make_group(config=Config(tuning=Tuning(stamp_interval=5.0))),
     )
     stamping.elect("a")
-    stamping.pass_time(30)
+    stamping.advance_time(30)
 
     assert last_stamp(silent, "b") < 2
     assert 14.5 <= last_stamp(stamping, "b")
 
 
 @pytest.mark.long
-def test_an_idle_leader_writes_ever_more_rarely_until_the_next_command(make_group):
+def test_idle_timestamp_entries_back_off_until_the_next_command(make_group):
     """A restart loses at most 5 s and half of the time since a command, and at most ten minutes."""
     config = tuned(Config.wan(), stamp_interval=5.0)
     group = make_group(config=config)
     group.elect("a")
     for _ in range(2):
         group.propose("a", b"command")
-        group.pass_time(1)
+        group.advance_time(1)
         began, first = last_stamp(group, "b"), group.nodes["b"].statistics().last_index
         for idle in range(3, 2002, 2):
-            group.pass_time(2)
+            group.advance_time(2)
             assert idle - (last_stamp(group, "b") - began) <= min(5 + idle / 2, 602)
         assert group.nodes["b"].statistics().last_index - first <= 9
 

@@ -15,13 +15,13 @@ from tests.simulation.raft.local import digest
 TAG = 100
 
 
-def reading(make_group, config=None):
+def group_with_pending_read(make_group, config=None):
     """Return a group whose leader has begun a read, and the request, which nobody has received."""
     group = make_group("abc", config)
     group.elect("a")
     group.step("a", ReadRequested(TAG))
-    (_, _, request), _ = group.mail
-    group.mail.clear()
+    (_, _, request), _ = group.in_flight
+    group.in_flight.clear()
     return group, request
 
 
@@ -35,7 +35,7 @@ def is_answered(group):
 
 def test_a_read_needs_one_request_and_one_reply(make_group):
     """The follower changes nothing, not even its election timer."""
-    group, request = reading(make_group)
+    group, request = group_with_pending_read(make_group)
     group.step("b")
     before = digest(group.nodes["b"]._state)
 
@@ -48,23 +48,23 @@ def test_a_read_needs_one_request_and_one_reply(make_group):
 
 def test_a_read_shares_the_round_of_a_write(make_group):
     """It needs no message of its own."""
-    group, _ = reading(make_group)
+    group, _ = group_with_pending_read(make_group)
     group.step("a", ReadRequested(101), Proposed(102, (b"x",)))
 
-    assert [type(message) for _, _, message in group.mail] == [AppendEntries] * 2
+    assert [type(message) for _, _, message in group.in_flight] == [AppendEntries] * 2
 
 
 def test_the_next_heartbeat_replaces_a_lost_request(make_group):
     """Both kinds of rounds have the same series of numbers."""
-    group, _ = reading(make_group)
-    group.pass_time(group.config.heartbeat)
+    group, _ = group_with_pending_read(make_group)
+    group.advance_time(group.config.heartbeat)
 
     assert is_answered(group)
 
 
 def test_a_follower_in_a_newer_term_deposes_the_leader(make_group):
     """The read is refused at once."""
-    group, request = reading(make_group)
+    group, request = group_with_pending_read(make_group)
     group.step("c", Received("a", TimeoutNow(request.term)))
     group.settle(lambda sender, to, _: "a" not in (sender, to))
     assert group.leader() == "c"
@@ -78,7 +78,7 @@ def test_a_follower_in_a_newer_term_deposes_the_leader(make_group):
 
 def test_only_a_reply_to_this_request_counts(make_group):
     """Each of these differs from the right reply in one respect."""
-    group, request = reading(make_group)
+    group, request = group_with_pending_read(make_group)
     for wrong in (
         Received("b", ConfirmReply(request.term - 1, request.round)),
         Received("b", ConfirmReply(request.term, request.round - 1)),
@@ -96,32 +96,32 @@ def test_only_a_reply_to_this_request_counts(make_group):
 
 def test_a_leader_confirms_no_other_leader(make_group):
     """A copied data directory can cause two leaders in one term."""
-    group, request = reading(make_group)
+    group, request = group_with_pending_read(make_group)
 
     assert group.step("a", Received("b", request)) == []
 
 
 def test_a_reply_waits_until_its_term_is_durable(make_group):
-    """A short step obeys Figure 2, too."""
-    group, request = reading(make_group)
+    """The fast path for reads obeys Figure 2, too."""
+    group, request = group_with_pending_read(make_group)
     group.slow_disks.add("b")
     newer = ConfirmLeader(request.term + 1, 1)
     group.step("b", Received("c", newer))
     group.nodes["b"]._state.leader = "c"  # only then is the step short
     group.step("b", Received("c", newer))
-    assert group.mail == []
+    assert group.in_flight == []
 
     group.sync("b")
-    assert group.mail == [("b", "c", reply_to(newer))] * 2
+    assert group.in_flight == [("b", "c", reply_to(newer))] * 2
 
 
 def test_constant_reads_do_not_delay_heartbeats(make_group):
     """The followers would start an election without them."""
-    group, _ = reading(make_group)
+    group, _ = group_with_pending_read(make_group)
     group.now = group.nodes["a"].deadline
     group.step("a", ReadRequested(101))
 
-    assert [type(message) for _, _, message in group.mail] == [AppendEntries] * 2
+    assert [type(message) for _, _, message in group.in_flight] == [AppendEntries] * 2
 
 
 def test_a_reply_releases_the_earlier_read_of_a_follower(make_group):
@@ -130,7 +130,7 @@ def test_a_reply_releases_the_earlier_read_of_a_follower(make_group):
     group.elect("a")
     group.step("b", ReadRequested(101))
     group.deliver()
-    group.mail.clear()
+    group.in_flight.clear()
     group.step("a", ReadRequested(102))
     group.settle()
 
@@ -140,15 +140,17 @@ def test_a_reply_releases_the_earlier_read_of_a_follower(make_group):
 @pytest.mark.parametrize("receiver", "ab")
 @pytest.mark.parametrize("kind", [ConfirmLeader, ConfirmReply])
 @pytest.mark.parametrize("terms_ahead", [-1, 0, 1])
-def test_a_short_step_equals_a_full_one(make_group, monkeypatch, receiver, kind, terms_ahead):
+def test_the_read_fast_path_equals_a_full_step(
+    make_group, monkeypatch, receiver, kind, terms_ahead
+):
     """Both have the same effects, and leave the same state."""
-    group, request = reading(make_group)
+    group, request = group_with_pending_read(make_group)
     event = Received("c", kind(request.term + terms_ahead, request.round))
-    group.step(receiver)  # only a full step notes the time of `readiness.note_pace`
+    group.step(receiver)  # only a full step notes the time of `readiness.track_apply_lag`
     short, full = group.nodes[receiver], deepcopy(group.nodes[receiver])
 
     effects = short.step([event], now=group.now)
-    monkeypatch.setattr(confirmation, "try_short_step", lambda *_: False)
+    monkeypatch.setattr(confirmation, "try_fast_path", lambda *_: False)
 
     assert full.step([event], now=group.now) == effects
     full._state.random = short._state.random

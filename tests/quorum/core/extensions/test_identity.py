@@ -9,7 +9,7 @@ from attrs import evolve
 
 from quorum._config import tuned
 from quorum._core.effects import Refusal, Refuse, Report, Role
-from quorum._core.events import MembersProposed, PartReceived, Received, SnapshotArrived
+from quorum._core.events import ChunkReceived, MembersProposed, Received, SnapshotArrived
 from quorum._core.messages import (
     AppendEntries,
     ForwardReply,
@@ -50,7 +50,7 @@ def configured(group, name: NodeId) -> dict[NodeId, str]:
     return dict(group.nodes[name].statistics().members.server_ids)
 
 
-def test_a_bootstrap_gives_the_cluster_an_id_and_names_all_disks(group):
+def test_a_bootstrap_records_the_cluster_id_and_all_server_ids(group):
     """All servers agree on both."""
     clusters = {node.identity.cluster_id for node in group.nodes.values()}
     assert len(clusters) == 1
@@ -63,11 +63,11 @@ def test_a_bootstrap_needs_a_majority_and_adds_the_others_when_they_answer(make_
     group = make_group("")
     for name in "ab":
         group.add(name, MEMBERS, server_id=f"{name}1")
-    group.pass_time(5.0)
+    group.advance_time(5.0)
     assert configured(group, "a") == {"a": "a1", "b": "b1"}
 
     group.add("c", MEMBERS, server_id="c1")
-    group.pass_time(5.0)
+    group.advance_time(5.0)
     assert configured(group, "a") == {"a": "a1", "b": "b1", "c": "c1"}
 
 
@@ -80,7 +80,7 @@ def test_commands_are_refused_until_the_bootstrap_is_committed(make_group):
     def no_entries(sender, to, message):
         return not getattr(message, "entries", ())
 
-    group.pass_time(3.0, no_entries)
+    group.advance_time(3.0, no_entries)
     leader = group.leader()
     group.propose(leader, b"x")
     (refusal,) = group.effects(leader, Refuse)
@@ -95,7 +95,7 @@ def test_a_server_with_an_empty_disk_rejoins_under_its_name(group):
     term = group.nodes["a"].statistics().term
 
     wipe(group, "c")
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     assert group.applied["c"] == [b"x"]
     assert configured(group, "a")["c"] == group.nodes["c"].identity.server_id
@@ -110,11 +110,11 @@ def test_a_server_with_an_empty_disk_elects_no_leader_that_lacks_a_committed_ent
     assert group.applied["a"] == [b"x"]
 
     wipe(group, "b")
-    group.pass_time(3.0, without("a"))
+    group.advance_time(3.0, without("a"))
     assert group.nodes["b"].statistics().role is not Role.LEADER
     assert group.nodes["c"].statistics().role is not Role.LEADER
 
-    group.pass_time(5.0)
+    group.advance_time(5.0)
     assert group.applied["b"] == group.applied["c"] == [b"x"]
 
 
@@ -125,7 +125,7 @@ def reports(group, name):
 def test_an_empty_disk_replaces_the_lost_one_only_when_it_has_caught_up(group):
     """Until then it is like a learner."""
     wipe(group, "c")
-    group.pass_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
+    group.advance_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
 
     assert configured(group, "a")["c"] == "c1"
     assert "rejoining" in reports(group, "c")
@@ -139,10 +139,10 @@ def test_a_disk_that_is_needed_for_a_majority_stays_in_the_configuration(make_gr
         original = group.add(name, members, server_id=f"{name}1")
     group.elect("a")
     group.add("b", members, server_id="b2")
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     group.nodes["b"] = original
-    group.pass_time(3.0)
+    group.advance_time(3.0)
     group.propose(group.leader(), b"x")
     group.settle()
     assert group.applied[group.leader()] == [b"x"]
@@ -151,7 +151,7 @@ def test_a_disk_that_is_needed_for_a_majority_stays_in_the_configuration(make_gr
 def test_a_change_that_depends_on_a_lost_disk_is_refused(group):
     """It could never be committed, and no further change could undo it."""
     wipe(group, "c")
-    group.pass_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
+    group.advance_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
 
     (refusal,) = group.step("a", MembersProposed(99, Members(voters=("a", "c"))))
     assert refusal.reason is Refusal.NO_MAJORITY
@@ -160,23 +160,23 @@ def test_a_change_that_depends_on_a_lost_disk_is_refused(group):
 def test_a_leader_is_elected_while_the_disks_of_new_voters_are_unknown(group):
     """The simulator found a cluster without a leader for ever (seeds 8, 86 and 150)."""
     group.step("a", MembersProposed(99, Members(voters=("a", "d", "e"))))
-    group.pass_time(3.0)
+    group.advance_time(3.0)
     assert group.leader() is None
 
     for name in "de":
         group.add(name, Members(), server_id=f"{name}1")
-    group.pass_time(5.0)
+    group.advance_time(5.0)
     assert configured(group, group.leader()) == {"a": "a1", "d": "d1", "e": "e1"}
 
 
-def test_a_vote_is_not_repeated_to_another_disk_of_the_candidate(group):
+def test_a_vote_is_not_repeated_if_the_candidates_server_id_changed(group):
     """Both disks could lead the same term."""
     request = RequestVote(9, 99, 8, disrupt=True)
     identity = group.nodes["c"].identity
     for server_id in ("c1", "c1", "c2"):
         group.step("b", Received("c", request, evolve(identity, server_id=server_id)))
 
-    assert [message.granted for _, _, message in group.mail] == [True, True, False]
+    assert [message.granted for _, _, message in group.in_flight] == [True, True, False]
 
 
 def test_a_server_of_another_cluster_is_ignored_with_both_ids(group, run):
@@ -192,20 +192,20 @@ def test_a_server_of_another_cluster_is_ignored_with_both_ids(group, run):
 
 
 def test_the_log_of_an_unfinished_bootstrap_is_discarded(make_group):
-    """Its first entry has the same index and term as that of the cluster that was founded."""
+    """Its first entry has the same index and term as that of the bootstrapped cluster."""
     first, second = make_group(""), make_group("")
     for name in MEMBERS.voters:
         first.add(name, MEMBERS, server_id=f"{name}1")
         second.add(name, MEMBERS, server_id=f"{name}2")
     while not all(node.identity.proposed_id for node in first.nodes.values()):
-        first.pass_time(0.01, lambda _s, _to, message: not getattr(message, "match", 0))
+        first.advance_time(0.01, lambda _s, _to, message: not getattr(message, "match", 0))
     name = next(name for name in MEMBERS.voters if name != first.leader())
-    second.pass_time(3.0, without(name))
+    second.advance_time(3.0, without(name))
     assert second.nodes[second.leader()].statistics().last_term == 1
 
     second.nodes[name] = first.nodes[name]
     second.propose(second.leader(), b"x")
-    second.pass_time(3.0)
+    second.advance_time(3.0)
     assert second.applied[name] == [b"x"]
     assert len({node._state.log.slice(1, 2).payloads for node in second.nodes.values()}) == 1
 
@@ -214,7 +214,7 @@ def test_empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another(group
     """Two of three disks are lost: the operator decides what happens to the data on the third."""
     wipe(group, "b")
     wipe(group, "c")
-    group.pass_time(
+    group.advance_time(
         5.0, lambda sender, _to, message: sender != "a" or not getattr(message, "entries", ())
     )
 
@@ -224,10 +224,10 @@ def test_empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another(group
 def test_a_disk_that_was_restored_from_a_copy_is_reported_and_catches_up(group):
     """It has its old server ID, so the leader must not insist on what it has acknowledged."""
     group.propose("a", b"x")
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     group.applied["c"] = []
     group.add("c", MEMBERS, server_id="c1")
-    group.pass_time(1.0)
+    group.advance_time(1.0)
 
     assert group.applied["c"] == [b"x"]
     assert "restored from a copy" in reports(group, "a")["entries_lost"]
@@ -238,9 +238,9 @@ def test_an_empty_server_is_not_ready_with_a_snapshot_that_is_behind(group):
     leader = group.nodes["a"]
     mark = leader._state.log.mark_at(leader.statistics().commit)
     group.propose("a", b"x")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     wipe(group, "c")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
 
     group.step("c", SnapshotArrived("a", mark.term, 1, mark))
     assert not group.nodes["c"].statistics().caught_up
@@ -252,7 +252,7 @@ def test_a_message_without_an_identity_is_reported(make_group):
     group.add("a", MEMBERS, server_id="a1")
     group.step("a", Received("b", RequestVote(1, 0, 0)))
 
-    assert group.mail == []
+    assert group.in_flight == []
     assert "pass it to `Received`" in reports(group, "a")["no_identity"]
 
 
@@ -264,40 +264,40 @@ def test_a_server_that_has_missed_the_replacement_of_two_disks_reports_no_loss(m
     group.elect("a")
     for name in "bcd":
         group.add(name, members, server_id=f"{name}2")
-        group.pass_time(3.0, without("e"))
+        group.advance_time(3.0, without("e"))
 
-    group.pass_time(3.0, lambda _s, to, message: to != "e" or not hasattr(message, "entries"))
+    group.advance_time(3.0, lambda _s, to, message: to != "e" or not hasattr(message, "entries"))
     assert group.nodes["e"].statistics().leader is None
     assert group.nodes["e"].statistics().lost == ()
 
 
-def receive_parts(group, names, peer: NodeId, only=None) -> None:
+def receive_chunks(group, names, peer: NodeId, only=None) -> None:
     """Let five seconds pass, in which large messages of these servers keep arriving at `peer`."""
     for _ in range(50):
-        group.pass_time(0.1, only)
+        group.advance_time(0.1, only)
         for name in names:
-            group.step(name, PartReceived(peer, group.nodes[peer].identity.server_id))
+            group.step(name, ChunkReceived(peer, group.nodes[peer].identity.server_id))
 
 
-def test_large_messages_to_a_new_disk_do_not_keep_the_lost_one_alive(group):
+def test_chunks_to_a_new_server_id_are_no_contact_with_the_old_one(group):
     """The leader waits for the old disk's silence, whatever arrives at the new one."""
     term = group.nodes["a"].statistics().term
     wipe(group, "c")
     group.propose("a", b"large")
 
-    receive_parts(group, "a", "c")
+    receive_chunks(group, "a", "c")
 
     assert group.applied["c"] == [b"large"]
     assert group.nodes["c"].statistics().vote_counts
     assert group.nodes["a"].statistics().term == term
 
 
-def test_large_messages_count_as_contact_with_the_right_disk(group):
-    """Neither end gives the other one up, although no whole message arrives."""
+def test_chunks_count_as_contact_if_the_server_id_matches(group):
+    """Neither peer times out, although no whole message arrives."""
     for _ in range(50):
-        group.pass_time(0.1, without("a"))
-        group.step("a", PartReceived("b", "b1"))
-        group.step("b", PartReceived("a", "a1"))
+        group.advance_time(0.1, without("a"))
+        group.step("a", ChunkReceived("b", "b1"))
+        group.step("b", ChunkReceived("a", "a1"))
 
     assert group.leader() == group.nodes["b"].statistics().leader == "a"
 
@@ -306,7 +306,7 @@ def test_large_commands_for_a_replaced_leader_prevent_no_election(group):
     """The followers keep forwarding them to an empty server that has their leader's name."""
     wipe(group, "a")
 
-    receive_parts(group, "bc", "a")
+    receive_chunks(group, "bc", "a")
 
     assert group.leader() in ("b", "c")
 
@@ -318,7 +318,7 @@ def test_large_commands_for_a_restarted_leader_prevent_no_election(group):
     for name in "bc":
         group.step(name, Received("a", refusal, former.identity))
 
-    receive_parts(group, "bc", "a", without("a"))
+    receive_chunks(group, "bc", "a", without("a"))
 
     assert group.leader() in ("b", "c")
 
@@ -330,11 +330,11 @@ def test_a_lost_disk_stays_in_the_configuration_while_another_voter_is_silent(ma
     for name in MEMBERS.voters:
         group.add(name, MEMBERS, server_id=f"{name}1")
     group.elect("a")
-    group.pass_time(1.0, without("b"))
+    group.advance_time(1.0, without("b"))
 
     wipe(group, "c")
-    group.pass_time(3.0, without("b"))
+    group.advance_time(3.0, without("b"))
     assert configured(group, "a").get("c") == "c1"
 
-    group.pass_time(3.0)
+    group.advance_time(3.0)
     assert configured(group, "a")["c"] == group.nodes["c"].identity.server_id

@@ -19,13 +19,13 @@ def test_a_server_has_caught_up_when_it_has_applied_what_was_committed(make_grou
     for number in range(5):
         group.propose("a", b"%d" % number)
         group.settle()
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     assert all(statistics(group, name).caught_up for name in "abc")
 
     group.add("d", Members())
     group.step("a", MembersProposed(50, Members(voters=tuple("abc"), learners=("d",))))
     assert not statistics(group, "d").caught_up
-    group.pass_time(0.5)
+    group.advance_time(0.5)
     assert statistics(group, "d").caught_up
 
 
@@ -34,7 +34,7 @@ def test_a_restarted_cluster_has_caught_up_only_after_an_election(make_group):
     group = make_group()
     assert not any(statistics(group, name).caught_up for name in "abc")
     group.elect("a")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     assert all(statistics(group, name).caught_up for name in "abc")
 
 
@@ -42,12 +42,12 @@ def test_the_voters_that_do_not_answer_are_known(make_group):
     """Both a leader and a server without a leader report them."""
     group = make_group()
     group.elect("a")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     assert () == statistics(group, "a").silent == statistics(group, "b").silent
 
-    group.pass_time(0.6, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(0.6, lambda sender, to, _: "c" not in (sender, to))
     assert ("c",) == statistics(group, "a").silent
-    group.pass_time(5.0, lambda sender, to, _: "c" not in (sender, to))
+    group.advance_time(5.0, lambda sender, to, _: "c" not in (sender, to))
     assert ("a", "b") == statistics(group, "c").silent
 
 
@@ -55,17 +55,17 @@ def removed(make_group, name):
     """A group that has removed this server, which does not know it."""
     group = make_group()
     group.elect("a")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     others = tuple(other for other in "abc" if other != name)
     group.step("a", MembersProposed(50, Members(voters=others)))
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     return group
 
 
 def test_a_removed_server_learns_that_it_was_removed(make_group):
     """It asks for votes, and the others tell it. Its callers are refused at once."""
     group = removed(make_group, "c")
-    group.pass_time(3.0)
+    group.advance_time(3.0)
 
     assert statistics(group, "c").removed
     assert not statistics(group, "b").removed
@@ -85,10 +85,10 @@ def test_a_removed_leader_knows_that_it_was_removed(make_group):
 def test_a_server_that_is_added_again_is_no_longer_removed(make_group):
     """The leader replicates to it again."""
     group = removed(make_group, "c")
-    group.pass_time(3.0)
+    group.advance_time(3.0)
     leader = group.leader()
     group.step(leader, MembersProposed(70, Members(voters=tuple("abc"))))
-    group.pass_time(1.0)
+    group.advance_time(1.0)
     assert not statistics(group, "c").removed
 
 
@@ -96,9 +96,9 @@ def test_a_leader_without_a_majority_refuses_reads_even_if_it_does_not_step_down
     """With `check_quorum` off it stays leader; its readers must not wait for ever."""
     group = make_group(config=Config(tuning=Tuning(check_quorum=False)))
     group.elect("a")
-    group.pass_time(0.1)
+    group.advance_time(0.1)
     group.step("a", ReadRequested(80))
-    group.pass_time(1.0, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(1.0, lambda sender, to, _: "a" not in (sender, to))
 
     assert Role.LEADER is statistics(group, "a").role
     assert None is statistics(group, "a").leader

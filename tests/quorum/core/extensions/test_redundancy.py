@@ -30,19 +30,19 @@ def test_a_member_that_does_not_catch_up_is_reported_once(make_group, missed, ne
     group = make_group(config=tuned(Config(), snapshot_entries=100, tail_entries=10))
     group.elect("a")
     group.propose("a", *[b"x"] * missed)
-    group.pass_time(1.0, without_c)
+    group.advance_time(1.0, without_c)
 
-    group.pass_time(4 * REVIEW_SECONDS, network)
+    group.advance_time(4 * REVIEW_SECONDS, network)
     (text,) = reports(group, "member_behind")
     assert "c does not catch up" in text
     assert reason in text
 
     group.send_snapshots()
-    group.pass_time(2 * REVIEW_SECONDS)
+    group.advance_time(2 * REVIEW_SECONDS)
     assert ["finds that c has caught up"] == reports(group, "member_caught_up")
 
 
-def test_members_with_slow_machines_are_not_taken_for_dead(make_group):
+def test_members_that_apply_slowly_are_not_reported_as_down(make_group):
     """They drop the entries of the leader's probes, but still answer them."""
     group = make_group(config=tuned(Config(), unapplied_bytes_max=100))
     group.elect("a")
@@ -50,7 +50,7 @@ def test_members_with_slow_machines_are_not_taken_for_dead(make_group):
         group.stuck_machines.add(name)
         for _ in range(2):
             group.propose("a", bytes(1000))
-            group.pass_time(2 * REVIEW_SECONDS)
+            group.advance_time(2 * REVIEW_SECONDS)
 
     (text,) = reports(group, "member_behind")
     assert "its state machine is too slow" in text
@@ -62,7 +62,7 @@ def test_a_member_with_the_log_but_without_the_state_is_reported(make_group):
     group = make_group()
     group.elect("a")
     group.step("c", StateDiscarded())
-    group.pass_time(3 * REVIEW_SECONDS)
+    group.advance_time(3 * REVIEW_SECONDS)
 
     (text,) = reports(group, "member_behind")
     assert "cannot compute the state" in text
@@ -74,8 +74,8 @@ def test_short_outages_under_writes_are_not_reported(make_group):
     group.elect("a")
     for _ in range(4):
         group.propose("a", b"x")
-        group.pass_time(0.8 * REVIEW_SECONDS, without_c)
-        group.pass_time(0.5)
+        group.advance_time(0.8 * REVIEW_SECONDS, without_c)
+        group.advance_time(0.5)
 
     assert [] == reports(group, "member_behind")
 
@@ -85,6 +85,6 @@ def test_two_voters_get_one_warning(make_group, names, warnings):
     """They fail more often than one."""
     group = make_group(names)
     group.elect("a")
-    group.pass_time(3 * REVIEW_SECONDS)
+    group.advance_time(3 * REVIEW_SECONDS)
 
     assert warnings == len(reports(group, "two_voters"))

@@ -7,26 +7,26 @@ from quorum._core.events import SnapshotArrived, StateDiscarded, TransferRequest
 from tests.quorum.core.extensions.test_comparison import elected
 
 
-def waiting(make_group):
+def awaiting_repair(make_group):
     """Return a group whose follower c has applied `x`, stored `y`, and needs the state."""
     group = elected(make_group, "abc")
     group.propose("a", b"x")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     group.step("c", StateDiscarded())
     group.propose("a", b"y")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     return group
 
 
 def test_the_follower_restores_a_new_snapshot_and_keeps_the_entries_after_it(make_group):
     """The leader may have counted those. It sends its snapshot only once."""
-    group = waiting(make_group)
+    group = awaiting_repair(make_group)
     group.propose("a", b"z")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert [b"x"] == group.applied["c"]
 
     group.send_snapshots()
-    group.pass_time(2.0)
+    group.advance_time(2.0)
 
     assert 1 == len(group.effects("a", SendSnapshot)) == len(group.effects("c", Restore))
     assert b"z" == group.applied["c"][-1]
@@ -35,7 +35,7 @@ def test_the_follower_restores_a_new_snapshot_and_keeps_the_entries_after_it(mak
 
 def test_a_snapshot_before_what_the_follower_had_applied_is_ignored(make_group):
     """It would have to run the commands after it again."""
-    group = waiting(make_group)
+    group = awaiting_repair(make_group)
     follower = group.nodes["c"]
 
     group.step("c", SnapshotArrived("a", follower.statistics().term, 0, follower.mark_at(1)))
@@ -43,14 +43,14 @@ def test_a_snapshot_before_what_the_follower_had_applied_is_ignored(make_group):
     assert follower.statistics().needs_state
 
 
-def test_the_follower_votes_but_does_not_lead(make_group):
+def test_a_follower_awaiting_repair_votes_but_does_not_lead(make_group):
     """Neither a transfer nor a timeout makes it campaign."""
-    group = waiting(make_group)
+    group = awaiting_repair(make_group)
     group.step("a", TransferRequested(99, "c"))
-    group.pass_time(2.0)
+    group.advance_time(2.0)
     assert "a" == group.leader()
 
     del group.nodes["a"]
-    group.pass_time(5.0)
+    group.advance_time(5.0)
 
     assert "b" == group.leader()

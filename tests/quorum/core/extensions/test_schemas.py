@@ -9,7 +9,7 @@ def run_releases(group, releases):
         state = node._state
         state.machine_release = state.comparison.code = int(digit)
         state.machine_schemas = digit.encode()
-    group.pass_time(3 * group.config.election_timeout)
+    group.advance_time(3 * group.config.election_timeout)
     return [node.member_schemas for node in group.nodes.values()]
 
 

@@ -17,7 +17,7 @@ CONFIG = Config(forward=True, tuning=Tuning(thrifty_after=3))
 def write(group):
     """Commit a command at the leader, and return the followers that it was sent to."""
     group.propose("a", b"x")
-    receivers = {to for _, to, _ in group.mail}
+    receivers = {to for _, to, _ in group.in_flight}
     group.settle()
     return receivers
 
@@ -36,24 +36,24 @@ def test_a_busy_leader_commits_with_a_bare_majority(make_group, names):
 
     assert len(write(group)) == len(names) // 2
     assert len(group.applied["a"]) == 6
-    group.pass_time(CONFIG.commit_delay)
+    group.advance_time(CONFIG.commit_delay)
     assert all(len(group.applied[name]) == 6 for name in names)
 
 
-def test_a_pause_ends_thrifty_rounds(make_group):
+def test_an_idle_leader_stops_deferring_followers(make_group):
     """A leader that has time sends to all followers at once."""
     group = busy(make_group("abc", CONFIG))
-    group.pass_time(3 * CONFIG.commit_delay)
+    group.advance_time(3 * CONFIG.commit_delay)
 
     assert write(group) == {"b", "c"}
 
 
-def test_one_slow_round_does_not_end_a_long_series(make_group):
+def test_deferral_of_followers_resumes_after_one_slow_round(make_group):
     """Only that round goes to all followers."""
     group = busy(make_group("abc", CONFIG))
     for _ in range(10):
         write(group)
-    group.pass_time(1.5 * CONFIG.commit_delay)
+    group.advance_time(1.5 * CONFIG.commit_delay)
     write(group)
 
     assert len(write(group)) == 1
@@ -68,14 +68,14 @@ def test_a_read_survives_the_failure_of_the_chosen_follower(make_group):
     """The deferred follower confirms it after `commit_delay`, before the next heartbeat."""
     group = make_group("abc", evolve(CONFIG, heartbeat=0.25))
     group.elect("a")
-    group.pass_time(group.nodes["a"].deadline - group.now + 0.01)
+    group.advance_time(group.nodes["a"].deadline - group.now + 0.01)
     for tag in range(100, 106):
         group.settle()
         group.step("a", ReadRequested(tag))
-    ((_, chosen, _),) = group.mail
+    ((_, chosen, _),) = group.in_flight
     del group.nodes[chosen]
 
-    group.pass_time(CONFIG.commit_delay)
+    group.advance_time(CONFIG.commit_delay)
 
     assert group.effects("a", Answer)[-1].tag == 105
 
@@ -87,7 +87,7 @@ def test_a_follower_with_a_stalled_disk_is_not_chosen_again(make_group):
     group.slow_disks = write(group)
     for _ in range(2 * DELAYS_MAX):  # further rounds do not postpone the choice for ever
         write(group)
-        group.pass_time(CONFIG.commit_delay * 0.6)
+        group.advance_time(CONFIG.commit_delay * 0.6)
 
     assert write(group) == {"b", "c"} - group.slow_disks
     assert len(group.applied["a"]) == 7 + 2 * DELAYS_MAX
@@ -121,7 +121,7 @@ def test_a_command_at_a_follower_needs_no_message_to_the_other_one(make_group):
     sent = [effect.to for _, effect in group.log[start:] if isinstance(effect, Send)]
     assert sorted(sent) == ["a", "a", "a", "c", "c", "c"]
     assert len(group.applied["c"]) == 6
-    group.pass_time(CONFIG.commit_delay)
+    group.advance_time(CONFIG.commit_delay)
     assert len(group.applied["b"]) == 6
 
 
@@ -149,7 +149,7 @@ def test_a_deferred_follower_needs_no_snapshot(make_group):
     group = busy(make_group("abc", tuned(CONFIG, snapshot_entries=10, tail_entries=2)))
     for _ in range(20):
         write(group)
-    group.pass_time(CONFIG.commit_delay)
+    group.advance_time(CONFIG.commit_delay)
 
     assert group.snapshots == []
     assert all(len(group.applied[name]) == 25 for name in "abc")
@@ -161,7 +161,7 @@ def read_constantly(group, *, rounds_per_delay=20):
     for _ in range(2 * DELAYS_MAX * rounds_per_delay):
         group.tag += 1
         group.step("a", ReadRequested(group.tag))
-        group.pass_time(CONFIG.commit_delay / rounds_per_delay)
+        group.advance_time(CONFIG.commit_delay / rounds_per_delay)
         group.settle()
     return {effect.to for _, effect in group.log[start:] if isinstance(effect, Send)} - {"a"}
 
@@ -170,12 +170,12 @@ def busy_with_reads(make_group):
     """Return a group whose next heartbeat is far away."""
     group = make_group("abc", evolve(CONFIG, heartbeat=0.25))
     group.elect("a")
-    group.pass_time(group.nodes["a"].deadline - group.now + 0.01)
+    group.advance_time(group.nodes["a"].deadline - group.now + 0.01)
     read_constantly(group)
     return group
 
 
-def test_constant_reads_need_no_batches(make_group):
+def test_constant_reads_send_nothing_to_deferred_followers(make_group):
     """The deferred follower misses nothing."""
     assert len(read_constantly(busy_with_reads(make_group))) == 1
 

@@ -8,7 +8,7 @@ import pytest
 
 from quorum._config import Config, Tuning, tuned
 from quorum._core.effects import Admit, Apply, Refusal, Refuse, SendSnapshot
-from quorum._core.events import NOT_REHEARSED, MembersProposed, Proposed, Recovered, UpgradeProposed
+from quorum._core.events import NO_DRY_RUN, MembersProposed, Proposed, Recovered, UpgradeProposed
 from quorum._core.extensions.versions import PAUSE_TIMEOUTS
 from quorum._core.messages import (
     VERSION_MAX,
@@ -35,7 +35,7 @@ def make_versioned(make_group):
         for name, version in versions.items():
             restart(group, name, version, Recovered(mark=SnapshotMark(members=members)))
         group.elect("a")
-        group.pass_time(0.2)
+        group.advance_time(0.2)
         return group
 
     return make
@@ -43,16 +43,16 @@ def make_versioned(make_group):
 
 def restart(group, name, version, recovered):
     """Start a server anew, with a machine of this version."""
-    chance = random.Random(name)
+    rng = random.Random(name)
     group.nodes[name] = Raft(
-        name, recovered, group.config, now=group.now, random=chance, machine_version=version
+        name, recovered, group.config, now=group.now, random=rng, machine_version=version
     )
 
 
-def upgrade(group, name, version, rehearsed=None):
+def upgrade(group, name, version, dry_run_index=None):
     """Return the server's answer to the proposal."""
     group.tag += 1
-    effects = group.step(name, UpgradeProposed(group.tag, version, rehearsed))
+    effects = group.step(name, UpgradeProposed(group.tag, version, dry_run_index))
     return [effect for effect in effects if isinstance(effect, Admit | Refuse)]
 
 
@@ -66,14 +66,14 @@ def switches(group, name):
     ]
 
 
-def test_all_switch_at_the_same_entry(make_versioned):
+def test_all_servers_switch_version_at_the_same_entry(make_versioned):
     """A server that receives the entry late switches at the same index."""
     group = make_versioned(a=2, b=2, c=3)
     (admitted,) = upgrade(group, "a", 2)
     group.settle(lambda sender, to, _: "c" not in (sender, to))
     assert (1, 2) == tuple(group.nodes[n].statistics().version for n in "ca")
     group.propose("a", b"x")
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert [[(admitted.first, 2)]] * 3 == [switches(group, name) for name in "abc"]
     assert [2, 2, 2] == [group.nodes[name].statistics().version for name in "abc"]
 
@@ -96,11 +96,11 @@ def test_an_upgrade_needs_the_version_of_every_server(make_versioned):
     group.settle(lambda _, to, message: not (to == "a" and isinstance(message, AppendReply)))
     assert ["d has not answered"] == [refuse.detail for refuse in upgrade(group, "a", 2)]
     restart(group, "d", 2, Recovered())
-    group.pass_time(0.5)
+    group.advance_time(0.5)
     assert [Admit] == [type(effect) for effect in upgrade(group, "a", 2)]
 
 
-def test_any_server_can_be_asked_but_never_for_an_earlier_version(make_versioned):
+def test_any_server_accepts_an_upgrade_but_not_a_downgrade(make_versioned):
     """The leader decides. To ask for the active version again does no harm."""
     group = make_versioned(a=3, b=3, c=3)
     upgrade(group, "b", 3)
@@ -115,12 +115,12 @@ def test_an_upgrade_that_was_not_committed_is_undone_with_its_entry(make_version
     """The version is a function of the log."""
     group = make_versioned(a=2, b=2, c=2)
     upgrade(group, "a", 2)
-    group.mail.clear()
+    group.in_flight.clear()
     log = group.nodes["a"]._state.log
     assert 2 == log.version
-    group.pass_time(2.0, lambda sender, to, _: "a" not in (sender, to))
+    group.advance_time(2.0, lambda sender, to, _: "a" not in (sender, to))
     group.propose(group.leader(), b"x")
-    group.pass_time(0.5)
+    group.advance_time(0.5)
     assert 1 == log.version == group.nodes["a"].statistics().version
     assert [] == switches(group, "a")
 
@@ -136,22 +136,22 @@ def test_a_snapshot_carries_the_version(make_versioned):
     for k in range(20):
         group.propose("a", b"%d" % k)
         group.settle(lambda sender, to, _: "c" not in (sender, to))
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     assert [2] * len(group.snapshots) == [order.mark.version for _, order in group.snapshots]
     assert group.effects("a", SendSnapshot)
     group.send_snapshots()
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     statistics = group.nodes["c"].statistics()
     assert (2, []) == (statistics.version, switches(group, "c"))
     assert statistics.commit == group.nodes["a"].statistics().commit
 
 
-def test_commands_before_the_switch_are_not_behind_it(make_versioned):
+def test_earlier_commands_precede_the_version_entry(make_versioned):
     """Proposals of the same step keep their order."""
     group = make_versioned(a=2, b=2, c=2)
     events = (Proposed(91, (b"old",)), UpgradeProposed(92, 2), Proposed(93, (b"new",)))
     group.step("a", *events)
-    group.pass_time(0.2)
+    group.advance_time(0.2)
     kinds = [
         (entry.kind, entry.payload)
         for effect in group.effects("b", Apply)
@@ -185,14 +185,14 @@ def refusals(effects):
 
 
 @pytest.mark.parametrize("is_broken", [False, True])
-def test_no_command_comes_between_a_rehearsal_and_its_version_entry(make_versioned, is_broken):
+def test_no_command_comes_between_a_dry_run_and_its_version_entry(make_versioned, is_broken):
     """The leader refuses commands during the pause. After its end, it refuses the entry."""
     group = make_versioned(a=2, b=2, c=2)
-    (paused,) = upgrade(group, "a", 2, NOT_REHEARSED)
+    (paused,) = upgrade(group, "a", 2, NO_DRY_RUN)
     assert [Refusal.PAUSED] == refusals(group.step("a", Proposed(100, (b"early",))))
     if is_broken:
-        group.pass_time((PAUSE_TIMEOUTS + 1) * group.config.election_timeout)
+        group.advance_time((PAUSE_TIMEOUTS + 1) * group.config.election_timeout)
         assert not refusals(group.step("a", Proposed(101, (b"between",))))
-    upgrade(group, "a", 2, NOT_REHEARSED)
+    upgrade(group, "a", 2, NO_DRY_RUN)
     expected = [Refusal.REHEARSAL_OUTDATED] * is_broken
     assert expected == refusals(upgrade(group, "a", 2, paused.first))

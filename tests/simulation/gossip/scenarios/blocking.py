@@ -25,11 +25,11 @@ from attrs import define, evolve, field
 
 from rumor._config import Config
 from rumor._core.messages import Name
-from rumor._core.state import Due, State
+from rumor._core.state import State, TimerKind
 from tests.simulation.gossip.host import Mode
 from tests.simulation.gossip.world import World
 
-SLOW_TASKS = (Due.COMPARE, Due.RECONNECT)
+SLOW_TASKS = (TimerKind.COMPARE, TimerKind.RECONNECT)
 NEVER = 1e9
 
 
@@ -39,7 +39,7 @@ class Blocked:
 
     world: World
     name: Name
-    _due: dict[Due, float] = field(factory=dict)
+    _due: dict[TimerKind, float] = field(factory=dict)
     """When the tasks that hang would have acted."""
     _silent: Config = field(init=False)
     """Its settings while it is blocked: no round of gossip comes."""
@@ -53,33 +53,33 @@ class Blocked:
         state, schedule = self._state, self._state.schedule
         self.world.hold(self.name, Mode.BLOCKED)
         state.config = self._silent
-        schedule.cancel((Due.GOSSIP, 0))
+        schedule.cancel((TimerKind.GOSSIP, 0))
         for due in SLOW_TASKS:
             self._due[due] = schedule.due((due, 0))
             schedule.cancel((due, 0))
-        if (Due.ACK, 0) in schedule:
+        if (TimerKind.ACK, 0) in schedule:
             self._hang_in_probe()
         else:
-            until_probe = schedule.due((Due.PROBE, 0)) - self.world.now
+            until_probe = schedule.due((TimerKind.PROBE, 0)) - self.world.now
             self.world.after(max(0.0, until_probe), self._begin_probe)
 
     def unblock(self) -> None:
         """Let everything go on: the tasks, then what had been sent, then the reader."""
         state, schedule, now = self._state, self._state.schedule, self.world.now
         state.config = config = self.world.config
-        schedule.cancel((Due.GOSSIP, 0))
+        schedule.cancel((TimerKind.GOSSIP, 0))
         if state.backlog:
-            schedule.set((Due.GOSSIP, 0), now)
+            schedule.set((TimerKind.GOSSIP, 0), now)
         for due in SLOW_TASKS:
             schedule.set((due, 0), max(now, self._due[due]))
         probe = state.probe
         if probe is not None:
             if not probe.helpers:
-                ask = probe.started + probe.scale * config.probe_timeout
-                schedule.set((Due.ACK, 0), max(now, ask))
+                ask = probe.started_at + probe.scale * config.probe_timeout
+                schedule.set((TimerKind.ACK, 0), max(now, ask))
                 self.world.look_at_clock(self.name)
-            end = probe.started + probe.scale * config.probe_interval
-            schedule.set((Due.PROBE, 0), max(now, end))
+            end = probe.started_at + probe.scale * config.probe_interval
+            schedule.set((TimerKind.PROBE, 0), max(now, end))
         self.world.look_at_clock(self.name)
         self.world.release(self.name)
 
@@ -87,12 +87,12 @@ class Blocked:
         if self.world.hosts[self.name].mode is Mode.BLOCKED:
             self.world.look_at_clock(self.name)
             probe = self._state.probe
-            if probe is not None and probe.started == self.world.now:
+            if probe is not None and probe.started_at == self.world.now:
                 self._hang_in_probe()
 
     def _hang_in_probe(self) -> None:
-        self._state.schedule.cancel((Due.ACK, 0))
-        self._state.schedule.cancel((Due.PROBE, 0))
+        self._state.schedule.cancel((TimerKind.ACK, 0))
+        self._state.schedule.cancel((TimerKind.PROBE, 0))
 
     @property
     def _state(self) -> State:

@@ -33,14 +33,14 @@ def events(*, nodes: int | None = None, seeds: int = 2, first: int = 0, each: Ea
     )
     cells = product(SIZES if nodes is None else (nodes,), LOSSES)
     for (size, loss), found in run_cells(measure, cells, range(first, first + seeds), each):
-        told = [event for run in found for event in run]
-        halves, times = ([event[part] for event in told] for part in (0, 1))
+        notification = [event for run in found for event in run]
+        halves, times = ([event[part] for event in notification] for part in (0, 1))
         bound = serf_model(size, loss, PART)
         result.rows.append(
             {
                 "members": size,
                 "loss": f"{loss:.0%}",
-                "events": len(told),
+                "events": len(notification),
                 "to 50 %, p50 s": quantile(halves, 0.5),
                 "(Serf)": serf_model(size, loss, 0.5),
                 "to 99.99 %, p50 s": quantile(times, 0.5),

@@ -84,9 +84,9 @@ def measure(
     unknown = {name: set(crashed) for name in names if name not in crashed}
     finished: dict[Name, float] = {}
 
-    def listen(now: float, host: Host, told: Notification) -> None:
-        if isinstance(told, Failed):
-            unknown[host.name].remove(told.member.name)
+    def listen(now: float, host: Host, notification: Notification) -> None:
+        if isinstance(notification, Failed):
+            unknown[host.name].remove(notification.member.name)
             if not unknown[host.name]:
                 finished[host.name] = now
 

@@ -89,12 +89,12 @@ def measure(run: tuple[int, int, float, int]) -> Found:
     dead: dict[str, None] = {}
     suspected: dict[tuple[str, int], None] = {}
 
-    def listen(now: float, _host: Host, told: Notification) -> None:
-        name = told.member.name
-        if isinstance(told, Suspected):
+    def listen(now: float, _host: Host, notification: Notification) -> None:
+        name = notification.member.name
+        if isinstance(notification, Suspected):
             if name != victim:
-                suspected[name, told.member.incarnation] = None
-        elif isinstance(told, Failed):
+                suspected[name, notification.member.incarnation] = None
+        elif isinstance(notification, Failed):
             if name == victim and not world.hosts[victim].up:
                 detected.append(now - crashed)
             else:

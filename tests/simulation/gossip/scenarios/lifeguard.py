@@ -174,13 +174,13 @@ def measure(run: Run) -> tuple[int, int, int, int]:
     slow = dict.fromkeys(random.sample(names, run.blocked))
     accused: Counter[bool] = Counter()
 
-    def listen(_now: float, host: Host, told: Notification) -> None:
-        if isinstance(told, Failed) and told.member.name not in slow:
+    def listen(_now: float, host: Host, notification: Notification) -> None:
+        if isinstance(notification, Failed) and notification.member.name not in slow:
             accused[host.name in slow] += 1
 
     world = World(random, config=ARMS[run.arm], listen=listen)
     with rules_of_the_papers(world):
-        before = _block_again_and_again(world, names, slow, run)
+        before = _block_repeatedly(world, names, slow, run)
     return (
         accused.total(),
         accused[False],
@@ -189,7 +189,7 @@ def measure(run: Run) -> tuple[int, int, int, int]:
     )
 
 
-def _block_again_and_again(
+def _block_repeatedly(
     world: World, names: list[Name], slow: Iterable[Name], run: Run
 ) -> tuple[int, int]:
     """Do what the experiment does; return the bytes and datagrams that were sent before it."""

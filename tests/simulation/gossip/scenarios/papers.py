@@ -28,9 +28,9 @@ def rules_of_the_papers(world: World) -> Iterator[None]:
         suspect(state, update)
 
     def believe(state: State, dead: Dead) -> None:
-        held = state.members.get(dead.name)
-        if held is not None and supersedes(dead.incarnation, Health.DEAD, held=held):
-            peer = evolve(held, incarnation=dead.incarnation, health=Health.DEAD)
+        current = state.members.get(dead.name)
+        if current is not None and supersedes(dead.incarnation, Health.DEAD, current=current):
+            peer = evolve(current, incarnation=dead.incarnation, health=Health.DEAD)
             replace_record(state, evolve(peer, accuser=dead.accuser))
 
     world.observer.expects_refutation = False

@@ -14,7 +14,7 @@ from tests.simulation.gossip.scenarios.result import Gate, Result
 from tests.simulation.gossip.world import World
 
 SIZES = (100, 300, 1_000)
-FIRST, REST = 5.0, 20.0
+FIRST, IDLE_SECONDS = 5.0, 20.0
 FLAT = 2.0
 """The largest allowed ratio of the cost per member between the largest and the smallest group."""
 
@@ -25,7 +25,7 @@ def scale(*, clock: Callable[[], float], nodes: int | None = None, first: int = 
     `clock` counts the CPU seconds of this process.
     """
     sizes = SIZES if nodes is None else (*SIZES, nodes)
-    result = Result("scale", f"LAN settings, no loss, invariants checked, {REST:g} s")
+    result = Result("scale", f"LAN settings, no loss, invariants checked, {IDLE_SECONDS:g} s")
     costs: list[float] = []
     for size in sizes:
         world = World(Random(first))
@@ -34,20 +34,22 @@ def scale(*, clock: Callable[[], float], nodes: int | None = None, first: int = 
         world.run(FIRST)
         beginning, datagrams = clock() - start, world.counts["datagrams"]
         start = clock()
-        world.run(REST)
+        world.run(IDLE_SECONDS)
         spent = clock() - start
-        costs.append(spent / size / REST)
+        costs.append(spent / size / IDLE_SECONDS)
         result.rows.append(
             {
                 "members": size,
-                "times real time": REST / spent,
+                "times real time": IDLE_SECONDS / spent,
                 "(first seconds)": FIRST / beginning,
                 "CPU us/member/s": 1e6 * costs[-1],
                 "CPU us/datagram": 1e6 * spent / (world.counts["datagrams"] - datagrams),
             }
         )
         if size == SIZES[-1]:  # only this size must run faster than real time
-            result.gates.append(Gate(f"{size} members, times real time", REST / spent, 1.0, 1e9))
+            result.gates.append(
+                Gate(f"{size} members, times real time", IDLE_SECONDS / spent, 1.0, 1e9)
+            )
     result.gates.append(
         Gate("a member's cost, largest to smallest", costs[-1] / costs[0], 0.0, FLAT)
     )

@@ -18,7 +18,7 @@ from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cel
 from tests.simulation.gossip.world import World
 
 SIZES = (16, 64, 256, 1_000)
-REST = 30.0
+IDLE_SECONDS = 30.0
 CRASHES = 10
 
 
@@ -55,17 +55,17 @@ def measure(run: tuple[int, int]) -> tuple[float, list[float]]:
     size, seed = run
     heard: dict[str, float] = {}
 
-    def listen(now: float, _host: Host, told: Notification) -> None:
-        if isinstance(told, Suspected):
-            heard.setdefault(told.member.name, now)
+    def listen(now: float, _host: Host, notification: Notification) -> None:
+        if isinstance(notification, Suspected):
+            heard.setdefault(notification.member.name, now)
 
     world = World(Random(seed), listen=listen)
     names = [f"m{number:04d}" for number in range(size)]
     world.start_settled(names)
     world.run(5)
     before = world.counts["datagrams"]
-    world.run(REST)
-    load = (world.counts["datagrams"] - before) / size / REST
+    world.run(IDLE_SECONDS)
+    load = (world.counts["datagrams"] - before) / size / IDLE_SECONDS
     times: list[float] = []
     for name in names[1 : min(CRASHES, size // 4) + 1]:
         heard.clear()

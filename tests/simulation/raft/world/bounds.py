@@ -25,13 +25,13 @@ LIMITS: dict[str, int | str] = {
     "reads": "pending_max",
     "early_reads": "pending_max",
     "waiting_reads": "pending_max",
-    "asked": "pending_max",
-    "forwarded": "pending_max",
+    "read_requests": "pending_max",
+    "forward_requests": "pending_max",
     "inflight": "inflight_max",
     "seen_forwards": SEEN_FORWARDS_MAX,
-    "forgotten_forwards": SEEN_FORWARDS_MAX,
-    "warned": WARNING_KINDS_MAX,
-    "held": HELD_MAX,
+    "evicted_forwards": SEEN_FORWARDS_MAX,
+    "last_warning_at": WARNING_KINDS_MAX,
+    "held_messages": HELD_MAX,
     "_writes": UNCOMMITTED_ENTRIES_MAX,
 }
 """The most items in each collection: a number, or the name of a field of `Tuning`."""

@@ -90,18 +90,18 @@ class Pace:
     """The pause between a client's operations."""
 
     @classmethod
-    def draw(cls, random: Random, patience: float) -> Pace:
+    def draw(cls, random: Random, timeout: float) -> Pace:
         """Draw the latencies for one seed.
 
-        Raft's timing requirement (§5.6) holds for all of them: well below `patience`, the election
+        Raft's timing requirement (§5.6) holds for all of them: well below `timeout`, the election
         timeout.
         """
         return cls(
-            network=patience * random.choice((0.003, 0.01, 0.03)),
-            disk=patience * random.choice((0.001, 0.01, 0.03)),
-            apply=patience * random.choice((0.001, 0.01, 0.1)),
-            turn=patience * random.choice((0.0, 0.0, 0.005, 0.02)),
-            think=patience * random.choice((0.03, 0.1, 0.5)),
+            network=timeout * random.choice((0.003, 0.01, 0.03)),
+            disk=timeout * random.choice((0.001, 0.01, 0.03)),
+            apply=timeout * random.choice((0.001, 0.01, 0.1)),
+            turn=timeout * random.choice((0.0, 0.0, 0.005, 0.02)),
+            think=timeout * random.choice((0.03, 0.1, 0.5)),
         )
 
 

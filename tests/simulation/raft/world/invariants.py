@@ -54,7 +54,7 @@ from quorum._core.messages import (
     VoteReply,
 )
 from quorum._core.raft import Statistics
-from quorum.testing._differences import describe_difference
+from quorum.testing._divergence import describe_divergence
 from tests.simulation.raft.world.logs import Chain, Ledger, Log, View, is_quorum
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
@@ -229,7 +229,7 @@ class Invariants:
         self.counts["snapshot taken"] += 1
         first = self._snapshots.setdefault(index, data)
         if first != data:
-            how = describe_difference(self.commands, index, data, first)
+            how = describe_divergence(self.commands, index, data, first)
             raise Violation("State Machine Safety", f"{name} differs from others {how}")
 
     def results(self) -> dict[Index, Any]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
-from quorum.testing._linearizability import Values, explained
+from quorum.testing._linearizability import Values, is_linearizable
 
 
 @frozen
@@ -26,7 +26,7 @@ class Operation:
     """The list as the client saw it; None when it saw nothing."""
 
     def after(self, state: Values) -> Values | None:
-        """See `Timed`."""
+        """See `TimedOperation`."""
         after = state if self.value is None else (*state, self.value)
         return after if self.seen is None or self.seen == after else None
 
@@ -34,7 +34,7 @@ class Operation:
 def unexplained(history: Iterable[Operation]) -> str | None:
     """Return the name of a list whose history is not linearizable, or None.
 
-    Raise `TooHard` if a history has too much concurrency to decide.
+    Raise `SearchLimitExceeded` if a history has too much concurrency to decide.
     """
     lists: dict[str, list[Operation]] = {}
     for operation in history:
@@ -47,6 +47,6 @@ def linearizable(history: Iterable[Operation]) -> bool:
     everything = list(history)
     # An append of unknown outcome that no client saw need not have happened.
     visible = {value for each in everything for value in each.seen or ()}
-    return explained(
+    return is_linearizable(
         [each for each in everything if each.seen is not None or each.value in visible], ()
     )

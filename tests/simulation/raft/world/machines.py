@@ -19,7 +19,7 @@ from quorum._machine.session_requests import MAGIC, Request, parse
 from quorum._machine.sessions import Sessions
 from quorum._machine.state_machine import CommandMachine, StateMachine
 
-KEY_LIFE = 24
+OPERATIONS_PER_KEY = 24
 """Operations on one list before clients move on to a new one; bounds the linearizability search."""
 
 
@@ -96,7 +96,7 @@ class ListsWorkload(Workload):
 
     def write(self, random: Random, unique: int) -> tuple[str, bytes]:
         """Return a command that appends this unique number to one of the two current lists."""
-        key = f"{'xy'[random.randrange(2)]}{unique // (2 * KEY_LIFE)}"
+        key = f"{'xy'[random.randrange(2)]}{unique // (2 * OPERATIONS_PER_KEY)}"
         return key, f"{key} {unique}".encode()
 
     def read(self, machine: StateMachine, key: str) -> tuple[int, ...]:

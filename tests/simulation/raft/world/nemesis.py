@@ -40,7 +40,7 @@ class Nemesis:
     def _later(self) -> None:
         world = self.world
         mean = world.config.election_timeout * world.faults.interval
-        act = self._ask_for_leases if world.faults.within_leases else self._strike
+        act = self._ask_for_leases if world.faults.within_leases else self._inject_fault
         world.after(world.random.expovariate(1 / mean), act)
 
     def _ask_for_leases(self) -> None:
@@ -48,16 +48,16 @@ class Nemesis:
         for node in world.nodes.values():
             self._tag -= 1
             world.post(node, ReadRequested(self._tag, lease=True))
-        world.after(6 * (world.pace.network + world.pace.turn), self._strike_within_leases)
+        world.after(6 * (world.pace.network + world.pace.turn), self._inject_lease_fault)
 
-    def _strike_within_leases(self) -> None:
+    def _inject_lease_fault(self) -> None:
         """Often cut a holder off first. If it hears what happens, it stops reading anyway."""
         world = self.world
         if self.active and (readers := world.readers()) and world.random.random() < 0.5:
             holder = world.random.choice(readers).id
             self._cut_off(holder)
             world.after(2 * world.config.election_timeout, self._heal, self._partition)
-        self._strike()
+        self._inject_fault()
 
     def _cut_off(self, name: NodeId) -> None:
         world = self.world
@@ -66,39 +66,39 @@ class Nemesis:
         world.network.isolate([name], list(world.nodes))
         world.trace.note(world.now, "", f"partition: {name} is cut off", cuts=world.network.cuts)
 
-    def _strike(self) -> None:
+    def _inject_fault(self) -> None:
         if not self.active:
             return
         world, random = self.world, self.world.random
         kind = random.choice(world.faults.timed)
         node = world.nodes[random.choice(list(world.nodes))]
-        patience = world.config.election_timeout
+        timeout = world.config.election_timeout
         match kind:
             case "crash":
                 world.crash(node, "crash")
             case "pause":
                 world.counts[kind] += 1
-                node.paused_until = world.now + patience * random.expovariate(1)
+                node.paused_until = world.now + timeout * random.expovariate(1)
                 world.trace.note(world.now, node.id, "sleeps", until=node.paused_until)
             case "slow disk":
                 world.counts[kind] += 1
-                node.slow_until = world.now + patience * random.expovariate(0.5)
+                node.slow_until = world.now + timeout * random.expovariate(0.5)
                 world.trace.note(world.now, node.id, "slow disk", until=node.slow_until)
             case "slow links":
                 world.counts[kind] += 1
-                world.network.slow_down(list(world.nodes), 2 * patience)
-                until = world.now + patience * random.expovariate(0.2)
+                world.network.slow_down(list(world.nodes), 2 * timeout)
+                until = world.now + timeout * random.expovariate(0.2)
                 world.trace.note(world.now, "", "slow links", until=until)
                 world.after(until - world.now, world.network.extra.clear)
             case "partition":
                 self._partition += 1
                 shape = world.network.partition(list(world.nodes))
                 world.trace.note(world.now, "", f"partition: {shape}", cuts=world.network.cuts)
-                world.after(patience * random.expovariate(0.3), self._heal, self._partition)
+                world.after(timeout * random.expovariate(0.3), self._heal, self._partition)
             case "leader cut off":
                 world.counts[kind] += 1
                 self._cut_off(self._leader().id)
-                world.after(patience * random.expovariate(0.3), self._heal, self._partition)
+                world.after(timeout * random.expovariate(0.3), self._heal, self._partition)
             case "wiped disk":
                 self._wipe(node)
             case "second bootstrap":
@@ -119,11 +119,13 @@ class Nemesis:
         """Restart a server with an empty disk, if the other disks are a majority."""
         world = self.world
         rest = {name for name, other in world.nodes.items() if other is not node}
-        founded = {name for name in rest if world.nodes[name].disk.is_founded}
-        if node.up and is_quorum(world.founders, founded) and self._is_majority(rest):
+        bootstrapped = {name for name in rest if world.nodes[name].disk.is_founded}
+        if node.up and is_quorum(world.initial_voters, bootstrapped) and self._is_majority(rest):
             world.crash(node, "wiped disk")
-            knows_founders = node.id in world.founders.voters and world.random.random() < 0.7
-            members = world.founders if knows_founders else Members()
+            knows_initial_voters = (
+                node.id in world.initial_voters.voters and world.random.random() < 0.7
+            )
+            members = world.initial_voters if knows_initial_voters else Members()
             node.disk = SimulatedDisk.bootstrap(members, new_server_id(world.random))
             world.observer.wiped(node.id, node.disk)
 
@@ -193,7 +195,7 @@ class Nemesis:
         nodes = list(world.nodes.values())
         world.random.shuffle(nodes)
         for node in nodes:
-            node.mail = [each for each in node.mail if not _changes_members(each)]
+            node.inbox = [each for each in node.inbox if not _changes_members(each)]
         for node in nodes:
             rest = {other.id for other in nodes if not other.frozen and other is not node}
             node.frozen = (

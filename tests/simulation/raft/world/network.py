@@ -43,11 +43,11 @@ class Network:
         if not self.open(sender, to):
             self.counts["cut"] += 1
             return ()
-        if self._strikes("loss", self.faults.loss):
+        if self._fault_occurs("loss", self.faults.loss):
             return ()
         extra = self.extra.get((sender, to), 0.0)
         delays = [self._delay() + extra]
-        if self._strikes("duplicate", self.faults.duplicate):
+        if self._fault_occurs("duplicate", self.faults.duplicate):
             delays.append(self._delay() + extra + self.latency * self.random.expovariate(0.1))
         return tuple(delays)
 
@@ -121,11 +121,11 @@ class Network:
 
     def _delay(self) -> float:
         delay = self.latency * self.random.uniform(0.1, 2)
-        if self._strikes("delay", self.faults.delay):
+        if self._fault_occurs("delay", self.faults.delay):
             delay += self.latency * self.random.expovariate(0.05)
         return delay
 
-    def _strikes(self, kind: str, chance: float) -> bool:
+    def _fault_occurs(self, kind: str, chance: float) -> bool:
         struck = self.random.random() < chance
         self.counts[kind] += struck
         return struck

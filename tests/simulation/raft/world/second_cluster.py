@@ -39,8 +39,8 @@ def _deliver(world: World, node: Node, event: Received) -> None:
 def _messages(world: World) -> list[tuple[NodeId, Received]]:
     random = Random(world.random.getrandbits(64))
     term = max(0, *(node.disk.term - random.randint(0, 2) for node in world.nodes.values()))
-    mark, cores = SnapshotMark(members=world.founders), {}
-    for name in world.founders.everyone:
+    mark, cores = SnapshotMark(members=world.initial_voters), {}
+    for name in world.initial_voters.everyone:
         recovered = Recovered(term, mark=mark, server_id=new_server_id(random))
         cores[name] = Raft(name, recovered, world.config, now=0.0, random=random)
     now = min(core.deadline for core in cores.values())

@@ -73,7 +73,7 @@ class SimulatedDisk:
 
     @property
     def is_founded(self) -> bool:
-        """See `quorum._core.log.Log.is_founded`."""
+        """See `quorum._core.log.Log.is_bootstrapped`."""
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
     def term_at(self, index: Index) -> Term | None:
@@ -101,14 +101,14 @@ class SimulatedDisk:
         done, self.queue = self.queue[: self.writing], self.queue[self.writing :]
         self.writing = 0
         for order in done:
-            self._carry_out(order)
+            self._execute(order)
         return done
 
     def crash(self, random: Random) -> list[Order]:
         """Simulate a power cut; return the random prefix of pending operations that survives."""
         survivors = self.queue[: random.randint(0, len(self.queue))]
         for order in survivors:
-            self._carry_out(order)
+            self._execute(order)
         self.queue.clear()
         self.writing = 0
         return survivors
@@ -130,7 +130,7 @@ class SimulatedDisk:
             server_id=self.server_id,
         )
 
-    def _carry_out(self, order: Order) -> None:
+    def _execute(self, order: Order) -> None:
         match order:
             case Persist():
                 self.term, self.vote = order.term, order.vote

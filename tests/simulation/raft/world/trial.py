@@ -24,8 +24,8 @@ from quorum._core.effects import Role
 from quorum._core.messages import Members, Term
 from quorum._machine.state_machine import StateMachine
 from quorum.testing._determinism import CAUSES, state_bytes
-from quorum.testing._differences import describe_difference
-from quorum.testing._linearizability import TooHard
+from quorum.testing._divergence import describe_divergence
+from quorum.testing._linearizability import SearchLimitExceeded
 from tests.simulation.raft.world.clients import Call, Client, Outcome, Session
 from tests.simulation.raft.world.faults import Faults, Pace, draw_config
 from tests.simulation.raft.world.invariants import Violation
@@ -44,7 +44,7 @@ STEPS = 2_000
 CLIENTS_MAX = 4
 """Clients at a time; each seed draws how many."""
 
-PATIENCE = 100
+WAIT_MAX = 100
 """Election timeouts that a repaired majority may take to recover."""
 
 
@@ -122,7 +122,7 @@ class Trial:
         try:
             self._chaos()
             self._settle()
-            self._judge()
+            self._check_history()
         except Violation as violation:
             report.violations.append(self._finding(violation.promise, violation.detail))
         except Exception as error:  # noqa: BLE001 - whatever a core or machine raises is a finding
@@ -172,10 +172,10 @@ class Trial:
             return
         world = self.world
         calls = client.calls
-        patience = world.config.election_timeout * 3
+        timeout = world.config.election_timeout * 3
         if not any(call.outcome is Outcome.OPEN and call.trying for call in calls):
             client.calls = self._call(client)
-        elif world.now - calls[0].tried > patience:
+        elif world.now - calls[0].tried > timeout:
             world.clients.abandoned(calls)
         # A client backs off after a refusal.
         failed = any(call.outcome is Outcome.FAILED for call in calls)
@@ -218,7 +218,7 @@ class Trial:
         if changing and not protected:
             return  # without both, a removed server may disturb the others for ever (thesis 4.2.3)
         begin = world.now
-        limit = begin + PATIENCE * world.config.election_timeout
+        limit = begin + WAIT_MAX * world.config.election_timeout
         self._wait(limit, partial(self._acknowledged_since, begin), "a new write is acknowledged")
         self.stopped = True
         self._wait(limit, partial(self._converged, whole), "all healthy servers agree")
@@ -240,7 +240,7 @@ class Trial:
                     f"{name} {view.role.value} t{view.term} c{view.commit}"
                     for name, view in world.observer.views.items()
                 )
-                raise Violation("Liveness", f"not within {PATIENCE} timeouts: {what} ({roles})")
+                raise Violation("Liveness", f"not within {WAIT_MAX} timeouts: {what} ({roles})")
 
     def _acknowledged_since(self, begin: float) -> bool:
         calls = self.world.clients.calls
@@ -287,7 +287,7 @@ class Trial:
         is_newest = all(view.term <= term for view in views.values())
         must_stay = is_newest and world.config.tuning.pre_vote
         self.nemesis.thaw()
-        limit = world.now + PATIENCE * world.config.election_timeout
+        limit = world.now + WAIT_MAX * world.config.election_timeout
         self._wait(limit, self._all_disks_count, "the disk of each voter counts")
         self._wait(limit, partial(self._converged, everyone), "each member catches up")
         if must_stay and any(view.term > term for view in views.values()):
@@ -307,13 +307,13 @@ class Trial:
 
     # Verdict
 
-    def _judge(self) -> None:
+    def _check_history(self) -> None:
         """Run the checks that need the complete history."""
         world = self.world
         if isinstance(world.workload, ListsWorkload):
             try:
                 key = unexplained(world.clients.history())
-            except TooHard:
+            except SearchLimitExceeded:
                 world.counts["history too concurrent to decide"] += 1
             else:
                 if key is not None:
@@ -330,7 +330,7 @@ class Trial:
         last, replayed = max(world.applied, default=0), state_bytes(machine)
         for node in world.nodes.values():
             if node.up and node.applied >= last and state_bytes(node.machine) != replayed:
-                how = describe_difference(world.applied, last, state_bytes(node.machine), replayed)
+                how = describe_divergence(world.applied, last, state_bytes(node.machine), replayed)
                 raise Violation("State Machine Safety", f"{node.id} differs from a replay {how}")
 
 

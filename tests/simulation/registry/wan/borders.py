@@ -126,7 +126,7 @@ class Borders:
         network = self.world.network
         return network.reaches(one.id, other.id) and network.reaches(other.id, one.id)
 
-    def strangers(self) -> dict[str, list[str]]:
+    def unknown_peers(self) -> dict[str, list[str]]:
         """Return the servers with incomplete member lists, and those lists."""
         servers = [site for site in self.world.sites.values() if site.joined]
         known = {
@@ -141,9 +141,9 @@ class Borders:
         """Check that no gossip pool has members of another pool."""
         for site in self.world.sites.values():
             if site.agent is not None:
-                self._look_at(site)
+                self._check_peer(site)
 
-    def _look_at(self, site: Site) -> None:
+    def _check_peer(self, site: Site) -> None:
         assert site.agent is not None
         for name, known in site.agent.node.agents.known.items():
             if known.metadata.datacenter != site.datacenter or known.address != address_of(name):

@@ -250,9 +250,9 @@ class Federation:
         for trial in self.trials.values():
             trial.wake()
         since = world.now
-        while self.borders.strangers():
+        while self.borders.unknown_peers():
             if world.now - since > REUNION_SECONDS:
-                raise Violation("Reunion", f"these do not know all: {self.borders.strangers()}")
+                raise Violation("Reunion", f"these do not know all: {self.borders.unknown_peers()}")
             world.run(1.0)
         self.borders.counts["seconds until all had met"] += round(world.now - since)
         world.run(max(0.0, chaos.CALM_SECONDS - (world.now - since)))

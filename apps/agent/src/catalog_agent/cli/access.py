@@ -91,7 +91,7 @@ async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
         output: Write the secret to this new, private file.
 
     """
-    with _reserved(output):
+    with _reserve_secret_file(output):
         async with via.connect() as client:
             try:
                 token = await client.call(AccessServer.bootstrap)
@@ -113,7 +113,7 @@ async def tokens(*, via: Local = LOCAL) -> None:
     rows = [
         (
             one.accessor,
-            _granted(one, names),
+            _describe_grants(one, names),
             "never" if one.expires is None else f"in {one.expires - time.time():.0f} s",
             one.description,
         )
@@ -152,7 +152,7 @@ async def create(
         expires=None if ttl is None else time.time() + ttl,
         created=time.time(),
     )
-    with _reserved(output):
+    with _reserve_secret_file(output):
         async with via.connect() as client:
             await client.do(Tokens.set_token, token, cas=0)
     _show_token(token, output, via)
@@ -238,7 +238,7 @@ async def roles(*, via: Local = LOCAL) -> None:
     async with via.connect() as client:
         found = (await client.read(Tokens.roles)).value
         names = {one.id: one.name for one in (await client.read(Tokens.policies)).value}
-    rows = [(one.name, _granted(one, names), one.description) for one in found]
+    rows = [(one.name, _describe_grants(one, names), one.description) for one in found]
     via.show([attrs.asdict(one) for one in found], Table(("name", "grants", "description"), rows))
 
 
@@ -359,7 +359,7 @@ async def explain(
 
 def _check_keeps_rights(grants: Grants, old: Token | AccessRole, new: Token | AccessRole) -> None:
     """Refuse a change that looks like a new description, but would take all rights."""
-    if grants.description and _granted(old, {}) and not _granted(new, {}):
+    if grants.description and _describe_grants(old, {}) and not _describe_grants(new, {}):
         raise Failure(
             "--description alone would take all rights away: repeat the flags that grant them, or "
             "remove them without --description",
@@ -367,7 +367,7 @@ def _check_keeps_rights(grants: Grants, old: Token | AccessRole, new: Token | Ac
         )
 
 
-def _granted(holder: Token | AccessRole, names: Mapping[str, str]) -> str:
+def _describe_grants(holder: Token | AccessRole, names: Mapping[str, str]) -> str:
     """List the policies, roles and identities; `names` has the texts for their IDs."""
     links = (*holder.policies, *holder.roles) if isinstance(holder, Token) else holder.policies
     identities = (f"{one.kind} {one.name}" for one in holder.identities)
@@ -375,7 +375,7 @@ def _granted(holder: Token | AccessRole, names: Mapping[str, str]) -> str:
 
 
 @contextmanager
-def _reserved(output: Path | None) -> Iterator[None]:
+def _reserve_secret_file(output: Path | None) -> Iterator[None]:
     """Create the file for a secret before the token, so that the secret cannot get lost."""
     if output is not None:
         try:

@@ -28,7 +28,7 @@ def create_authority(directory: Path, days: int) -> None:
     if path.exists():
         raise ValueError(f"{path} exists: use another --directory")
     directory.mkdir(parents=True, exist_ok=True)
-    key = _key(directory / "ca.key")
+    key = _load_or_create_key(directory / "ca.key")
     # The names of two authorities differ, so that tls_ca can contain both during a change.
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()
     name = _subject(f"catalog authority {identifier}")
@@ -61,19 +61,19 @@ def create_certificate(
             f"{directory.resolve()} has no ca.key: name the authority's --directory, or create an "
             f"authority with `catalog tls create ca`"
         )
-    signer = _key(directory / "ca.key")
+    signer = _load_or_create_key(directory / "ca.key")
     authority = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     if authority.public_key() != signer.public_key():
         raise ValueError(f"ca.key in {directory} is not the key of the first certificate in ca.pem")
     certified = role_name(role, datacenter)
     hosts = (*hosts, *(() if role == "user" else LOCAL_HOSTS))
-    names = [x509.DNSName(name), x509.DNSName(certified), *map(_host, hosts)]
+    names = [x509.DNSName(name), x509.DNSName(certified), *map(_subject_alt_name, hosts)]
     purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if role != "user":
         purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
     end = min(datetime.now(UTC) + timedelta(days), authority.not_valid_after_utc)
     builder = (
-        _builder(_subject(name), _key(directory / f"{name}.key"), end)
+        _builder(_subject(name), _load_or_create_key(directory / f"{name}.key"), end)
         .issuer_name(authority.subject)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -82,7 +82,7 @@ def create_certificate(
     _sign(builder, signer, directory / f"{name}.pem", f"{name} as {certified}")
 
 
-def _key(path: Path) -> ec.EllipticCurvePrivateKey:
+def _load_or_create_key(path: Path) -> ec.EllipticCurvePrivateKey:
     """Return the key in a file, or create it. So a renewal replaces one file, which is atomic."""
     if path.exists():
         found = serialization.load_pem_private_key(path.read_bytes(), password=None)
@@ -100,7 +100,7 @@ def _subject(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _host(text: str) -> x509.GeneralName:
+def _subject_alt_name(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(text))
     except ValueError:

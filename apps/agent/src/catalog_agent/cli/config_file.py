@@ -162,7 +162,9 @@ def load_services(path: Path) -> tuple[Service, ...]:
     """
     try:
         table = tomllib.loads(read_text_file(path))
-        services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
+        services = tuple(
+            _parse_service(one) for one in _tables(table.pop("service", []), "service")
+        )
         if table or not services:
             raise ConfigError("write one [[service]] or more, and nothing else")
         _check_ids(services)
@@ -178,22 +180,24 @@ def parse_settings(text: str) -> Settings:
     table = tomllib.loads(text)
     for name, usual in TABLES.items():
         if name in table:
-            table[name] = _changed(usual, table[name], f"[{name}]")
+            table[name] = _with_overrides(usual, table[name], f"[{name}]")
     rest = {name: table.pop(name) for name in OWN if name in table}
     tables = _tables(table.pop("service", []), "service")
     tokens = [str(one.pop("token", "")) for one in tables]
-    services = tuple(map(_service, tables))
+    services = tuple(map(_parse_service, tables))
     rest["service_tokens"] = {
         one.id: token for one, token in zip(services, tokens, strict=True) if token
     }
-    config = _made(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
-    settings: Settings = _made(Settings, {"config": config, "services": services, **rest}, FILE)
+    config = _from_table(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
+    settings: Settings = _from_table(
+        Settings, {"config": config, "services": services, **rest}, FILE
+    )
     return settings
 
 
 def change_rules(rules: AutopilotConfig, text: str) -> AutopilotConfig:
     """Apply lines of `[autopilot]` to the rules; raise `ValueError` if they are invalid."""
-    changed: AutopilotConfig = _changed(rules, tomllib.loads(text), "[autopilot]")
+    changed: AutopilotConfig = _with_overrides(rules, tomllib.loads(text), "[autopilot]")
     return changed
 
 
@@ -203,23 +207,23 @@ def _check_ids(services: tuple[Service, ...]) -> None:
         raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
 
 
-def _service(table: dict[str, Any]) -> Service:
-    checks = [_check(one) for one in _tables(table.pop("check", []), "service.check")]
+def _parse_service(table: dict[str, Any]) -> Service:
+    checks = [_parse_check(one) for one in _tables(table.pop("check", []), "service.check")]
     if "weights" in table:
-        table["weights"] = _made(Weights, table["weights"], "weights")
+        table["weights"] = _from_table(Weights, table["weights"], "weights")
     if isinstance(addresses := table.get("tagged_addresses"), dict):
-        addresses |= {tag: _made(ServiceAddress, one, tag) for tag, one in addresses.items()}
-    service: Service = _made(Service, {**table, "checks": checks}, "[[service]]")
+        addresses |= {tag: _from_table(ServiceAddress, one, tag) for tag, one in addresses.items()}
+    service: Service = _from_table(Service, {**table, "checks": checks}, "[[service]]")
     return service
 
 
-def _check(table: dict[str, Any]) -> Check:
+def _parse_check(table: dict[str, Any]) -> Check:
     kind = CHECKS.get(str(table.pop("type", "")))
     if kind is None:
         raise ConfigError(f"[[service.check]]: type must be one of {', '.join(CHECKS)}")
     if "status" in table:
         table["status"] = Status(table["status"])
-    check: Check = _made(kind, table, "[[service.check]]")
+    check: Check = _from_table(kind, table, "[[service.check]]")
     return check
 
 
@@ -229,18 +233,20 @@ def _tables(value: object, name: str) -> list[dict[str, Any]]:
     return value
 
 
-def _changed(value: Any, table: object, where: str) -> Any:
+def _with_overrides(value: Any, table: object, where: str) -> Any:
     """Return a copy of a value, with the fields from a table replaced."""
-    return _made(type(value), table, where, asdict(value, recurse=False))
+    return _from_table(type(value), table, where, asdict(value, recurse=False))
 
 
-def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None = None) -> Any:
+def _from_table(
+    kind: Any, table: object, where: str, defaults: dict[str, Any] | None = None
+) -> Any:
     """Build a value from a table; a table's keys are the value's fields."""
     if not isinstance(table, dict):
         raise ConfigError(f"{where} must be a table")
     names = {one.name for one in fields(kind) if one.init} - {"tuning"}
     if unknown := sorted(table.keys() - names):
-        advice = _advice(unknown[0], TOP_LEVEL if where == FILE else names)
+        advice = _suggest_name(unknown[0], TOP_LEVEL if where == FILE else names)
         raise ConfigError(f"{where} has no setting {unknown[0]!r}; {advice}")
     for one in fields(kind):
         if one.name in table:
@@ -253,7 +259,7 @@ def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None 
         raise ConfigError(f"{where}: {error}") from error
 
 
-def _advice(unknown: str, names: set[str]) -> str:
+def _suggest_name(unknown: str, names: set[str]) -> str:
     """Return what to write instead of an unknown name."""
     listing = f"there are: {', '.join(sorted(names))}"
     if unknown in TOP_LEVEL:

@@ -96,11 +96,15 @@ class Local:
             try:
                 token = found.token()
                 opening = catalog.connect(
-                    found.agent, registry_type, **self._secret(), trust=found.trust(), token=token
+                    found.agent,
+                    registry_type,
+                    **self._secret_arguments(),
+                    trust=found.trust(),
+                    token=token,
                 )
                 client = await stack.enter_async_context(opening)
             except* (catalog.CatalogError, OSError, ValueError) as errors:
-                raise _not_connected(first_error(errors), found.agent) from None
+                raise _connection_failure(first_error(errors), found.agent) from None
             if filtered and not token and (await client.call(AgentStatus.info)).needs_token:
                 sys.stderr.write(ANONYMOUS_HINT)
             yield self._scoped(client)
@@ -126,9 +130,9 @@ class Local:
     def _agent_and_settings(self) -> tuple[str | None, dict[str, Any]]:
         agent = self.agent or (None if self.config else os.environ.get(AGENT_VARIABLE))
         path = self.config or os.environ.get(CONFIG_VARIABLE)
-        return agent, _read(Path(path)) if path else {} if agent else _installed()
+        return agent, _read(Path(path)) if path else {} if agent else _installed_settings()
 
-    def _secret(self) -> dict[str, Any]:
+    def _secret_arguments(self) -> dict[str, Any]:
         """Return the arguments of `catalog.connect` for the secret."""
         if self.secret_file is not None:
             return {"secret_file": self.secret_file}
@@ -174,7 +178,7 @@ ANYWHERE: Final = Anywhere()
 """The defaults of these parameters."""
 
 
-def _not_connected(error: BaseException, agent: str) -> Failure:
+def _connection_failure(error: BaseException, agent: str) -> Failure:
     """Distinguish wrong flags, an agent that is not running, and one that refuses connections."""
     if not isinstance(error, catalog.NoServers):
         return Failure(sentence(error), USAGE)
@@ -186,7 +190,7 @@ def _not_connected(error: BaseException, agent: str) -> Failure:
     return Failure(f"cannot connect to the agent at {agent}: {why}", NO_AGENT)
 
 
-def _installed() -> dict[str, Any]:
+def _installed_settings() -> dict[str, Any]:
     """Return the settings of the only agent in `DIRECTORY`; empty if there is none."""
     files = {path: _read(path) for path in sorted(DIRECTORY.glob("*.toml"))}
     agents = [path for path, settings in files.items() if "name" in settings]

@@ -41,7 +41,7 @@ async def health(
             report, problem = await _check(via, tolerance, stale=stale)
         except (Failure, catalog.CatalogError, ExceptionGroup) as errors:
             error = first_error(errors)
-            if not _may_pass(error) or trio.current_time() >= deadline:
+            if not _is_transient(error) or trio.current_time() >= deadline:
                 raise
             problem = sentence(error).partition("; start it")[0]
         else:
@@ -56,7 +56,7 @@ async def health(
         raise Failure(problem)
 
 
-def _may_pass(error: BaseException) -> bool:
+def _is_transient(error: BaseException) -> bool:
     """Return whether waiting can help."""
     if isinstance(error, Failure):
         return error.status != USAGE

@@ -160,9 +160,9 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
         file: The file to import, or '-' for standard input.
 
     """
-    entries, written = _entries(file), 0
+    entries, written = _parse_export(file), 0
     async with via.connect() as client:
-        for some in _portions(entries):
+        for some in _batches(entries):
             try:
                 await client.transact(some)
             except catalog.CatalogError as error:
@@ -207,7 +207,7 @@ def _read(file: str) -> bytes:
         raise Failure(f"{file} cannot be read: {error.strerror}", USAGE) from None
 
 
-def _entries(file: str) -> list[PutKey]:
+def _parse_export(file: str) -> list[PutKey]:
     """Return the keys that a file of `export` holds."""
     data = _read(file)
     try:
@@ -223,7 +223,7 @@ def _entries(file: str) -> list[PutKey]:
         ) from None
 
 
-def _portions(entries: list[PutKey]) -> list[list[PutKey]]:
+def _batches(entries: list[PutKey]) -> list[list[PutKey]]:
     """Cut a list so that each part fits into one log entry."""
     portions: list[list[PutKey]] = []
     size = 0

@@ -91,7 +91,9 @@ async def lock(
             place = client.lock(key, content, ttl=ttl)
         else:
             place = client.semaphore(key, slots, content, ttl=ttl)
-        status = await _until_signal(partial(_hold, place, program, timeout, pass_stdin=pass_stdin))
+        status = await _until_signal(
+            partial(_run_with_lock, place, program, timeout, pass_stdin=pass_stdin)
+        )
     if status is None:
         raise Failure(f"{key!r} was not free within {timeout:g} s", TAKEN)
     return status
@@ -139,7 +141,7 @@ async def _until_signal(work: Callable[[], Awaitable[int | None]]) -> int | None
     return status[0]
 
 
-async def _hold(
+async def _run_with_lock(
     place: AbstractAsyncContextManager[catalog.Held],
     program: Sequence[str],
     wait_seconds: float | None,
@@ -176,11 +178,11 @@ async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdi
         status = await process.wait()
     finally:
         if process.returncode is None:
-            await _end(process)
+            await _terminate(process)
     return status if status >= 0 else 128 - status
 
 
-async def _end(process: trio.Process) -> None:
+async def _terminate(process: trio.Process) -> None:
     """Stop a program's process group with SIGTERM, then with SIGKILL."""
     with trio.CancelScope(shield=True):
         end_process_group(process.pid, force=False)

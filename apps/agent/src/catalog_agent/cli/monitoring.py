@@ -135,22 +135,22 @@ async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
         "failure_tolerance": health and max(0, health.failure_tolerance),
         "members": to_json(await client.members()),
         "servers": to_json(servers),
-        "tables": to_json(await client.look(TableListing.tables)),
+        "tables": to_json(await client.read_stale(TableListing.tables)),
     }
 
 
 def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     """Return the lines of `catalog top`; the longest tables are cut until they fit."""
     if "tables" in overview:
-        raft, tables = _own_registry(overview)
+        raft, tables = _custom_registry_view(overview)
     else:
-        raft, tables = _standard_registry(overview)
+        raft, tables = _standard_registry_view(overview)
     height = min(rows_max, max(map(len, tables)))
     while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
         height -= 1
     if (tolerance := overview["failure_tolerance"]) is not None:
         raft += f", failure tolerance: {tolerance}"
-    now = _local(overview["time_ms"], "%T")
+    now = _local_time(overview["time_ms"], "%T")
     lines = [f"{overview['datacenter']} at {now}: {raft}"]
     for one in tables:
         cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
@@ -158,7 +158,7 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     return lines
 
 
-def _own_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
+def _custom_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
     """Return the state of Raft and the tables for a registry without the agent's parts."""
     problems = {one["name"]: one["problem"] for one in overview["servers"]}
     members = [one | {"problem": problems.get(one["name"])} for one in overview["members"]]
@@ -171,12 +171,12 @@ def _own_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
     ]
 
 
-def _standard_registry(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
+def _standard_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
     """Return the state of Raft, and the tables of problems, nodes, services and events."""
     servers = {one["name"]: one for one in overview["servers"]}
     nodes = [one | servers.get(one["name"], {}) for one in overview["nodes"]]
     nodes.sort(key=lambda one: (one["status"] == "passing", one["name"] not in servers))
-    problems = [(one["status"], _sentence(one)) for one in overview["problems"]]
+    problems = [(one["status"], _describe_event(one)) for one in overview["problems"]]
     tables = [
         table(("STATUS", "PROBLEM"), problems or [("passing", "none")]),
         table(
@@ -206,14 +206,14 @@ def fitted(line: str, columns: int) -> str:
 
 
 def _event(event: dict[str, Any], pattern: str) -> Sequence[str]:
-    return _local(event["time_ms"], pattern), event["origin"], _sentence(event)
+    return _local_time(event["time_ms"], pattern), event["origin"], _describe_event(event)
 
 
-def _local(time_ms: int, pattern: str) -> str:
+def _local_time(time_ms: int, pattern: str) -> str:
     return time.strftime(pattern, time.localtime(time_ms / 1000))
 
 
-def _sentence(one: dict[str, Any]) -> str:
+def _describe_event(one: dict[str, Any]) -> str:
     return _cell(f"{one['text']}: {one['cause']}" if one["cause"] else one["text"])
 
 

@@ -128,7 +128,7 @@ async def list_keys(*, wan: OfWan = False, via: Anywhere = ANYWHERE) -> None:
 @keyring.command
 async def install(key: Key, /, *, wan: OfWan = False, via: Anywhere = ANYWHERE) -> None:
     """Add KEY, so that all agents can decrypt with it."""
-    await _change_keyring(via, KeyAction.INSTALL, _decoded(key), wan=wan)
+    await _change_keyring(via, KeyAction.INSTALL, _decode_key(key), wan=wan)
 
 
 @keyring.command
@@ -136,7 +136,7 @@ async def use(
     key: Key, /, *, wan: OfWan = False, force: Force = False, via: Anywhere = ANYWHERE
 ) -> None:
     """Make KEY the primary key, which all agents use for encryption."""
-    await _change_keyring(via, KeyAction.USE, _decoded(key), wan=wan, force=force)
+    await _change_keyring(via, KeyAction.USE, _decode_key(key), wan=wan, force=force)
 
 
 @keyring.command(name="remove")
@@ -144,7 +144,7 @@ async def remove_key(
     key: Key, /, *, wan: OfWan = False, force: Force = False, via: Anywhere = ANYWHERE
 ) -> None:
     """Remove KEY from all agents."""
-    await _change_keyring(via, KeyAction.REMOVE, _decoded(key), wan=wan, force=force)
+    await _change_keyring(via, KeyAction.REMOVE, _decode_key(key), wan=wan, force=force)
 
 
 @keyring.command
@@ -152,10 +152,10 @@ async def rotate(
     key: Key, /, *, wan: OfWan = False, force: Force = False, via: Anywhere = ANYWHERE
 ) -> None:
     """Install KEY, use it, and remove all others."""
-    await _change_keyring(via, KeyAction.ROTATE, _decoded(key), wan=wan, force=force)
+    await _change_keyring(via, KeyAction.ROTATE, _decode_key(key), wan=wan, force=force)
 
 
-def _decoded(key: str) -> bytes:
+def _decode_key(key: str) -> bytes:
     try:
         return base64.b64decode(sys.stdin.readline().strip() if key == "-" else key, validate=True)
     except ValueError:

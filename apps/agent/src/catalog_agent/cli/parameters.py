@@ -16,12 +16,12 @@ from catalog_agent.exit_status import USAGE, Failure
 from quorumkit import address_list, is_srv_name, parse_address
 
 
-def _one(parse: Callable[[str], object], metavar: str) -> Parameter:
+def _single_value(parse: Callable[[str], object], metavar: str) -> Parameter:
     """Declare a parameter with one value; `parse` raises `ValueError` for invalid text."""
     return Parameter(converter=lambda _, tokens: parse(tokens[0].value), metavar=metavar)
 
 
-def _many(parse: Callable[[str], object], metavar: str) -> Parameter:
+def _repeatable(parse: Callable[[str], object], metavar: str) -> Parameter:
     """Declare a flag that may be repeated."""
 
     def convert(_: type, tokens: Sequence[Token]) -> tuple[object, ...]:
@@ -69,7 +69,7 @@ def _whole_number(least: int) -> Parameter:
             raise ValueError(f"{text!r} is not a number of {least} or more")
         return int(text)
 
-    return _one(parse, "N")
+    return _single_value(parse, "N")
 
 
 def duration(most: float = 3600.0, *, zero: bool = False) -> Parameter:
@@ -84,7 +84,7 @@ def duration(most: float = 3600.0, *, zero: bool = False) -> Parameter:
             raise ValueError(f"{text!r} is not a number of seconds from 0 to {most:.0f}")
         return value
 
-    return _one(parse, "SECONDS")
+    return _single_value(parse, "SECONDS")
 
 
 def _directory(text: str) -> Path:
@@ -99,25 +99,25 @@ def _not_empty(text: str) -> str:
     return text
 
 
-Name: TypeAlias = Annotated[str, _one(_not_empty, "NAME")]
+Name: TypeAlias = Annotated[str, _single_value(_not_empty, "NAME")]
 """A name or an ID where the empty text would select something else, such as all or none."""
-Directory: TypeAlias = Annotated[Path, _one(_directory, "PATH")]
+Directory: TypeAlias = Annotated[Path, _single_value(_directory, "PATH")]
 Count: TypeAlias = Annotated[int, _whole_number(1)]
 Index: TypeAlias = Annotated[int, _whole_number(0)]
 Seconds: TypeAlias = Annotated[float, duration()]
 Delay: TypeAlias = Annotated[float, duration(zero=True)]
-Address: TypeAlias = Annotated[str, _one(_address, "HOST:PORT")]
+Address: TypeAlias = Annotated[str, _single_value(_address, "HOST:PORT")]
 AddressOrSocket: TypeAlias = Annotated[
-    str, _one(lambda text: text if text.startswith(UNIX) else _address(text), "HOST:PORT")
+    str, _single_value(lambda text: text if text.startswith(UNIX) else _address(text), "HOST:PORT")
 ]
-Agents: TypeAlias = Annotated[str, _one(_addresses, "HOST:PORT")]
+Agents: TypeAlias = Annotated[str, _single_value(_addresses, "HOST:PORT")]
 """One address, or several with commas."""
 Addresses: TypeAlias = Annotated[tuple[str, ...], _address_lists(_address)]
 Seeds: TypeAlias = Annotated[
     tuple[str, ...], _address_lists(lambda text: text if is_srv_name(text) else _address(text))
 ]
-Pairs: TypeAlias = Annotated[tuple[str, ...], _many(_pair, "KEY=VALUE")]
-Names: TypeAlias = Annotated[tuple[str, ...], _many(str, "NAME")]
+Pairs: TypeAlias = Annotated[tuple[str, ...], _repeatable(_pair, "KEY=VALUE")]
+Names: TypeAlias = Annotated[tuple[str, ...], _repeatable(str, "NAME")]
 Input: TypeAlias = Annotated[str, Parameter(allow_leading_hyphen=True, validator=_check_no_flag)]
 """An argument that may be `-`, for standard input."""
 Stale: TypeAlias = Annotated[

@@ -209,10 +209,10 @@ class Run:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
                 reload = None if self.path is None else self._reload
                 async with open_agent(self.settings.config, reload=reload) as agent:
-                    await self._stay(agent)
+                    await self._run_until_stopped(agent)
                 nursery.cancel_scope.cancel()
 
-    async def _stay(self, agent: catalog.Agent) -> None:
+    async def _run_until_stopped(self, agent: catalog.Agent) -> None:
         leaves = self.settings.leaves
         self._configured = Configured(agent, self.settings)
         what = "leaves the cluster" if leaves else "stops it"

@@ -62,14 +62,14 @@ async def list_sessions(*, node: str = "", stale: Stale = False, via: Anywhere =
 async def info(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     """Show a session."""
     async with via.connect() as client:
-        _show(via, _existing(id, (await client.read(Sessions.get, id)).value))
+        _show(via, _require_session(id, (await client.read(Sessions.get, id)).value))
 
 
 @session.command
 async def renew(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     """Keep a session alive for another TTL."""
     async with via.connect() as client:
-        _show(via, _existing(id, await client.do(Sessions.renew, id)))
+        _show(via, _require_session(id, await client.do(Sessions.renew, id)))
 
 
 @session.command
@@ -80,7 +80,7 @@ async def destroy(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
     via.show({"id": id, "index": index}, f"session {id} has ended, as of index {index}")
 
 
-def _existing(id: str, found: SessionRecord | None) -> SessionRecord:
+def _require_session(id: str, found: SessionRecord | None) -> SessionRecord:
     if found is None:
         raise Failure(f"there is no session {id!r}: it has ended")
     return found

@@ -54,10 +54,10 @@ async def table(
         raise Failure(f"--where is {where!r}, must be FIELD=VALUE", USAGE)
     async with via.connect(filtered=True) as client:
         if not name:
-            found = [asdict(one) for one in await client.look(TableListing.tables)]
+            found = [asdict(one) for one in await client.read_stale(TableListing.tables)]
             via.show(found, summary(found))
             return
-        with _advising_where():
+        with _suggest_where_if_too_large():
             if not (watch or changes):
                 rows, _ = await read_rows(client, name, field, value)
                 via.show(rows, _rows(rows))
@@ -89,7 +89,7 @@ async def _updates(results: AsyncIterator[dict[str, Any]]) -> AsyncGenerator[dic
 
 
 @contextmanager
-def _advising_where() -> Iterator[None]:
+def _suggest_where_if_too_large() -> Iterator[None]:
     try:
         yield
     except ValueError as error:

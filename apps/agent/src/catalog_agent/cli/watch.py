@@ -81,7 +81,7 @@ async def watch(
         count = 0
         async for update in updates:
             if exec:
-                await _hand_over(update.value, exec)
+                await _run_handler(update.value, exec)
             elif via.json:
                 print_json(update.value, compact=True)
             else:
@@ -120,7 +120,7 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Up
             line = f"{update.kind.value:<7}  {service} on {node} at {address}: {status}"
             if why := reason(update.instance):
                 line += f": {why}"
-            yield Update(plain.change(update), (_now(line),))
+            yield Update(plain.change(update), (_with_timestamp(line),))
 
 
 async def watch_keys(
@@ -132,7 +132,7 @@ async def watch_keys(
             if isinstance(update, KeyChange):
                 if update.key == prefix or not alone:
                     value = plain.key_change(update)
-                    yield Update(value, (_now(f"{value['kind']:<7}  {update.key}"),))
+                    yield Update(value, (_with_timestamp(f"{value['kind']:<7}  {update.key}"),))
                 continue
             items = [one for one in update if one.key == prefix or not alone]
             value = {"kind": "view", "keys": [plain.key_value(one) for one in items]}
@@ -146,11 +146,11 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
     known = await client.call(UserEvents.list, name)
     seen = {one.id for one in known.events}
     while True:
-        known = await _next(partial(client.call, UserEvents.list, name), known.index)
+        known = await _next_change(partial(client.call, UserEvents.list, name), known.index)
         for one in known.events:
             if one.id not in seen:
                 text = f"{one.name}  {one.payload.decode(errors='replace')}"
-                yield Update(plain.event(one), (_now(text),))
+                yield Update(plain.event(one), (_with_timestamp(text),))
         seen = {one.id for one in known.events}
 
 
@@ -168,14 +168,14 @@ async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update
     reply, shown, first = await read(None), None, True
     while True:
         if first or reply.value != shown:
-            lines = () if first else (_now(f"{kind} have changed"),)
-            value = {"kind": kind, "index": reply.index, kind: _plain(kind, reply.value)}
+            lines = () if first else (_with_timestamp(f"{kind} have changed"),)
+            value = {"kind": kind, "index": reply.index, kind: _to_json(kind, reply.value)}
             yield Update(value, lines, *_table(kind, reply.value), first=first)
         shown, first = reply.value, False
-        reply = await _next(read, reply.index)
+        reply = await _next_change(read, reply.index)
 
 
-async def _next(read: Callable[[int | None], Awaitable[T]], after: int | None) -> T:
+async def _next_change(read: Callable[[int | None], Awaitable[T]], after: int | None) -> T:
     """Ask for the next change; while the agent or the servers are away, wait for their return."""
     while True:
         try:
@@ -185,7 +185,7 @@ async def _next(read: Callable[[int | None], Awaitable[T]], after: int | None) -
             await trio.sleep(RETRY_SECONDS)
 
 
-def _plain(kind: str, value: Any) -> Any:
+def _to_json(kind: str, value: Any) -> Any:
     if kind == "services":
         return {name: list(tags) for name, tags in value.items()}
     return [plain.node(one) if kind == "nodes" else plain.node_check(one) for one in value]
@@ -213,7 +213,7 @@ def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, 
     )
 
 
-async def _hand_over(value: dict[str, Any], line: str) -> None:
+async def _run_handler(value: dict[str, Any], line: str) -> None:
     """Run a shell command with a value on its standard input, and wait until it exits."""
     data = json.dumps(value, ensure_ascii=False).encode() + b"\n"
     done = await trio.run_process(line, shell=True, stdin=data, check=False)  # noqa: S604
@@ -221,5 +221,5 @@ async def _hand_over(value: dict[str, Any], line: str) -> None:
         raise Failure(f"the command of --exec ended with status {done.returncode}")
 
 
-def _now(line: str) -> str:
+def _with_timestamp(line: str) -> str:
     return f"{time.strftime('%H:%M:%S')}  {line}"

@@ -16,7 +16,7 @@ from catalog_agent.demo.site import Site, free_address
 from catalog_agent.exit_status import NO_START
 from quorumkit import first_error
 
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 """The interval for polling each server's state."""
 ANSWER_SECONDS = 2.0
 STARTS_MAX = 3
@@ -55,7 +55,7 @@ class Cluster:
     servers: dict[str, AgentProcess] = field(factory=dict)
     clients: dict[str, AgentProcess] = field(factory=dict)
     """The client agents, by the names in `client_names`."""
-    _noted: trio.Event = field(factory=trio.Event)
+    _polled: trio.Event = field(factory=trio.Event)
     """An event that is set, and then replaced, after each poll of a server."""
 
     @property
@@ -142,7 +142,7 @@ class Cluster:
             roles = [one.role for one in self.states() if one.role != "killed"]
             if leader is not None and roles.count("follower") == len(roles) - 1:
                 return leader
-            await self._noted.wait()
+            await self._polled.wait()
 
     async def confirm_leader(self) -> AgentProcess:
         """Return the server that says now that it leads; the polled states may be out of date."""
@@ -150,10 +150,10 @@ class Cluster:
             leader = await self.wait_leader()
             with contextlib.suppress(catalog.CatalogError, OSError):
                 async with catalog.connect(leader.address) as client:
-                    self._note(leader, await client.call(AgentStatus.info))
+                    self._record_state(leader, await client.call(AgentStatus.info))
                 if leader is self.leader():
                     return leader
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     def announce_page(self, agent: AgentProcess) -> None:
         """Show the address of the web UI of an agent that will not be killed."""
@@ -167,12 +167,12 @@ class Cluster:
                 async with catalog.connect(self.edge.address) as client:
                     if len(await client.members()) > self.size:
                         return
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     async def wait_applied(self, agent: AgentProcess, index: int) -> None:
         """Wait until a server has applied the entry at an index."""
         while self.scene.servers[agent.name].applied < index:
-            await self._noted.wait()
+            await self._polled.wait()
 
     async def observe(self, agent: AgentProcess) -> None:
         """Poll a server and update its displayed state, until cancelled."""
@@ -181,20 +181,20 @@ class Cluster:
                 async with catalog.connect(agent.address) as client:
                     while True:
                         with trio.fail_after(ANSWER_SECONDS):
-                            self._note(agent, await client.call(AgentStatus.info))
-                        await trio.sleep(LOOK_SECONDS)
+                            self._record_state(agent, await client.call(AgentStatus.info))
+                        await trio.sleep(POLL_SECONDS)
             except (catalog.CatalogError, OSError, trio.TooSlowError):
-                await trio.sleep(LOOK_SECONDS)
+                await trio.sleep(POLL_SECONDS)
 
-    def _note(self, agent: AgentProcess, info: AgentInfo) -> None:
+    def _record_state(self, agent: AgentProcess, info: AgentInfo) -> None:
         state = self.scene.servers[agent.name]
         if agent.alive:
             state.role = info.role or "starting"
             state.term = info.term or 0
             state.commit = info.commit_index or 0
             state.applied = info.applied_index or 0
-        self._noted.set()
-        self._noted = trio.Event()
+        self._polled.set()
+        self._polled = trio.Event()
 
     async def _plan(self) -> None:
         joins: list[str] = []  # each joins those before it; later they remember each other

@@ -38,15 +38,15 @@ class Lines(Display):
         """Print what is new."""
         for moment in scene.timeline[self.shown :]:
             self.stated = moment.at
-            self._say(moment.at, moment.text)
+            self._print_line(moment.at, moment.text)
         self.shown = len(scene.timeline)
         if scene.staying:
             return
         if scene.elapsed > self.stated + STATE_SECONDS and scene.acknowledged:
             self.stated = scene.elapsed
-            self._say(self.stated, state_of(scene))
+            self._print_line(self.stated, state_of(scene))
 
-    def _say(self, at: float, text: str) -> None:
+    def _print_line(self, at: float, text: str) -> None:
         sys.stdout.write(f"{at:6.1f} s  {text}\n")
         sys.stdout.flush()
 

@@ -42,13 +42,13 @@ class Ledger:
     newest: float = 0.0
     """The time of the latest acknowledgement, in seconds of trio's clock."""
 
-    def acknowledge(self, key: str, value: bytes, *, begun: float, now: float) -> None:
-        """Note that a write was acknowledged; `begun` is when its last attempt started."""
+    def acknowledge(self, key: str, value: bytes, *, started_at: float, now: float) -> None:
+        """Note that a write was acknowledged; `started_at` is when its last attempt started."""
         self.acknowledged[key] = value
         self._times.append(now)
         self.newest = now
         for after, event in self._waiting:
-            if begun >= after:
+            if started_at >= after:
                 event.set()
 
     def rate(self, now: float) -> float:
@@ -103,11 +103,11 @@ class Writer:
 
     async def _write(self, client: catalog.Client, key: str) -> None:
         value = value_of(key)
-        begun = trio.current_time()
+        started_at = trio.current_time()
         with trio.fail_after(ATTEMPT_TIMEOUT_SECONDS):
             index = await client.put(key, value)
         self.ledger.index = max(self.ledger.index, index)
-        self.ledger.acknowledge(key, value, begun=begun, now=trio.current_time())
+        self.ledger.acknowledge(key, value, started_at=started_at, now=trio.current_time())
 
 
 def start_writers(

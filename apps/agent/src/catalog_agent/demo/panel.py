@@ -60,7 +60,13 @@ class Panel(Display):
     def render(self, scene: Scene) -> RenderableType:
         """Return the panel."""
         return Box(
-            Group(_progress(scene), _servers(scene), _work(scene), Text(), self._timeline(scene)),
+            Group(
+                _progress(scene),
+                _servers(scene),
+                _workload_table(scene),
+                Text(),
+                self._timeline(scene),
+            ),
             title="catalog demo",
             subtitle=f"{scene.elapsed:.1f} s",
             width=min(self._console.width, WIDTH_MAX),
@@ -69,13 +75,13 @@ class Panel(Display):
 
     def _timeline(self, scene: Scene) -> Table:
         above = OTHER_LINES + len(scene.servers) + len(scene.ledgers) + (scene.links is not None)
-        room = max(self._console.height - above, TIMELINE_LINES_MIN)
+        lines_max = max(self._console.height - above, TIMELINE_LINES_MIN)
         width = min(self._console.width, WIDTH_MAX) - MARGIN
         lines = Table.grid(padding=(0, 1))
         lines.add_column(justify="right", style="dim", no_wrap=True)
         lines.add_column(no_wrap=True)
         lines.add_column(overflow="fold")
-        for moment in self._newest(scene.timeline, room, width):
+        for moment in self._newest_events(scene.timeline, lines_max, width):
             style = KIND_STYLES[moment.kind]
             lines.add_row(
                 f"{moment.at:.1f}",
@@ -84,11 +90,13 @@ class Panel(Display):
             )
         return lines
 
-    def _newest(self, timeline: Sequence[Moment], room: int, width: int) -> Sequence[Moment]:
-        """Return as many of the newest moments as fit into `room` lines of `width` columns."""
+    def _newest_events(
+        self, timeline: Sequence[Moment], lines_max: int, width: int
+    ) -> Sequence[Moment]:
+        """Return as many of the newest moments as fit into `lines_max` lines of `width` columns."""
         for count, moment in enumerate(reversed(timeline)):
-            room -= len(Text(moment.text).wrap(self._console, width))
-            if room < 0:
+            lines_max -= len(Text(moment.text).wrap(self._console, width))
+            if lines_max < 0:
                 return timeline[len(timeline) - count :]
         return timeline
 
@@ -116,7 +124,7 @@ def _servers(scene: Scene) -> Table:
     return table
 
 
-def _work(scene: Scene) -> Table:
+def _workload_table(scene: Scene) -> Table:
     lines = Table.grid(padding=(0, 2))
     lines.add_column(style="dim", no_wrap=True)
     lines.add_column(overflow="fold")

@@ -21,7 +21,7 @@ from attrs import define, field
 
 from quorumkit import temporary_root
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300
 LINE_BYTES_MAX = 1 << 20
@@ -135,7 +135,7 @@ class Supervisor:
             for child in self.children:
                 if not child.killed and not child.alive:
                     raise ChildDied(child, child.last_log_line())
-            await trio.sleep(LOOK_SECONDS)
+            await trio.sleep(POLL_SECONDS)
 
     def close(self) -> None:
         """Kill every child and remove the directory; safe to call more than once."""

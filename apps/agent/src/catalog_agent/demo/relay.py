@@ -155,19 +155,19 @@ class Relay:
             gate.connections -= 1
 
     async def _connect(self, gate: Gate, stream: trio.SocketStream) -> None:
-        there = self._link(gate.callers, gate.datacenter)
-        back = self._link(gate.datacenter, gate.callers)
-        for link in (there, back):  # simulate the handshake's round trip
-            await _wait_passage(link)
+        outbound = self._link(gate.callers, gate.datacenter)
+        inbound = self._link(gate.datacenter, gate.callers)
+        for link in (outbound, inbound):  # simulate the handshake's round trip
+            await _retransmit_until_delivered(link)
             await trio.sleep(link.latency())
         count = partial(gate.count, gate.callers)
         onward = await trio.open_tcp_stream(*gate.server)
         async with onward, trio.open_nursery() as nursery:
-            nursery.start_soon(_carry, stream, onward, there, count)
-            nursery.start_soon(_carry, onward, stream, back, count)
+            nursery.start_soon(_pipe, stream, onward, outbound, count)
+            nursery.start_soon(_pipe, onward, stream, inbound, count)
 
 
-async def _carry(
+async def _pipe(
     source: trio.SocketStream,
     target: trio.SocketStream,
     link: Link,
@@ -181,7 +181,7 @@ async def _carry(
             while True:
                 chunk = await source.receive_some()
                 count(chunk)
-                await _wait_passage(link)
+                await _retransmit_until_delivered(link)
                 await sending.send((trio.current_time() + link.latency(), chunk))
                 if not chunk:
                     return
@@ -193,7 +193,7 @@ async def _carry(
             await (target.send_all(chunk) if chunk else target.send_eof())
 
 
-async def _wait_passage(link: Link) -> None:
+async def _retransmit_until_delivered(link: Link) -> None:
     """Send a packet again and again until it passes, as TCP does."""
     while not link.passes():  # noqa: ASYNC110 - that is how it is
         await trio.sleep(RESEND_SECONDS)

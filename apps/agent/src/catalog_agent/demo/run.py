@@ -79,7 +79,7 @@ async def _main(options: Options) -> int:
                         nursery.cancel_scope.cancel()
 
                 nursery.start_soon(interrupt, signals)
-                await _play(options, scene, supervisor)
+                await _run_scenario(options, scene, supervisor)
                 nursery.cancel_scope.cancel()
         except* (ChildDied, Failure, catalog.CatalogError, OSError, httpx.HTTPError) as group:
             scene.fail(sentence(first_error(group)))
@@ -87,10 +87,10 @@ async def _main(options: Options) -> int:
             supervisor.close()
     if interruption is not None:
         scene.fail(f"interrupted by {interruption.name}")
-    return _conclude(options, scene, interruption)
+    return _summarize(options, scene, interruption)
 
 
-async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
+async def _run_scenario(options: Options, scene: Scene, supervisor: Supervisor) -> None:
     limit = options.seconds + REST_SECONDS
     with trio.move_on_after(limit) as scope:
         async with trio.open_nursery() as nursery:
@@ -142,7 +142,7 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
     return lines
 
 
-def _conclude(options: Options, scene: Scene, interruption: signal.Signals | None) -> int:
+def _summarize(options: Options, scene: Scene, interruption: signal.Signals | None) -> int:
     summary = scene.summary
     if not options.partition:
         summary.datacenters, summary.servers = options.datacenters, options.servers

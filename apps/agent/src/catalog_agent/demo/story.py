@@ -60,7 +60,7 @@ class Story:
             {
                 "start the cluster": self._start_cluster,
                 "start the services": self._start_services,
-                "load": self._load,
+                "load": self._run_load,
                 "kill the leader": self._kill_leader,
                 "kill a provider": self._kill_provider,
                 "kill a node": self._kill_node,
@@ -111,7 +111,7 @@ class Story:
             f"within {START_SECONDS:.0f} s the consumer did not find {', '.join(missing)}"
         )
 
-    async def _load(self) -> None:
+    async def _run_load(self) -> None:
         scene, ledger = self.scene, self.ledger
         scene.ledgers["writers"] = ledger
         names = [f"w{number}" for number in range(WRITERS)]
@@ -155,24 +155,24 @@ class Story:
         name = min(name for name, (at, _) in self.providers.items() if at is self.cluster.edge)
         scene.tell(f"SIGKILL to the provider {name}; its agent's HTTP check must notice", "kill")
         self.providers[name][1].kill()
-        scene.summary.provider_removed_s = await self._gone({name}, RECOVER_SECONDS)
+        scene.summary.provider_removed_s = await self._wait_removed({name}, RECOVER_SECONDS)
 
     async def _kill_node(self) -> None:
         scene, edge = self.scene, self.cluster.edge
-        beside = {
+        colocated = {
             name for name, (at, child) in self.providers.items() if at is edge and child.alive
         }
-        names = ", ".join(sorted(beside))
+        names = ", ".join(sorted(colocated))
         scene.tell(
             f"SIGKILL to the node {edge.name}: its agent and {names}; gossip must notice",
             "kill",
         )
         self.cluster.kill(edge)
-        for name in sorted(beside):
+        for name in sorted(colocated):
             self.providers[name][1].kill()
-        scene.summary.node_removed_s = await self._gone(beside, NODE_SECONDS)
+        scene.summary.node_removed_s = await self._wait_removed(colocated, NODE_SECONDS)
 
-    async def _gone(self, names: set[str], limit: float) -> float | None:
+    async def _wait_removed(self, names: set[str], limit: float) -> float | None:
         who = ", ".join(sorted(names))
         staying = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
 

@@ -72,7 +72,7 @@ class WanStory:
     monitor: ConsumerMonitor = field(init=False)
 
     @property
-    def _distant(self) -> frozenset[str]:
+    def _remote_providers(self) -> frozenset[str]:
         """The providers outside the consumer's data centre."""
         return frozenset[str]().union(*(place.offers for place in self.places[1:]))
 
@@ -87,10 +87,10 @@ class WanStory:
             {
                 "start the data centres": self._start,
                 "start the services": self._start_services,
-                "load": self._load,
+                "load": self._run_load,
                 "kill the providers here": self._kill_providers,
                 "start them again": self._restart_providers,
-                "cut the WAN": self._cut,
+                "cut the WAN": self._partition,
                 "heal the WAN": self._heal,
                 "check everything": self._check,
             }
@@ -131,12 +131,12 @@ class WanStory:
             for place in self.places:
                 await place.wait_offered()
             await self.monitor.wait_list(has=here.offers)
-            await self.monitor.wait_reserve(self._distant)
+            await self.monitor.wait_reserve(self._remote_providers)
             scene.tell(f"the consumer in {here.name} found {', '.join(here.providers)}", "good")
             return
         raise Failure(f"the services were not found within {START_SECONDS:.0f} s")
 
-    async def _load(self) -> None:
+    async def _run_load(self) -> None:
         scene = self.scene
         for place in self.places:
             scene.ledgers[f"writers {place.name}"] = place.ledger
@@ -173,9 +173,9 @@ class WanStory:
             lambda: monitor.wait_list(has=nearest.offers, lacks=here.offers),
             f"the providers of {here.name} did not leave the consumer's list",
         )
-        await self._call_on("by another data centre")
+        await self._wait_for_more_calls("by another data centre")
 
-    async def _call_on(self, when: str) -> None:
+    async def _wait_for_more_calls(self, when: str) -> None:
         await self.scene.within(
             RECOVER_SECONDS,
             lambda: self.monitor.wait_calls(CALLS),
@@ -189,14 +189,14 @@ class WanStory:
             await here.offer(number)
         scene.summary.wan_return_s = await scene.within(
             RECOVER_SECONDS,
-            lambda: self.monitor.wait_list(has=here.offers, lacks=self._distant),
+            lambda: self.monitor.wait_list(has=here.offers, lacks=self._remote_providers),
             f"the consumer did not come back to {here.name}",
             "the consumer came back to them",
         )
 
-    async def _cut(self) -> None:
+    async def _partition(self) -> None:
         scene = self.scene
-        self._set_cut(cut=True)
+        self._set_partitioned(cut=True)
         scene.tell(f"the WAN is cut, for {CUT_SECONDS:g} s: each data centre is alone", "kill")
         before = {place.name: len(place.ledger.acknowledged) for place in self.places}
         await self._check_unreachable()
@@ -223,7 +223,7 @@ class WanStory:
     async def _heal(self) -> None:
         scene = self.scene
         latest = {place.name: place.latest(SAMPLE) for place in self.places}
-        self._set_cut(cut=False)
+        self._set_partitioned(cut=False)
         scene.tell("the WAN is whole again")
 
         async def read(reader: Datacenter, place: Datacenter) -> None:
@@ -243,7 +243,7 @@ class WanStory:
             "each had read the others' latest writes",
         )
 
-    def _set_cut(self, *, cut: bool) -> None:
+    def _set_partitioned(self, *, cut: bool) -> None:
         for link in self.relay.links.values():
             link.cut = cut
         self.scene.links = "cut" if cut else LINKS
@@ -252,10 +252,10 @@ class WanStory:
 
     async def _check(self) -> None:
         scene, here = self.scene, self.places[0]
-        await self._call_on("after the cut")
+        await self._wait_for_more_calls("after the cut")
         for place in self.places:
             await stop_writers(place.writers)
-        self.monitor.check(scene, sees=here.offers, blameless=self._distant)
+        self.monitor.check(scene, sees=here.offers, blameless=self._remote_providers)
         scene.summary.lost_writes = 0
         for place in self.places:
             written = place.ledger.acknowledged

@@ -43,7 +43,7 @@ class DatagramSocket:
 
     def __init__(self, bound: socket.socket, *, anywhere: bool) -> None:
         self._socket = bound
-        self._anywhere = anywhere
+        self._is_wildcard = anywhere
         """True if it listens on all addresses of the machine, and learns which one was asked."""
 
     @classmethod
@@ -90,11 +90,11 @@ class DatagramSocket:
 
     def receive(self, size_max: int) -> Query:
         """Return the next datagram; raise `BlockingIOError` if there is none."""
-        if not self._anywhere:
+        if not self._is_wildcard:
             data, sender = self._socket.recvfrom(size_max)
             return Query(data, sender, [])
         data, info, _, sender = self._socket.recvmsg(size_max, INFO_BYTES_MAX)
-        return Query(data, sender, [_return_info(*one) for one in info])
+        return Query(data, sender, [_reply_pktinfo(*one) for one in info])
 
     def respond(self, query: Query, data: bytes) -> None:
         """Send a response to a query; raise `BlockingIOError` if the system has no room for it."""
@@ -104,7 +104,7 @@ class DatagramSocket:
             self._socket.sendto(data, query.sender)
 
 
-def _return_info(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:
+def _reply_pktinfo(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:
     """Return the control message that makes a received datagram's destination the source.
 
     The interface is left open, except for link-local addresses: the route back may differ.

@@ -117,14 +117,14 @@ def parse_name(
     """
     folded = tuple(label.lower() for label in labels)
     if folded[-2:] in (REVERSE_V4, REVERSE_V6):
-        return _reverse(folded), ""
+        return _parse_reverse(folded), ""
     for domain in domains:
         if folded[-len(domain) :] == domain:
             ours = labels[: -len(domain)]
             if not ours:
                 return Apex(), ""
             ours, datacenter = _split_datacenter(ours)
-            return _ours(ours), datacenter
+            return _parse_in_domain(ours), datacenter
     return ForeignName(), ""
 
 
@@ -142,7 +142,7 @@ def _split_datacenter(labels: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
     return labels, datacenter
 
 
-def _ours(labels: tuple[str, ...]) -> Meaning:
+def _parse_in_domain(labels: tuple[str, ...]) -> Meaning:
     if not labels or tuple(label.lower() for label in labels) in MARKERS:
         return EmptyNonTerminal()
     *front, kind = labels
@@ -152,18 +152,18 @@ def _ours(labels: tuple[str, ...]) -> Meaning:
         return EmptyNonTerminal()
     match kind.lower():
         case "service":
-            return _service(tuple(front))
+            return _parse_service(tuple(front))
         case "node":
             return NodeName(".".join(front))
         case "query":
-            return _query(tuple(front))
+            return _parse_query(tuple(front))
         case "addr" if len(front) == 1:
-            return _address(front[0])
+            return _parse_address(front[0])
         case _:
             return UnknownName()
 
 
-def _service(front: tuple[str, ...]) -> ServiceName | EmptyNonTerminal:
+def _parse_service(front: tuple[str, ...]) -> ServiceName | EmptyNonTerminal:
     if len(front) == 1 and front[0].startswith("_"):
         return EmptyNonTerminal()  # the protocol of RFC 2782 names
     if _is_rfc_2782(front):
@@ -173,7 +173,7 @@ def _service(front: tuple[str, ...]) -> ServiceName | EmptyNonTerminal:
     return ServiceName(front[-1], ".".join(front[:-1]) or None)
 
 
-def _query(front: tuple[str, ...]) -> QueryName | EmptyNonTerminal:
+def _parse_query(front: tuple[str, ...]) -> QueryName | EmptyNonTerminal:
     if len(front) == 1 and front[0].lower() in ("_tcp", "_udp"):
         return EmptyNonTerminal()
     return QueryName(front[0][1:] if _is_rfc_2782(front) else ".".join(front))
@@ -183,16 +183,16 @@ def _is_rfc_2782(front: tuple[str, ...]) -> bool:
     return len(front) == 2 and all(len(label) > 1 and label[0] == "_" for label in front)
 
 
-def _address(spelled: str) -> Meaning:
-    if len(spelled) not in (8, 32):
+def _parse_address(hex_digits: str) -> Meaning:
+    if len(hex_digits) not in (8, 32):
         return UnknownName()
     try:
-        return AddressName(ip_address(bytes.fromhex(spelled)))
+        return AddressName(ip_address(bytes.fromhex(hex_digits)))
     except ValueError:
         return UnknownName()
 
 
-def _reverse(labels: tuple[str, ...]) -> Meaning:
+def _parse_reverse(labels: tuple[str, ...]) -> Meaning:
     parts = labels[-3::-1]
     try:
         if labels[-2:] == REVERSE_V4:

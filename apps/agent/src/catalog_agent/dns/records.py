@@ -111,7 +111,9 @@ def encode(
 
     """
     start = QUESTION_OFFSET + len(message.question)
-    answer, additional, complete = _fitting(message, start, size_max - len(message.options))
+    answer, additional, complete = _truncate_answers(
+        message, start, size_max - len(message.options)
+    )
     header = HEADER.pack(
         message.flags | (0 if complete or not truncate else TRUNCATED),
         bool(message.question),
@@ -119,12 +121,14 @@ def encode(
         len(message.authority),
         len(additional) + bool(message.options),
     )
-    others = tuple(map(_piece, (*message.authority, *additional)))
+    others = tuple(map(_encode_record, (*message.authority, *additional)))
     head = header + message.question
-    return Encoded(head, tuple(map(_piece, answer)), others, message.options, shuffle)
+    return Encoded(head, tuple(map(_encode_record, answer)), others, message.options, shuffle)
 
 
-def _fitting(message: Message, at: int, end: int) -> tuple[list[Record], list[Record], bool]:
+def _truncate_answers(
+    message: Message, at: int, end: int
+) -> tuple[list[Record], list[Record], bool]:
     """Return the answers that fit, their address records, and whether these are all answers."""
     end -= sum(_size(one) for one in message.authority)
     answer: dict[Record, None] = {}
@@ -151,7 +155,7 @@ def _size(record: Record, *, pointer: bool = False) -> int:
     return name + FIXED.size + len(record.data)
 
 
-def _piece(record: Record) -> Piece:
+def _encode_record(record: Record) -> Piece:
     fixed = FIXED.pack(record.kind, INTERNET, record.ttl, len(record.data))
     offset = TARGETS.get(record.kind)
     return record.owner, fixed + record.data, b"" if offset is None else record.data[offset:]

@@ -85,7 +85,7 @@ class Found:
         """
         if not self.ranks:
             return self.records
-        own = _number(client.encode())
+        own = _stable_hash(client.encode())
         ordered = sorted(zip(self.ranks, self.records, strict=True), key=lambda one: one[0] ^ own)
         return [record for _, record in ordered]
 
@@ -107,11 +107,11 @@ class ReverseIndex:
         self._catalog = catalog
         self._names: dict[str, set[tuple[str, str]]] = {}
         self._expires = -inf
-        self._reading = trio.Lock()
+        self._read_lock = trio.Lock()
 
     async def find(self, address: str) -> list[tuple[str, str]]:
         """Return the nodes with an address, or else the services; see `Zone.pointers`."""
-        async with self._reading:
+        async with self._read_lock:
             if trio.current_time() >= self._expires:
                 await self._read()
         return sorted(self._names.get(address, ()))
@@ -147,9 +147,9 @@ class Resolver:
         self._settings = settings
         self._random = random
         self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
-        self._prepared: dict[Hashable, Prepared] = {}
+        self._record_cache: dict[Hashable, Prepared] = {}
         self._reverse = ReverseIndex(catalog)
-        self._others: dict[str, Resolver] = {}
+        self._remote_resolvers: dict[str, Resolver] = {}
         """The resolvers of other data centres, by name."""
 
     async def at(self, datacenter: str) -> Resolver | None:
@@ -158,10 +158,10 @@ class Resolver:
             return self
         for known in await self._catalog.call(Wan.datacenters):
             if known.name.lower() == datacenter.lower():
-                return self._others.setdefault(known.name, self._at(known.name))
+                return self._remote_resolvers.setdefault(known.name, self._resolver_for(known.name))
         return None
 
-    def _at(self, datacenter: str) -> Resolver:
+    def _resolver_for(self, datacenter: str) -> Resolver:
         return Resolver(
             self._catalog.at(datacenter),
             evolve(self._zone, datacenter=datacenter),
@@ -192,12 +192,12 @@ class Resolver:
                 end = Endpoint("", str(address))
                 return Found(zone.addresses(kind, (end,), ttl=self._settings.node_ttl))
             case NodeName(name):
-                view = await self._node(name)
-                return None if view is None else Found(zone.node(kind, _of_node(view)))
+                view = await self._resolve_node(name)
+                return None if view is None else Found(zone.node(kind, _node_endpoint(view)))
             case ServiceName(name, tag):
-                return await self._service(name, tag, kind)
+                return await self._resolve_service(name, tag, kind)
             case QueryName(name):
-                return await self._query(name, kind, client)
+                return await self._resolve_query(name, kind, client)
             case ReverseName(address):
                 names = await self._reverse.find(str(address))
                 return Found(zone.pointers(names)) if names else None
@@ -216,7 +216,7 @@ class Resolver:
         self._random.shuffle(servers)
         return self._zone.servers(servers)
 
-    async def _node(self, name: str) -> NodeView | None:
+    async def _resolve_node(self, name: str) -> NodeView | None:
         """Find a node; one with gossip instances needs no server, since SRV records point to it."""
         if not self._is_remote:
             with suppress(Unavailable):
@@ -225,7 +225,7 @@ class Resolver:
                     return reply.value
         return (await self._catalog.call(Lookups.node, name, STALE)).value
 
-    async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
+    async def _resolve_service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
         answer = await self._catalog.lookup(
             name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age
         )
@@ -238,7 +238,7 @@ class Resolver:
             ServiceName(name.lower(), tag and tag.lower()),
             instances,
             (self._zone, kind, self._settings.service_ttl),
-            lambda one: self._is_fit(one) and (tag is None or _has_tag(one, tag)),
+            lambda one: self._passes_health_filter(one) and (tag is None or _has_tag(one, tag)),
         )
         if answer.partial and not prepared.fit:
             raise Unavailable("none of the known instances is usable, and there may be others")
@@ -253,20 +253,20 @@ class Resolver:
     ) -> Prepared:
         """Return the records of instances with a zone, type and TTL; reuse them until a change."""
         zone, kind, ttl = form
-        prepared = self._prepared.pop((asked, form), None)
+        prepared = self._record_cache.pop((asked, form), None)
         if prepared is None or prepared.instances != instances:
-            ends = [_of_instance(one) for one in filter(fit, instances)]
+            ends = [_instance_endpoint(one) for one in filter(fit, instances)]
             # Without priority and weight: an instance that starts to warn keeps its place.
             start = 4 if kind is RdataType.SRV else 0
             records = zone.service(kind, ends, ttl=ttl)
-            ranks = [_number(one.data[start:]) for one in records]
+            ranks = [_stable_hash(one.data[start:]) for one in records]
             prepared = Prepared(instances, bool(ends), Found(records, ranks))
-        if len(self._prepared) >= PREPARED_MAX:
-            del self._prepared[next(iter(self._prepared))]
-        self._prepared[asked, form] = prepared
+        if len(self._record_cache) >= PREPARED_MAX:
+            del self._record_cache[next(iter(self._record_cache))]
+        self._record_cache[asked, form] = prepared
         return prepared
 
-    async def _query(self, name: str, kind: RdataType, client: str) -> Found | None:
+    async def _resolve_query(self, name: str, kind: RdataType, client: str) -> Found | None:
         reply = await self._catalog.call(QueryExecution.execute, name, STALE, address=client)
         result = result_of(reply)
         if result is None or not result.instances:
@@ -280,13 +280,13 @@ class Resolver:
         prepared = self._prepare(QueryName(name.lower()), instances, (zone, kind, ttl))
         return Found(prepared.found.records) if result.near else prepared.found
 
-    def _is_fit(self, instance: Instance) -> bool:
+    def _passes_health_filter(self, instance: Instance) -> bool:
         if self._settings.only_passing:
             return instance.healthy
         return instance.status is not Status.CRITICAL and not instance.service.terminating
 
 
-def _number(data: bytes) -> int:
+def _stable_hash(data: bytes) -> int:
     """Return a number that looks random, and is the same on every agent."""
     return int.from_bytes(blake2b(data, digest_size=8).digest())
 
@@ -295,11 +295,11 @@ def _has_tag(instance: Instance, tag: str) -> bool:
     return any(one.lower() == tag.lower() for one in instance.service.tags)
 
 
-def _of_node(view: NodeView) -> Endpoint:
+def _node_endpoint(view: NodeView) -> Endpoint:
     return Endpoint(view.node.name, view.node.address, meta=view.node.meta)
 
 
-def _of_instance(one: Instance) -> Endpoint:
+def _instance_endpoint(one: Instance) -> Endpoint:
     own = bool(one.service.address) and one.service.address != one.node.address
     weights, status = one.service.weights, one.status
     weight = weights.warning if status is Status.WARNING else weights.passing

@@ -118,9 +118,9 @@ class DnsServer:
         self._domains = tuple(_labels(domain, lower=True) for domain in self._zones)
         self._settings = settings
         self._random = random
-        self._questions: Cache[bytes, Question] = Cache(CACHE_BYTES_MAX)
+        self._question_cache: Cache[bytes, Question] = Cache(CACHE_BYTES_MAX)
         """By the message without its ID."""
-        self._responses: Cache[tuple[bytes, str, int | None, bytes], Encoded] = Cache(
+        self._response_cache: Cache[tuple[bytes, str, int | None, bytes], Encoded] = Cache(
             CACHE_BYTES_MAX
         )
         """By the arguments of `_answer`, and the digest of the records."""
@@ -143,7 +143,7 @@ class DnsServer:
 
     async def _answer(self, body: bytes, client: str, size_max: int | None) -> Encoded | None:
         """Return the response to a message without its ID; see `respond`."""
-        question = self._questions.get(body)
+        question = self._question_cache.get(body)
         if question is None:
             try:
                 query = read_query(bytes(2) + body)
@@ -152,12 +152,12 @@ class DnsServer:
             if query is None:
                 return None
             question = self._question(query)
-            self._questions.add(body, question, size=ENTRY_BYTES + PARSED_FACTOR * len(body))
+            self._question_cache.add(body, question, size=ENTRY_BYTES + PARSED_FACTOR * len(body))
         CALLER_ADDRESS.set(client)
         found = await self._look_up(question, client)
         await take_turn()  # many lookups may end at once
         key = (body, client, size_max, found.digest if isinstance(found, Found) else b"")
-        if (encoded := self._responses.get(key)) is not None:
+        if (encoded := self._response_cache.get(key)) is not None:
             return encoded
         plain = found if isinstance(found, Found) and _is_plain(question, found) else None
         encoded = encode(
@@ -167,7 +167,7 @@ class DnsServer:
             shuffle=self._random if plain and plain.ranks else None,
         )
         if plain:
-            self._responses.add(key, encoded, size=ENTRY_BYTES + len(body) + encoded.size)
+            self._response_cache.add(key, encoded, size=ENTRY_BYTES + len(body) + encoded.size)
         return encoded
 
     def _question(self, query: dns.message.Message) -> Question:
@@ -206,12 +206,12 @@ class DnsServer:
         own = name.canonicalize().to_wire()
         assert own is not None, "without a file the name is returned"
         selection = () if found is None else found.selection(client)
-        records = [one for one in selection if not _is_loop(one, own)]
+        records = [one for one in selection if not _is_cname_loop(one, own)]
         if isinstance(asked, Apex) and kind in (RdataType.SOA, RdataType.ANY):
             records.insert(0, evolve(start, owner=b""))
         alias = records[0] if records and records[0].kind == RdataType.CNAME else None
         if alias is not None and kind in (RdataType.A, RdataType.AAAA) and aliases < ALIASES_MAX:
-            resolved = await self._resolved(alias, kind, client, aliases + 1)
+            resolved = await self._resolve_cname(alias, kind, client, aliases + 1)
             records += [one for one in resolved if one.owner.lower() != own]
         return response(
             query,
@@ -226,9 +226,11 @@ class DnsServer:
         """Find records, and give up as soon as no server can answer."""
         asked, datacenter = question.asked, question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
-        patient = remote or isinstance(asked, QueryName)
+        may_be_remote = remote or isinstance(asked, QueryName)
         service = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
-        with trio.move_on_after(REMOTE_SECONDS_MAX if patient else LOCAL_SECONDS_MAX) as scope:
+        with trio.move_on_after(
+            REMOTE_SECONDS_MAX if may_be_remote else LOCAL_SECONDS_MAX
+        ) as scope:
             self._watchdog.add(scope, service)
             try:
                 resolver = await self._resolvers[question.zone.domain].at(datacenter)
@@ -239,7 +241,7 @@ class DnsServer:
                 self._watchdog.remove(scope)
         raise Unavailable("no server is alive, or the servers are too slow")
 
-    async def _resolved(
+    async def _resolve_cname(
         self, alias: Record, kind: RdataType, client: str, aliases: int
     ) -> list[Record]:
         """Return the records of an alias' target: most clients do not look it up themselves."""
@@ -361,7 +363,7 @@ def _is_plain(question: Question, found: Found) -> bool:
     return found.records[0].kind != RdataType.CNAME
 
 
-def _is_loop(record: Record, owner: bytes) -> bool:
+def _is_cname_loop(record: Record, owner: bytes) -> bool:
     """Return whether a record is an alias of its own name, which is `owner` in lower case."""
     return record.kind == RdataType.CNAME and record.data.lower() == owner
 

@@ -41,10 +41,10 @@ class Watchdog:
             late = {scope: name for scope, (due, name) in self._lookups.items() if due <= now}
             if late:
                 with suppress(CatalogError):  # the lookups have their own deadlines
-                    await self._cancel_hopeless(late)
+                    await self._cancel_if_no_servers(late)
         self._is_running = False
 
-    async def _cancel_hopeless(self, lookups: dict[trio.CancelScope, str | None]) -> None:
+    async def _cancel_if_no_servers(self, lookups: dict[trio.CancelScope, str | None]) -> None:
         members = await self._catalog.members()
         if any(one.role is Role.SERVER and one.health.alive for one in members):
             return

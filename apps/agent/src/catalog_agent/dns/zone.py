@@ -70,7 +70,8 @@ class Zone:
         aliased = any(one.kind == RdataType.CNAME for one in found)
         if kind in (RdataType.TXT, RdataType.ANY) and not aliased:
             found += [
-                Record(b"", RdataType.TXT, self.node_ttl, text) for text in sorted(_texts(end.meta))
+                Record(b"", RdataType.TXT, self.node_ttl, text)
+                for text in sorted(_txt_data(end.meta))
             ]
         return found
 
@@ -93,19 +94,19 @@ class Zone:
 
     def target(self, end: Endpoint) -> bytes:
         """Return the name that an SRV or NS record points to."""
-        packed = _packed(end.address)
+        packed = _pack_ip(end.address)
         if packed is None:
-            return _host(end.address) or self._below("00000000", "addr")
-        if not end.own_address and _fits(end.node):
-            return self._below(end.node, "node")
-        return self._below(packed.hex(), "addr")
+            return _host(end.address) or self._qualified_name("00000000", "addr")
+        if not end.own_address and _is_valid_in_dns(end.node):
+            return self._qualified_name(end.node, "node")
+        return self._qualified_name(packed.hex(), "addr")
 
     def pointers(self, names: Iterable[tuple[str, str]]) -> list[Record]:
         """Return PTR records to names, each with its kind: `node` or `service`."""
         return [
-            Record(b"", RdataType.PTR, self.node_ttl, self._below(name, kind))
+            Record(b"", RdataType.PTR, self.node_ttl, self._qualified_name(name, kind))
             for name, kind in names
-            if _fits(name)
+            if _is_valid_in_dns(name)
         ]
 
     def start(self, *, serial: int) -> Record:
@@ -126,14 +127,14 @@ class Zone:
             found.append(Record(b"", RdataType.NS, self.node_ttl, target, addresses))
         return found
 
-    def _below(self, name: str, kind: str) -> bytes:
+    def _qualified_name(self, name: str, kind: str) -> bytes:
         """Return a name of this data centre, in wire format."""
         labels = (*name.split("."), kind, self.datacenter)
         domain = self.domain.to_wire()
         return b"".join(len(one).to_bytes() + one.encode() for one in labels) + (domain or b"")
 
     def _addresses(self, owner: bytes, text: str, kind: RdataType, ttl: int) -> Iterator[Record]:
-        packed = _packed(text)
+        packed = _pack_ip(text)
         if packed is None:
             host = _host(text)
             if host is not None and host != owner and kind in ALIASED:
@@ -148,7 +149,7 @@ ALIASED: Final = {RdataType.A, RdataType.AAAA, RdataType.CNAME, RdataType.ANY}
 """Types of queries that a CNAME record answers."""
 
 
-def _texts(meta: Mapping[str, str]) -> Iterator[bytes]:
+def _txt_data(meta: Mapping[str, str]) -> Iterator[bytes]:
     """Yield the data of TXT records (RFC 1464); a key `rfc1035-...` is sent as its value alone."""
     for key, value in meta.items():
         text = value if key.lower().startswith("rfc1035-") else f"{key}={value}"
@@ -156,7 +157,7 @@ def _texts(meta: Mapping[str, str]) -> Iterator[bytes]:
         yield len(data).to_bytes() + data
 
 
-def _packed(text: str) -> bytes | None:
+def _pack_ip(text: str) -> bytes | None:
     """Return an IP address in network order; `None`: the text is not an IP address."""
     try:
         return ip_address(text).packed
@@ -172,6 +173,6 @@ def _host(text: str) -> bytes | None:
         return None
 
 
-def _fits(name: str) -> bool:
+def _is_valid_in_dns(name: str) -> bool:
     """Return whether the name can be a part of a DNS name."""
     return len(name) <= NODE_CHARS_MAX and is_host_name(name)

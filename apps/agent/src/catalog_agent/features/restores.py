@@ -67,7 +67,7 @@ class Restores(quorum.lowlevel.Expiring):
     def add(self, upload: str, number: int, data: bytes, *, is_last: bool) -> int:
         """Add a chunk, and return the index. Chunk 0 aborts any other upload."""
         if number == 0:
-            self._drop()
+            self._discard_uploads()
         elif upload not in self.uploads.by_name or number != len(self.chunks):
             raise _refusal(f"chunk {number} of {upload!r} does not follow")
         if len(data) > CHUNK_BYTES or number * CHUNK_BYTES + len(data) > RESTORE_BYTES_MAX:
@@ -76,7 +76,7 @@ class Restores(quorum.lowlevel.Expiring):
         self.uploads.start(upload, ABANDONED_SECONDS)
         if is_last:
             new, shift = _load(b"".join(self.chunks.scan().values()))
-            self._drop()
+            self._discard_uploads()
             _replace(registry(), new, shift)
         return now().index
 
@@ -86,9 +86,9 @@ class Restores(quorum.lowlevel.Expiring):
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
         if self.uploads.take_due():
-            self._drop()
+            self._discard_uploads()
 
-    def _drop(self) -> None:
+    def _discard_uploads(self) -> None:
         for number in self.chunks:
             self.chunks.pop(number)
         for upload in self.uploads.by_name:
@@ -97,7 +97,9 @@ class Restores(quorum.lowlevel.Expiring):
 
 async def follow_restores(node: RunningNode, server: RunningServer) -> None:
     """After each restore, let the agents and the leader repair what the backup lacks."""
-    seen, _age = await server.replica.part(lambda it: it.restores).look_with_age(Restores.last)
+    seen, _age = await server.replica.part(lambda it: it.restores).read_stale_with_age(
+        Restores.last
+    )
     async for index in server.servers.watch(Restores.last):
         if index != seen and node.reconciler is not None:
             await node.reconciler.note_restore()
@@ -128,7 +130,7 @@ def _replace(whole: Any, new: Any, shift: float) -> None:
             _rebase(part, shift)
     for session in new.sessions.rows:
         new.sessions.renew(session)
-    _continue_locks(new.keys, whole.keys)
+    _merge_lock_indexes(new.keys, whole.keys)
     keep_protection(whole.tokens, new.tokens)
     old = {name: getattr(whole, name) for name in (*names, *KEPT)}
     for name, part in old.items():
@@ -157,7 +159,7 @@ def _rebase(part: object, shift: float) -> None:
     index = now().index
     if isinstance(part, Table):
         for key, row in part.scan().items():
-            part.put(key, _rewritten(row, index))
+            part.put(key, _with_index(row, index))
     elif isinstance(part, Timers):
         for name, timer in part.by_name.scan().items():
             part.start(name, timer.due + shift - now().time, timer.then)
@@ -171,19 +173,19 @@ def _rebase(part: object, shift: float) -> None:
         part.floors.put("recovery", index)
 
 
-def _rewritten(value: Any, index: int) -> Any:
+def _with_index(value: Any, index: int) -> Any:
     """Return a row with this index, also in those of its values that have indexes of their own."""
     if type(value) is tuple and value and hasattr(value[0], "modify_index"):
-        return tuple(_rewritten(one, index) for one in value)
+        return tuple(_with_index(one, index) for one in value)
     if not (hasattr(value, "modify_index") and attrs.has(type(value))):
         return value
     changes = {
-        one.name: _rewritten(getattr(value, one.name), index) for one in attrs.fields(type(value))
+        one.name: _with_index(getattr(value, one.name), index) for one in attrs.fields(type(value))
     }
     return evolve_unchecked(value, **changes | {"create_index": index, "modify_index": index})
 
 
-def _continue_locks(new: Keys, old: Keys) -> None:
+def _merge_lock_indexes(new: Keys, old: Keys) -> None:
     """Let lock indexes continue from the higher of both states, so that no token is repeated."""
     tables = (old.entries, old.tombstones, old.floors, new.tombstones, new.floors)
     highest = max((row.lock_index for one in tables for row in one.scan().values()), default=0)

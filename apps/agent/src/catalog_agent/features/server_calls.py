@@ -15,7 +15,7 @@ class ServerCalls:
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
-        self._leaderless: Address | None = None
+        self._leaderless_server: Address | None = None
         """The server that found no leader. Perhaps it alone is cut off."""
 
     async def ask(
@@ -29,11 +29,11 @@ class ServerCalls:
         try:
             return await connections.send_to_any(self._addresses, call, self._node.config.hold)
         except NoLeader:
-            self._leaderless = await connections.reach(self._addresses())
+            self._leaderless_server = await connections.reach(self._addresses())
             raise
 
     def _addresses(self) -> list[Address]:
         found = self._node.agents.bootstrapped or [
             parse_address(one) for one in self._node.server_addresses()
         ]
-        return [one for one in found if one != self._leaderless] or found
+        return [one for one in found if one != self._leaderless_server] or found

@@ -36,7 +36,7 @@ def token_json(one: Token, names: dict[str, str]) -> Json:
     }
     if one.expires is not None:
         body["ExpirationTime"] = _time(one.expires)
-    return _stored(body, one) | {"CreateTime": _time(one.created)}
+    return _with_stored_fields(body, one) | {"CreateTime": _time(one.created)}
 
 
 def role_json(one: AccessRole, names: dict[str, str]) -> Json:
@@ -48,7 +48,7 @@ def role_json(one: AccessRole, names: dict[str, str]) -> Json:
         **_links("Policies", one.policies, names),
         **_identities(one.identities),
     }
-    return _stored(body, one)
+    return _with_stored_fields(body, one)
 
 
 def policy_json(one: Policy, *, rules: bool = True) -> Json:
@@ -57,7 +57,11 @@ def policy_json(one: Policy, *, rules: bool = True) -> Json:
     body["Rules"] = one.text
     if one.datacenters:
         body["Datacenters"] = list(one.datacenters)
-    return {name: value for name, value in _stored(body, one).items() if rules or name != "Rules"}
+    return {
+        name: value
+        for name, value in _with_stored_fields(body, one).items()
+        if rules or name != "Rules"
+    }
 
 
 def replication_json(status: ReplicationStatus) -> Json:
@@ -79,7 +83,7 @@ def replication_json(status: ReplicationStatus) -> Json:
     }
 
 
-def _stored(body: Json, one: Token | AccessRole | Policy) -> Json:
+def _with_stored_fields(body: Json, one: Token | AccessRole | Policy) -> Json:
     """Return a body with what the registry adds."""
     digest = blake2b(json.dumps(body, sort_keys=True).encode(), digest_size=32).digest()
     return body | {

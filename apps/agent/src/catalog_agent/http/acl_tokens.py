@@ -72,13 +72,13 @@ async def tokens(call: HttpRequest) -> Response:
     found, headers = await read(call, Tokens.tokens)
     if given:
         kind, wanted = given[0], call.text(given[0])
-        found = tuple(one for one in found if _has(one, kind, wanted))
+        found = tuple(one for one in found if _matches_filter(one, kind, wanted))
     names = await policy_names(call)
     names |= {one.id: one.name for one in (await call.catalog.read(Tokens.roles)).value}
     return call.json([token_json(one, names) for one in found], headers=headers)
 
 
-def _has(one: Token, kind: str, wanted: str) -> bool:
+def _matches_filter(one: Token, kind: str, wanted: str) -> bool:
     match kind:
         case "policy":
             return wanted in one.policies
@@ -124,7 +124,7 @@ async def create_token(call: HttpRequest) -> Response:
         expires=_expiry(fields),
         created=time.time(),
     )
-    return await _set_token(call, _linked(new, fields), cas=0)
+    return await _set_token(call, _with_links(new, fields), cas=0)
 
 
 async def update_token(call: HttpRequest) -> Response:
@@ -136,7 +136,7 @@ async def update_token(call: HttpRequest) -> Response:
         old = evolve(old, secret=str(uuid.uuid4()))
     elif secret and secret != old.secret:
         raise HttpError(400, "Cannot change a token's SecretID")
-    return await _set_token(call, _linked(old, fields))
+    return await _set_token(call, _with_links(old, fields))
 
 
 async def clone(call: HttpRequest) -> Response:
@@ -160,7 +160,7 @@ async def _set_token(call: HttpRequest, new: Token, *, cas: int | None = None) -
     return call.json(_resolved_json(await call.catalog.read(Tokens.inspect, new.accessor)))
 
 
-def _linked(one: Token, fields: Fields) -> Token:
+def _with_links(one: Token, fields: Fields) -> Token:
     return evolve(
         one,
         description=fields.text("Description"),
@@ -223,7 +223,7 @@ async def authorize(call: HttpRequest) -> Response:
     asked = await read_list(call, "Request")
     if len(asked) > QUESTIONS_MAX:
         raise HttpError(400, f"{len(asked)} questions; at most {QUESTIONS_MAX} are answered")
-    questions = [_question(one) for one in asked]
+    questions = [_parse_permission(one) for one in asked]
     permissions = permissions_of(await call.catalog.read(Tokens.resolve))
     return call.json(
         [
@@ -238,7 +238,7 @@ async def authorize(call: HttpRequest) -> Response:
     )
 
 
-def _question(fields: Fields) -> tuple[str, Access, str]:
+def _parse_permission(fields: Fields) -> tuple[str, Access, str]:
     resource, known = fields.text("Resource"), sorted((*NAMED, *UNNAMED))
     if resource not in known:
         raise HttpError(400, f"{resource!r:.300} is not a resource; there are: {', '.join(known)}")

@@ -46,17 +46,17 @@ async def one_service(call: HttpRequest) -> Response:
     """Return one of the agent's services, as soon as its hash differs from `?hash`."""
     ends = trio.current_time() + call.options.wait
     found = await _service(call)
-    body, digest = _hashed(call, found)
+    body, digest = _json_and_hash(call, found)
     while digest == call.text("hash") and (left := ends - trio.current_time()) > 0:
         wait = max(left, INTERVAL_SECONDS_MIN)
         found = await _service(call, unlike=found, wait=wait)
-        body, digest = _hashed(call, found)
+        body, digest = _json_and_hash(call, found)
     return call.json(
         body | {"ContentHash": digest}, headers={b"x-consul-contenthash": digest.encode()}
     )
 
 
-def _hashed(call: HttpRequest, one: Service) -> tuple[Json, str]:
+def _json_and_hash(call: HttpRequest, one: Service) -> tuple[Json, str]:
     """Return a service as JSON, and a hash of that."""
     body = _service_json(call, one)
     data = json.dumps(body, sort_keys=True, ensure_ascii=True).encode()
@@ -104,15 +104,15 @@ async def deregister_service(call: HttpRequest) -> Response:
 
 async def maintain_service(call: HttpRequest) -> Response:
     """Enable or disable the maintenance mode of a service."""
-    return await _maintain(call, call.name("service", missing=MISSING_SERVICE))
+    return await _set_maintenance(call, call.name("service", missing=MISSING_SERVICE))
 
 
 async def maintain_node(call: HttpRequest) -> Response:
     """Enable or disable the maintenance mode of the node."""
-    return await _maintain(call, "")
+    return await _set_maintenance(call, "")
 
 
-async def _maintain(call: HttpRequest, service_id: str) -> Response:
+async def _set_maintenance(call: HttpRequest, service_id: str) -> Response:
     enable = call.text("enable")
     if not enable:
         raise HttpError(400, "Missing value for enable")
@@ -156,17 +156,17 @@ async def deregister_check(call: HttpRequest) -> Response:
 
 async def pass_(call: HttpRequest) -> Response:
     """Set a TTL check to passing."""
-    return await _report(call, Status.PASSING, call.text("note"))
+    return await _update_ttl_check(call, Status.PASSING, call.text("note"))
 
 
 async def warn(call: HttpRequest) -> Response:
     """Set a TTL check to warning."""
-    return await _report(call, Status.WARNING, call.text("note"))
+    return await _update_ttl_check(call, Status.WARNING, call.text("note"))
 
 
 async def fail(call: HttpRequest) -> Response:
     """Set a TTL check to critical."""
-    return await _report(call, Status.CRITICAL, call.text("note"))
+    return await _update_ttl_check(call, Status.CRITICAL, call.text("note"))
 
 
 async def update(call: HttpRequest) -> Response:
@@ -175,10 +175,10 @@ async def update(call: HttpRequest) -> Response:
     status = UPDATES.get(fields.text("Status"))
     if status is None:
         raise HttpError(400, f"Invalid check status: {fields.text('Status')!r}")
-    return await _report(call, status, fields.text("Output"))
+    return await _update_ttl_check(call, status, fields.text("Output"))
 
 
-async def _report(call: HttpRequest, status: Status, note: str) -> Response:
+async def _update_ttl_check(call: HttpRequest, status: Status, note: str) -> Response:
     check_id = call.name("check", missing=MISSING_CHECK)
     try:
         await call.catalog.call(Registrar.report, check_id, status, note)
@@ -201,7 +201,9 @@ async def health_by_id(call: HttpRequest) -> Response:
         unknown = {"AggregatedStatus": Status.CRITICAL.value, "Service": None, "Checks": None}
         return _text_or_json(call, 404, f"ServiceId {service_id} not found", unknown)
     status = health[found.id]
-    return _text_or_json(call, HEALTH_STATUS[status], status, await _entry(call, found, status))
+    return _text_or_json(
+        call, HEALTH_STATUS[status], status, await _health_entry(call, found, status)
+    )
 
 
 async def health_by_name(call: HttpRequest) -> Response:
@@ -211,7 +213,7 @@ async def health_by_name(call: HttpRequest) -> Response:
     found = [one for one in await call.catalog.call(Registrar.services) if one.id in health]
     if not found:
         return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
-    entries = [await _entry(call, one, health[one.id]) for one in found]
+    entries = [await _health_entry(call, one, health[one.id]) for one in found]
     status = max(health.values(), key=list(HEALTH_STATUS).index)
     return _text_or_json(call, HEALTH_STATUS[status], status, entries)
 
@@ -223,7 +225,7 @@ def _text_or_json(call: HttpRequest, status: int, text: str, body: object) -> Re
     return call.json(body, status=status)
 
 
-async def _entry(call: HttpRequest, of: Service, status: str) -> Json:
+async def _health_entry(call: HttpRequest, of: Service, status: str) -> Json:
     """Return a service with its status, and those of its checks that the caller may read."""
     found = [
         one

@@ -228,16 +228,16 @@ class App:
             for route, handlers in ROUTES.items()
         ]
         """For each group of `_paths`: the handlers, its name, and whether it concerns the agent."""
-        self._parsed = lru_cache(PARSED_MAX)(self._parse)
+        self._parse_cached = lru_cache(PARSED_MAX)(self._parse)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to a request."""
         if scope["type"] != "http":
-            await _without_request(scope, receive, send)
+            await _handle_non_http(scope, receive, send)
             return
-        found = self._find(scope, receive)
+        found = self._find_handler(scope, receive)
         if isinstance(found, Response):
-            await self._finished(found, scope)(scope, receive, send)
+            await self._finalize_response(found, scope)(scope, receive, send)
             return
         handler, call = found
         waits = call.options.index or "hash" in call.params or handler is monitor.monitor
@@ -246,11 +246,13 @@ class App:
         else:
             await self._respond(handler, call, send)
 
-    def _find(self, scope: Scope, receive: Receive) -> tuple[Handler, HttpRequest] | Response:
+    def _find_handler(
+        self, scope: Scope, receive: Receive
+    ) -> tuple[Handler, HttpRequest] | Response:
         """Return the handler of a request with its argument, or the response if there is none."""
         path, method = scope["path"].removeprefix(scope.get("root_path", "")), scope["method"]
         raw = scope.get("raw_path") or quote(scope["path"]).encode()
-        if (b"//" in raw or b"/." in raw) and (clean := _cleaned(raw)) != raw:
+        if (b"//" in raw or b"/." in raw) and (clean := _clean_path(raw)) != raw:
             return _redirect(clean, scope)
         match = self._paths.fullmatch(path)
         if match is None or (group := match.lastindex) is None:
@@ -265,7 +267,7 @@ class App:
             return response
         headers = tuple([(key, value) for key, value in scope["headers"] if key in OPTION_HEADERS])
         try:
-            parsed = self._parsed(scope["query_string"], headers, is_local)
+            parsed = self._parse_cached(scope["query_string"], headers, is_local)
         except (ValueError, TypeError) as error:
             return error_response(http_error_of(error))
         return handler, HttpRequest(self._site, scope, receive, {name: match[group]}, *parsed)
@@ -295,9 +297,9 @@ class App:
             text = f"internal error: {type(error).__name__}, see the log"
             await error_response(HttpError(500, text))(scope, call.receive, send)
             raise
-        await self._finished(response, scope)(scope, call.receive, send)
+        await self._finalize_response(response, scope)(scope, call.receive, send)
 
-    def _finished(self, response: Response, scope: Scope) -> Response:
+    def _finalize_response(self, response: Response, scope: Scope) -> Response:
         response.headers[b"x-consul-default-acl-policy"] = self._site.policy.encode()
         log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status)
         return response
@@ -319,7 +321,7 @@ class App:
             nursery.cancel_scope.cancel()
 
 
-def _cleaned(path: bytes) -> bytes:
+def _clean_path(path: bytes) -> bytes:
     """Return a path without repeated slashes, `.` and `..`, as Consul's router does."""
     clean = posixpath.normpath(b"/" + path.lstrip(b"/"))
     return clean + b"/" if path.endswith(b"/") and clean != b"/" else clean
@@ -341,7 +343,7 @@ def _redirect(path: bytes, scope: Scope) -> Response:
     return Response(status=status, headers={b"location": location})
 
 
-async def _without_request(scope: Scope, receive: Receive, send: Send) -> None:
+async def _handle_non_http(scope: Scope, receive: Receive, send: Send) -> None:
     """Refuse a WebSocket, or confirm the start and the end of the server."""
     if scope["type"] == "websocket":
         await send({"type": "websocket.close"})

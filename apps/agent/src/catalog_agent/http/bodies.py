@@ -62,10 +62,10 @@ class Fields:
             value = {}
         if not isinstance(value, (dict, Mapping)):
             raise HttpError(400, f"Request decode failed: {where} must be an object")
-        return cls(where, {_plain(key): one for key, one in value.items()}, value)
+        return cls(where, {_normalize_key(key): one for key, one in value.items()}, value)
 
     def __contains__(self, name: str) -> bool:
-        return self._values.get(_field(name)) is not None
+        return self._values.get(_normalize_cached(name)) is not None
 
     def only(self, names: frozenset[str]) -> None:
         """Reject any other fields (see `field_names`), and Consul Enterprise features.
@@ -73,13 +73,13 @@ class Fields:
         Empty fields are accepted, because clients send all fields that they know.
         """
         for key, value in self._original.items():
-            name = _plain(key)
+            name = _normalize_key(key)
             if value and (name not in names or (name in DEFAULT_ONLY and value != "default")):
                 raise HttpError(400, f"{self.path(key[:100])} is not supported here")
 
     def is_set(self, name: str) -> bool:
         """Return whether a field has a value that is not empty, zero or false."""
-        return bool(self._values.get(_field(name)))
+        return bool(self._values.get(_normalize_cached(name)))
 
     def path(self, name: str) -> str:
         """Return the path of a field in the body, for error messages."""
@@ -87,72 +87,72 @@ class Fields:
 
     def any(self, name: str) -> object:
         """Return a value as it was sent."""
-        value: object = self._values.get(_field(name))
+        value: object = self._values.get(_normalize_cached(name))
         return value
 
     def non_empty(self, *, without: Iterable[str] = ()) -> dict[str, Any]:
         """Return the object as it was sent, without empty fields and without the fields named."""
-        left_out = set(map(_plain, without))
+        left_out = set(map(_normalize_key, without))
         return {
             key: value
             for key, value in self._original.items()
-            if value and _plain(key) not in left_out
+            if value and _normalize_key(key) not in left_out
         }
 
     def text(self, name: str, default: str = "") -> str:
         """Return a string."""
-        value: str = self._take(name, str, "a string", default)
+        value: str = self._get_typed(name, str, "a string", default)
         return value
 
     def flag(self, name: str, default: bool = False) -> bool:  # noqa: FBT001, FBT002 - as `text`
         """Return true or false."""
-        value: bool = self._take(name, bool, "true or false", default)
+        value: bool = self._get_typed(name, bool, "true or false", default)
         return value
 
     def number(self, name: str, default: int = 0) -> int:
         """Return a whole number."""
-        value = self._take(name, (int, float), "a number", default)
+        value = self._get_typed(name, (int, float), "a number", default)
         if (
             isinstance(value, bool) or value % 1 != 0
         ):  # infinity and NaN are not whole numbers either
-            raise self._wrong(name, "a whole number")
+            raise self._type_error(name, "a whole number")
         return int(value)
 
     def real(self, name: str, default: float = 0.0) -> float:
         """Return any number."""
-        value = self._take(name, (int, float), "a number", default)
+        value = self._get_typed(name, (int, float), "a number", default)
         if isinstance(value, bool) or not math.isfinite(value):
-            raise self._wrong(name, "a number")
+            raise self._type_error(name, "a number")
         return float(value)
 
     def texts(self, name: str) -> tuple[str, ...]:
         """Return a list of strings."""
-        values = self._take(name, list, "a list of strings", [])
+        values = self._get_typed(name, list, "a list of strings", [])
         if not all(isinstance(value, str) for value in values):
-            raise self._wrong(name, "a list of strings")
+            raise self._type_error(name, "a list of strings")
         return tuple(values)
 
     def reals(self, name: str) -> tuple[float, ...]:
         """Return a list of numbers."""
-        values = self._take(name, list, "a list of numbers", [])
+        values = self._get_typed(name, list, "a list of numbers", [])
         return tuple(Fields.of({"": value}, self.path(name)).real("") for value in values)
 
     def pairs(self, name: str) -> dict[str, str]:
         """Return an object of strings; the case of its keys matters."""
-        values: dict[str, str] = self._take(name, dict, "an object of strings", {})
+        values: dict[str, str] = self._get_typed(name, dict, "an object of strings", {})
         if not all(isinstance(value, str) for value in values.values()):
-            raise self._wrong(name, "an object of strings")
+            raise self._type_error(name, "an object of strings")
         return values
 
     def text_lists(self, name: str) -> Iterator[tuple[str, tuple[str, ...]]]:
         """Yield the names and values of an object of lists of strings."""
-        values: dict[str, Any] = self._take(name, dict, "an object of lists of strings", {})
+        values: dict[str, Any] = self._get_typed(name, dict, "an object of lists of strings", {})
         for key, one in values.items():
             yield key, Fields.of({"": one}, self.path(name)).texts("")
 
     def objects(self, name: str) -> tuple[Fields, ...]:
         """Return a list of objects."""
-        values = self._take(name, list, "a list of objects", [])
+        values = self._get_typed(name, list, "a list of objects", [])
         return tuple(
             Fields.of(one, f"{self.path(name)}[{at}]")
             for at, one in enumerate(values)
@@ -161,17 +161,17 @@ class Fields:
 
     def object(self, name: str) -> Fields:
         """Return an object; a missing one is empty."""
-        return Fields.of(self._values.get(_field(name)), self.path(name))
+        return Fields.of(self._values.get(_normalize_cached(name)), self.path(name))
 
     def named(self, name: str) -> Iterator[tuple[str, Fields]]:
         """Yield the names and values of an object of objects."""
-        values: dict[str, Any] = self._take(name, dict, "an object of objects", {})
+        values: dict[str, Any] = self._get_typed(name, dict, "an object of objects", {})
         for key, one in values.items():
             yield key, Fields.of(one, f"{self.path(name)}.{key}")
 
     def duration(self, name: str) -> float | None:
         """Return a duration in seconds, or `None` if the field is missing or empty."""
-        value = self._values.get(_field(name))
+        value = self._values.get(_normalize_cached(name))
         if value is None or value == "":
             return None
         try:
@@ -179,25 +179,25 @@ class Fields:
         except ValueError as error:
             raise HttpError(400, f"Request decode failed: {error}") from None
 
-    def _take(self, name: str, kind: Any, what: str, default: Any) -> Any:
-        value = self._values.get(_field(name))
+    def _get_typed(self, name: str, kind: Any, what: str, default: Any) -> Any:
+        value = self._values.get(_normalize_cached(name))
         if value is None:
             return default
         if not isinstance(value, kind) or (isinstance(value, int) and abs(value) > NUMBER_MAX):
-            raise self._wrong(name, what)
+            raise self._type_error(name, what)
         return value
 
-    def _wrong(self, name: str, what: str) -> HttpError:
+    def _type_error(self, name: str, what: str) -> HttpError:
         return HttpError(400, f"Request decode failed: {self.path(name)} must be {what}")
 
 
-def _plain(name: str) -> str:
+def _normalize_key(name: str) -> str:
     """Return a key in the form in which keys are compared."""
     return name.replace("_", "").lower()
 
 
-_field: Final = lru_cache(maxsize=1024)(_plain)
-"""`_plain` for the names that handlers ask for, which are always the same."""
+_normalize_cached: Final = lru_cache(maxsize=1024)(_normalize_key)
+"""`_normalize_key` for the names that handlers ask for, which are always the same."""
 
 
 async def read_bytes(

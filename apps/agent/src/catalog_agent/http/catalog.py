@@ -56,7 +56,7 @@ ID_PREFIX: Final = re.compile(r"(?:[0-9a-f]{2}-?){1,16}", re.IGNORECASE)
 async def register(call: HttpRequest) -> Response:
     """Register a node, a service and checks without an agent: everything or nothing."""
     fields = await read_fields(call)
-    call = _addressed(call, fields)
+    call = _with_body_datacenter(call, fields)
     fields.only(field_names.REGISTRATION)
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
@@ -81,7 +81,7 @@ async def register(call: HttpRequest) -> Response:
 async def deregister(call: HttpRequest) -> Response:
     """Remove a check, a service or a whole node; it is not an error if it does not exist."""
     fields = await read_fields(call)
-    call = _addressed(call, fields)
+    call = _with_body_datacenter(call, fields)
     fields.only(field_names.DEREGISTRATION)
     name = checked_name(fields.text("Node"))
     if not name:
@@ -96,7 +96,7 @@ async def deregister(call: HttpRequest) -> Response:
     return call.json(True)
 
 
-def _addressed(call: HttpRequest, fields: Fields) -> HttpRequest:
+def _with_body_datacenter(call: HttpRequest, fields: Fields) -> HttpRequest:
     """Return the call with the data centre that its body names, if any."""
     if not (datacenter := fields.text("Datacenter")):
         return call
@@ -189,7 +189,7 @@ async def services_of_node(call: HttpRequest) -> Response:
 
 async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
-    name = await _name_of(call, call.name("node", missing="Missing node name"))
+    name = await _resolve_node_name(call, call.name("node", missing="Missing node name"))
     reply = await read_node(call, name)
     view, headers = reply.value, headers_of(call, reply)
     if view is None:
@@ -201,7 +201,7 @@ async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     return call.json({"Node": described, "Services": listed}, headers=headers)
 
 
-async def _name_of(call: HttpRequest, text: str) -> str:
+async def _resolve_node_name(call: HttpRequest, text: str) -> str:
     """Return the name of the node that has this name, or else the only one whose ID begins so."""
     if not ID_PREFIX.fullmatch(text):
         return text

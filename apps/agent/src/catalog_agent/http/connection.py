@@ -107,12 +107,12 @@ class Connection:
         self._stream = stream
         self._scope = {**scope, "type": "http", "asgi": ASGI, "root_path": ""}
         self._parser = Parser()
-        self._life = trio.CancelScope()
+        self._cancel_scope = trio.CancelScope()
         self._idle_since = inf
         """The time since which the headers of a request are awaited."""
-        self._begin(Incoming())
+        self._begin_request(Incoming())
 
-    def _begin(self, request: Incoming) -> None:
+    def _begin_request(self, request: Incoming) -> None:
         self._request = request
         self._body_read = False
         self._head = b""
@@ -123,7 +123,7 @@ class Connection:
         """Respond to requests until the connection has to end."""
         parser = self._parser
         async with trio.open_nursery() as nursery:
-            self._life = nursery.cancel_scope
+            self._cancel_scope = nursery.cancel_scope
             nursery.start_soon(self._end_when_idle)
             while await self._next_request():
                 try:
@@ -133,16 +133,16 @@ class Connection:
                 if not (self._finished and self._request.keep_alive):
                     break
             if parser.error is not None and not self._started:
-                self._begin(Incoming(complete=True))
+                self._begin_request(Incoming(complete=True))
                 await error_response(parser.error)(self._scope, self._receive, self._send)
-            self._life.cancel()
+            self._cancel_scope.cancel()
 
     async def _end_when_idle(self) -> None:
         """Enforce `IDLE_SECONDS`. A deadline for each request would take a tenth of its time."""
         while trio.current_time() < self._idle_since + IDLE_SECONDS:
             since = min(self._idle_since, trio.current_time())
             await trio.sleep_until(since + IDLE_SECONDS)
-        self._life.cancel()
+        self._cancel_scope.cancel()
 
     async def _next_request(self) -> bool:
         """Wait for the headers of a request; return false if none will come."""
@@ -156,7 +156,7 @@ class Connection:
                 if not await self._read():
                     return False
             self._idle_since = inf
-        self._begin(requests.popleft())
+        self._begin_request(requests.popleft())
         return True
 
     def _scope_of(self, request: Incoming) -> Scope:
@@ -207,7 +207,7 @@ class Connection:
         if self._finished:
             return
         if message["type"] == "http.response.start":
-            await self._start(message["status"], message.get("headers", ()))
+            await self._start_response(message["status"], message.get("headers", ()))
             return
         head, self._head = self._head, b""
         body, more = message.get("body", b""), message.get("more_body", False)
@@ -235,7 +235,7 @@ class Connection:
                 size += sum(map(len, request.body))
                 request.body.clear()
 
-    async def _start(self, status: int, headers: Sequence[tuple[bytes, bytes]]) -> None:
+    async def _start_response(self, status: int, headers: Sequence[tuple[bytes, bytes]]) -> None:
         """Make the head of the response. That of a stream is sent at once: its body may be late."""
         request = self._request
         streamed = b"content-length" not in dict(headers) and status not in WITHOUT_BODY
@@ -265,7 +265,7 @@ class Connection:
         try:
             await self._stream.send_all(data)
         except trio.BrokenResourceError:
-            self._life.cancel()
+            self._cancel_scope.cancel()
             await trio.lowlevel.checkpoint()
 
 

@@ -32,7 +32,7 @@ class Encodings:
         self.size = 0
         """The bytes of all entries."""
         self._entries: OrderedDict[Hashable, tuple[ref[Any], bytes, int]] = OrderedDict()
-        self._making: dict[Hashable, tuple[trio.Event, list[bytes]]] = {}
+        self._in_progress: dict[Hashable, tuple[trio.Event, list[bytes]]] = {}
 
     def of(self, to_json: Callable[[T], Any], value: T) -> bytes:
         """Return the encoding of `to_json(value)`, which must depend on nothing but the value."""
@@ -47,16 +47,16 @@ class Encodings:
         if (data := self._find(key, value)) is not None:
             return data
         job = (key, id(value))
-        if job in self._making:
-            done, made = self._making[job]
+        if job in self._in_progress:
+            done, made = self._in_progress[job]
             await done.wait()
             await take_turn()
             return made[0] if made else await make()
-        done, made = self._making[job] = trio.Event(), []
+        done, made = self._in_progress[job] = trio.Event(), []
         try:
             made.append(await make())
         finally:
-            del self._making[job]
+            del self._in_progress[job]
             done.set()
         self._add(key, value, made[0], key_bytes=len(key))
         return made[0]

@@ -159,7 +159,7 @@ def check_of(fields: Fields) -> Check:
 
     """
     fields.only(field_names.CHECK)
-    common = _common(fields)
+    common = _common_check_fields(fields)
     ttl = fields.duration("TTL")
     probes = [kind for kind in PROBES if fields.is_set(kind)]
     if len(probes) + bool(ttl) > 1:
@@ -175,7 +175,7 @@ def check_of(fields: Fields) -> Check:
     return _probe(fields, probes[0], common | _schedule(fields, probes[0]))
 
 
-def _common(fields: Fields) -> dict[str, Any]:
+def _common_check_fields(fields: Fields) -> dict[str, Any]:
     after = fields.duration("DeregisterCriticalServiceAfter")
     return {
         "id": fields.text("CheckID") or fields.text("ID"),

@@ -65,7 +65,7 @@ class Guard:
         rates = settings.read_rate, settings.read_rate_per_client
         self._has_limits = min(*rates, settings.write_rate, settings.write_rate_per_client) < inf
         self._reserves = LockReserves()
-        self._logged = -inf
+        self._logged_at = -inf
 
     def __call__(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         """Refuse a request, or pass it to the app."""
@@ -73,7 +73,7 @@ class Guard:
             try:
                 self._check(scope)
                 if self._has_limits:
-                    send = self._noting(scope, self._admit(scope), send)
+                    send = self._observing_send(scope, self._admit(scope), send)
             except HttpError as error:
                 return self._refusal(error)(scope, receive, send)
         return self._app(scope, receive, send)
@@ -81,7 +81,7 @@ class Guard:
     def _check(self, scope: Scope) -> None:
         headers = dict(scope["headers"])
         host = headers.get(b"host", b"").decode("latin-1").lower()
-        if not self._is_own(host) and self._checks_host(scope):
+        if not self._is_allowed_host(host) and self._checks_host(scope):
             raise HttpError(
                 403,
                 f"Host {host[:255]!r} is not a name of this agent: use the agent's IP address, or "
@@ -113,7 +113,7 @@ class Guard:
             return reserve
         return None
 
-    def _noting(self, scope: Scope, reserve: Reserve | None, send: Send) -> Send:
+    def _observing_send(self, scope: Scope, reserve: Reserve | None, send: Send) -> Send:
         """Return a function that sends the response, and shows it to the reserves for locks."""
         client, status = CALLER_ADDRESS.get(), 0
 
@@ -129,7 +129,7 @@ class Guard:
 
         return noting
 
-    def _is_own(self, host: str) -> bool:
+    def _is_allowed_host(self, host: str) -> bool:
         """Return true for an IP address, a name without a domain, and an allowed name."""
         name = host.partition(":")[0].removesuffix(".")  # of an IPv6 address: a part without dots
         if "." not in name or name.replace(".", "").isdecimal():
@@ -144,8 +144,8 @@ class Guard:
         return self._checks_all_addresses or (local and scope["scheme"] == "http")
 
     def _refusal(self, error: HttpError) -> Response:
-        if trio.current_time() >= self._logged + LOG_SECONDS:
-            self._logged = trio.current_time()
+        if trio.current_time() >= self._logged_at + LOG_SECONDS:
+            self._logged_at = trio.current_time()
             log.warning("http: a request from %s was refused: %s", CALLER_ADDRESS.get(), error)
         response = error_response(error)
         if isinstance(error, RateExceeded):

@@ -23,12 +23,12 @@ async def listing(call: HttpRequest) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""
     rings = []
     with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
-        rings.append(_ring(call, await _ask(call, wan=True), wan=True))
-    rings.append(_ring(call, await _ask(call, wan=False), wan=False))
+        rings.append(_keyring_json(call, await _call_keyring(call, wan=True), wan=True))
+    rings.append(_keyring_json(call, await _call_keyring(call, wan=False), wan=False))
     return call.json(rings)
 
 
-def _ring(call: HttpRequest, report: KeysReport, *, wan: bool) -> dict[str, Any]:
+def _keyring_json(call: HttpRequest, report: KeysReport, *, wan: bool) -> dict[str, Any]:
     return {
         "WAN": wan,
         "Datacenter": call.datacenter,
@@ -60,11 +60,11 @@ async def _change(call: HttpRequest, action: KeyAction) -> Response:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
         raise HttpError(400, f"Key is not valid base64: {error}") from None
-    await _ask(call, action, key, wan=call.flag("wan"), force=call.flag("force"))
+    await _call_keyring(call, action, key, wan=call.flag("wan"), force=call.flag("force"))
     return Response()
 
 
-async def _ask(
+async def _call_keyring(
     call: HttpRequest,
     action: KeyAction = KeyAction.LIST,
     key: bytes = b"",

@@ -42,12 +42,12 @@ class Parser:
         self._parser = httptools.HttpRequestParser(self)
         self._request = Incoming()
         self._head_bytes = 0
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         """Bytes since the last progress; httptools holds an unfinished header without a limit."""
 
     def feed(self, data: bytes) -> None:
         """Parse the next bytes of the connection."""
-        self._held_bytes += len(data)
+        self._buffered_bytes += len(data)
         while data:
             try:
                 self._parser.feed_data(data)
@@ -57,7 +57,7 @@ class Parser:
             except httptools.HttpParserError as error:
                 self.error = self.error or _invalid(str(error))
                 return
-        if self._held_bytes > HEADER_BYTES_MAX:
+        if self._buffered_bytes > HEADER_BYTES_MAX:
             self.error = _too_large()
 
     def _without_upgrade(self) -> bytes:
@@ -95,7 +95,7 @@ class Parser:
         if self.error is not None:
             raise self.error
         self.requests.append(request)
-        self._held_bytes = 0
+        self._buffered_bytes = 0
 
     def _check(self, request: Incoming) -> HttpError | None:
         """Return what is wrong with a request that llhttp accepts (RFC 9112, sections 3 and 6)."""
@@ -125,12 +125,12 @@ class Parser:
     def on_body(self, part: bytes) -> None:
         """Receive a chunk of the body."""
         self._request.body.append(part)
-        self._held_bytes = 0
+        self._buffered_bytes = 0
 
     def on_message_complete(self) -> None:
         """Mark the request as complete."""
         self._request.complete = True
-        self._held_bytes = 0
+        self._buffered_bytes = 0
 
 
 def _invalid(why: str) -> HttpError:

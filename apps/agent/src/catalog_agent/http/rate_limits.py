@@ -140,7 +140,7 @@ class LockReserves:
 
     def note_success(self, client: str, path: str, query: bytes) -> None:
         """Take a write that has succeeded; a heartbeat or a new lock earns reserves."""
-        for one in _earned_paths(path, query):
+        for one in _paths_to_reserve(path, query):
             reserves = self._paths[client, one] = self._paths.pop((client, one), {})
             for reserve in reserves.values():
                 reserve.doubts = 0
@@ -148,7 +148,7 @@ class LockReserves:
             self._paths.popitem(last=False)
 
 
-def _earned_paths(path: str, query: bytes) -> list[str]:
+def _paths_to_reserve(path: str, query: bytes) -> list[str]:
     """Return the paths for which a successful write earns a reserve."""
     if path.startswith(HEARTBEATS):
         return [path]

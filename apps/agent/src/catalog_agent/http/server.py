@@ -76,7 +76,7 @@ class HttpServer:
         }
         direct = DirectStream(stream)
         try:
-            ready = direct if tls is None else await _secured(direct, tls)
+            ready = direct if tls is None else await _accept_tls(direct, tls)
             await Connection(self._app, ready, scope).run()
             await direct.aclose()
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
@@ -94,7 +94,7 @@ class HttpServer:
             direct.close()
 
 
-async def _secured(stream: trio.abc.Stream, tls: Certificates) -> trio.abc.Stream:
+async def _accept_tls(stream: trio.abc.Stream, tls: Certificates) -> trio.abc.Stream:
     secure = trio.SSLStream(stream, tls.server_context(), server_side=True, https_compatible=True)
     with trio.fail_after(HANDSHAKE_SECONDS_MAX):
         await secure.do_handshake()

@@ -22,7 +22,7 @@ SECONDS_BELOW: Final = 1000
 TTL_SECONDS_MIN: Final = 10.0
 TTL_SECONDS_MAX: Final = 86400.0
 """Consul's limits."""
-SETTLE_SECONDS: Final = 5.0
+NODE_WAIT_SECONDS: Final = 5.0
 """The time to wait until the leader has registered this agent's node."""
 RETRY_SECONDS: Final = 0.1
 MISSING: Final = "Missing session"
@@ -36,7 +36,7 @@ async def create(call: HttpRequest) -> Response:
     )
     new = SessionRecord(str(uuid.uuid4()), node, **_settings(fields))
     # Clients begin as soon as there is a leader, which may not have registered this agent yet.
-    give_up = trio.current_time() + (0.0 if "Node" in fields else SETTLE_SECONDS)
+    give_up = trio.current_time() + (0.0 if "Node" in fields else NODE_WAIT_SECONDS)
     while True:
         tolerated = (UNKNOWN_NODE,) if trio.current_time() < give_up else ()
         if await succeeds(call.catalog.do(Sessions.create, new), no=tolerated):

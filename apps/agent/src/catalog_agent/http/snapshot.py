@@ -29,7 +29,7 @@ async def get(call: HttpRequest) -> Response:
 
 async def put(call: HttpRequest) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
-    # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
+    # Restoring needs more than this read. Check the token before buffering hundreds of MiB.
     with suppress(AccessDisabled, NoLeader, NoServers):
         await call.catalog.read(Tokens.policies)
     body = await read_bytes(

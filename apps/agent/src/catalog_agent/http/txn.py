@@ -153,7 +153,7 @@ def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
         ValueError: the value of a field is not valid.
 
     """
-    readers = KINDS | {"Node": partial(_node, datacenter=datacenter, names=names)}
+    readers = KINDS | {"Node": partial(_node_step, datacenter=datacenter, names=names)}
     for kind, read in readers.items():
         if kind in operation:
             fields = operation.object(kind)
@@ -165,7 +165,7 @@ def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
     raise HttpError(400, f"one of {', '.join(readers)} must be given")
 
 
-def _kv(verb: str, fields: Fields) -> Step | None:
+def _kv_step(verb: str, fields: Fields) -> Step | None:
     key, flags = fields.text("Key"), fields.number("Flags")
     match verb:
         case "set":
@@ -214,7 +214,9 @@ def _value(fields: Fields) -> bytes:
         raise HttpError(400, f"Value is not valid base64: {error}") from None
 
 
-def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]) -> Step | None:
+def _node_step(
+    verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]
+) -> Step | None:
     inner = fields.object("Node")
     inner.only(field_names.NODE)
     name, node_id = inner.text("Node"), inner.text("ID")
@@ -239,7 +241,7 @@ def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str
             return None
 
 
-def _service(verb: str, fields: Fields) -> Step | None:
+def _service_step(verb: str, fields: Fields) -> Step | None:
     node, inner = fields.text("Node"), fields.object("Service")
     service_id = inner.text("ID") or inner.text("Service")
     index = inner.number("ModifyIndex")
@@ -258,7 +260,7 @@ def _service(verb: str, fields: Fields) -> Step | None:
             return None
 
 
-def _check(verb: str, fields: Fields) -> Step | None:
+def _check_step(verb: str, fields: Fields) -> Step | None:
     inner = fields.object("Check")
     node, check_id = inner.text("Node"), inner.text("CheckID")
     index = inner.number("ModifyIndex")
@@ -278,13 +280,13 @@ def _check(verb: str, fields: Fields) -> Step | None:
             return None
 
 
-def _session(verb: str, fields: Fields) -> Step | None:
+def _session_step(verb: str, fields: Fields) -> Step | None:
     return DestroySession(fields.object("Session").text("ID")) if verb == "delete" else None
 
 
 KINDS: Final[dict[str, Callable[[str, Fields], Step | None]]] = {
-    "KV": _kv,
-    "Service": _service,
-    "Check": _check,
-    "Session": _session,
+    "KV": _kv_step,
+    "Service": _service_step,
+    "Check": _check_step,
+    "Session": _session_step,
 }

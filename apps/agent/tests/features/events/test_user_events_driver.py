@@ -9,7 +9,7 @@ from catalog import Service
 from catalog_agent.features.events import UserEvents
 from catalog_agent.features.events.values import EVENTS_MAX
 
-PATIENCE = 40.0
+TEST_TIMEOUT = 40.0
 
 
 async def names(agent, name=""):
@@ -17,7 +17,7 @@ async def names(agent, name=""):
     return [event.name for event in (await agent.call(UserEvents.list, name)).events]
 
 
-async def test_an_event_reaches_those_it_is_meant_for(agents, eventually):
+async def test_an_event_reaches_the_agents_that_match_its_filters(agents, eventually):
     """Filters select by node, service and tag; late joiners get the retained events."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     second = await agents.start("c1", join=[first.address])
@@ -48,7 +48,7 @@ async def test_a_blocking_query_for_events_is_woken(agents):
     """It returns at the next event or at its timeout."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     none = await agent.call(UserEvents.list, after=0, wait=0.05)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(agent.call, UserEvents.fire, "deploy")
             found = await agent.call(UserEvents.list, after=0, wait=60.0)
@@ -60,7 +60,7 @@ async def test_a_blocking_query_for_events_is_woken(agents):
 async def test_few_events_are_remembered_and_big_ones_refused(agents):
     """The agent keeps the latest events in order."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(TEST_TIMEOUT):
         for number in range(EVENTS_MAX + 3):
             await agent.call(UserEvents.fire, f"e{number}")
         while (index := (await agent.call(UserEvents.list)).index) < EVENTS_MAX + 3:

@@ -40,7 +40,7 @@ async def test_a_lossy_link_is_reported_when_it_begins_and_ends(autojump_clock, 
 
 
 async def test_a_server_that_stops_reports_its_disk(tmp_path, monkeypatch, mock_clock):
-    """The disk may have filled up since the last look."""
+    """The disk may have filled up since the last check."""
     monkeypatch.setattr(shutil, "disk_usage", lambda _: (10**9, 10**9, 0))
     reports, sent = reporter({}, tmp_path)
     await reports.report_failure(OSError("no space is left"))

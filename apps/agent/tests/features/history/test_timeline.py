@@ -27,7 +27,7 @@ def _cluster(store):
     store.do(History.record_leader, Leader("s1", ("s1", "s2"), ()), NOON)
 
 
-def told(store, kind):
+def events_of(store, kind):
     return [(one.text, one.cause, one.origin) for one in latest(store.state.history, kind)][::-1]
 
 
@@ -45,7 +45,7 @@ def test_a_deregistration_names_the_failed_check(store):
         ("payments-3 registered", "", "n1"),
         ("payments-3 is critical", cause, "n1"),
         ("payments-3 deregistered", cause, "n1"),
-    ] == told(store, HistoryKind.SERVICE)
+    ] == events_of(store, HistoryKind.SERVICE)
 
 
 def test_the_node_of_an_agent_joins_once(store):
@@ -53,12 +53,12 @@ def test_the_node_of_an_agent_joins_once(store):
     store.do(Services.register_agent, Node("n2", "10.0.0.2"))
     store.do(Services.register_node, Node("db", "10.0.0.3"))
 
-    texts = [text for text, _, _ in told(store, HistoryKind.NODE)]
+    texts = [text for text, _, _ in events_of(store, HistoryKind.NODE)]
     assert ["n2 joined as a client", "db joined as an external node"] == texts[1:]
 
 
 def test_a_failed_node_explains_its_services_and_locks(store):
-    """A lock is held since its acquisition, also if its holder writes it again."""
+    """A lock is held since its acquisition, even if its holder writes it again."""
     store.do(Services.register_service, "n1", Service("web"))
     store.do(Sessions.create, SessionRecord("a", "n1"))
     for store.time, value in ((0.01, b"1"), (0.02, b"2")):
@@ -67,12 +67,14 @@ def test_a_failed_node_explains_its_services_and_locks(store):
 
     store.do(Services.set_node_health, "n1", Status.CRITICAL)
 
-    assert ("web is critical", "node n1 failed", "leader s1") in told(store, HistoryKind.SERVICE)
-    assert ("lock job released", "its session ended", "n1") in told(store, HistoryKind.LOCK)
+    assert ("web is critical", "node n1 failed", "leader s1") in events_of(
+        store, HistoryKind.SERVICE
+    )
+    assert ("lock job released", "its session ended", "n1") in events_of(store, HistoryKind.LOCK)
     assert not store.state.history.acquired
 
 
-def test_the_expiry_of_a_lock_is_foretold_and_explained(store):
+def test_the_expiry_of_a_lock_is_predicted_and_explained(store):
     """A session ends after twice its TTL."""
     store.do(Sessions.create, SessionRecord("a", "n1", ttl=10))
     store.do(Keys.acquire, "job", b"", "a")
@@ -82,7 +84,7 @@ def test_the_expiry_of_a_lock_is_foretold_and_explained(store):
     store.pass_time(10)
 
     cause = "its holder did not renew it within its TTL of 10 s"
-    assert ("the session of lock job expired", cause) == told(store, HistoryKind.LOCK)[-1][:2]
+    assert ("the session of lock job expired", cause) == events_of(store, HistoryKind.LOCK)[-1][:2]
 
 
 def test_a_new_leader_dates_the_events_of_its_term(store):
@@ -108,7 +110,7 @@ def test_the_history_of_instances_begins_again_after_a_recovery(store):
     store.term = 2
     store.do(History.record_leader, Leader("s1", ("s1", "s2"), ()), NOON + 60_000)
 
-    assert "the catalog was replaced" == told(store, HistoryKind.RAFT)[1][0]
+    assert "the catalog was replaced" == events_of(store, HistoryKind.RAFT)[1][0]
     with pytest.raises(ValueError, match="choose a later time"):
         store.read(History.instances_at, NOON + 59_000)
 
@@ -120,7 +122,7 @@ def test_problems_and_restarts_of_agents_are_recorded_once(store):
         assert store.do(History.report_agent, "n1", started, problems)
     assert not store.do(History.report_agent, "unknown", 1, full)
 
-    texts = [text for text, _, _ in told(store, HistoryKind.NODE)]
+    texts = [text for text, _, _ in events_of(store, HistoryKind.NODE)]
     assert ["full", "n1 restarted", "resolved: full"] == texts[1:]
 
 
@@ -154,8 +156,8 @@ def test_rewinding_gives_the_instances_of_each_earlier_time(store, monkeypatch, 
     restarted = store.copy()
     complete_ms = restarted.state.history.heads[""].complete_ms
 
-    assert 50 == len(told(restarted, HistoryKind.SERVICE))
-    assert told(restarted, HistoryKind.RAFT)
+    assert 50 == len(events_of(restarted, HistoryKind.SERVICE))
+    assert events_of(restarted, HistoryKind.RAFT)
     assert NOON < complete_ms < NOON + 140
     for time_ms in range(complete_ms, NOON + 150):
         assert past[time_ms] == set(restarted.read(History.instances_at, time_ms).value)

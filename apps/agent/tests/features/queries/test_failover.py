@@ -131,7 +131,7 @@ async def test_local_instances_cause_no_failover():
 
 
 async def test_the_first_data_centre_that_has_an_instance_answers():
-    """The age is the remote one, and the index is local, for blocking queries."""
+    """The staleness is the remote one, and the index is local, for blocking queries."""
     there = instances("far", 5)
     world = World(Failover(9), {"home": (), "near": (), "far": there})
 
@@ -146,7 +146,7 @@ async def test_the_first_data_centre_that_has_an_instance_answers():
 
 
 @pytest.mark.parametrize("fault", [NoPath("cut"), 60.0], ids=["no path", "no answer"])
-async def test_a_data_centre_that_does_not_answer_is_passed_over(fault, autojump_clock):
+async def test_a_data_centre_that_does_not_answer_is_skipped(fault, autojump_clock):
     """The timeout is short, because DNS clients wait only a few seconds."""
     world = World(Failover(9), {"home": (), "near": fault, "far": instances("far", 5)})
 
@@ -175,7 +175,7 @@ async def test_without_any_instance_the_result_is_empty_and_local():
     ],
     ids=["no list", "no path", "no answer", "failed"],
 )
-async def test_a_data_centre_that_is_away_is_not_one_without_instances(world, autojump_clock):
+async def test_an_unreachable_data_centre_is_not_reported_as_empty(world, autojump_clock):
     """The query fails, because an empty result would make load balancers drop all instances."""
     with pytest.raises(NoPath):
         await world.execute()
@@ -190,7 +190,7 @@ async def test_the_query_is_forwarded_with_its_consistency_mode():
     assert [("web", ReadOptions(Consistency.STALE, max_stale=3.0))] == world.asked
 
 
-async def test_instances_come_in_another_order_each_time_unless_the_nearest_come_first():
+async def test_instances_are_shuffled_unless_sorted_by_distance():
     """This spreads the callers that use the first instance."""
     found = instances("home", *range(20))
     world = World(Failover(), {"home": found})
@@ -202,7 +202,7 @@ async def test_instances_come_in_another_order_each_time_unless_the_nearest_come
     assert found == (await world.execute()).value.instances
 
 
-async def test_an_unknown_query_is_unknown():
+async def test_an_unknown_query_causes_no_failover():
     """No other data centre is asked what it means."""
     world = World(Failover(9), {"home": ()}, is_known=False)
 

@@ -65,7 +65,7 @@ def nodes(store: Store, name: str, **asked: Any) -> list[str] | None:
         ({"service": "other"}, []),
     ],
 )
-def test_a_query_gives_what_it_asks_for(full: Store, service, expected) -> None:
+def test_a_prepared_query_returns_the_matching_instances(full: Store, service, expected) -> None:
     """It omits critical instances, and sorts by distance if `near` is set."""
     write(full, query("q", **service))
 
@@ -148,7 +148,7 @@ def test_a_template_matches_names_with_its_prefix(full: Store) -> None:
     assert nodes(full, "geo-exact") == ["n1"]
 
 
-def test_a_template_may_take_a_name_apart(full: Store) -> None:
+def test_a_template_may_capture_parts_of_a_name(full: Store) -> None:
     """It uses the groups of a regular expression."""
     regexp = Template(regexp="^(.+)-of-(.+)$")
     write(full, query("", id="t", template=regexp, service="${match(2)}", tags=["${match(1)}"]))
@@ -164,7 +164,7 @@ def test_a_template_that_yields_an_invalid_name_has_no_result(full: Store) -> No
     assert nodes(full, "x" * 600) is None
 
 
-def test_a_query_ends_with_its_session(full: Store) -> None:
+def test_a_query_is_deleted_with_its_session(full: Store) -> None:
     """A prepared query may be bound to a session."""
     full.do(Sessions.create, SessionRecord("a", "n0", node_checks=()))
     write(full, PreparedQuery("q", QueryService("web"), session="a"))

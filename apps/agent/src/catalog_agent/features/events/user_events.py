@@ -97,14 +97,14 @@ class UserEvents:
             task_status.started()
             async for one in news:
                 if isinstance(one, UserEvent):
-                    self._take(one)
+                    self._handle_event(one)
                 elif isinstance(one, rumor.EventsLost):
                     log.warning("this agent has missed up to %d user events", one.count)
 
-    def _take(self, received: UserEvent) -> None:
+    def _handle_event(self, received: UserEvent) -> None:
         try:
             event = Event.from_payload(received.name, received.payload, received.clock)
-            is_addressed = self._is_addressed(event)
+            is_addressed = self._matches_filters(event)
         except ProtocolError as error:
             log.warning("a user event of %r is left out: %s", received.origin, error)
             return
@@ -114,7 +114,7 @@ class UserEvents:
             self._wakeup.set()
             self._wakeup = trio.Event()
 
-    def _is_addressed(self, event: Event) -> bool:
+    def _matches_filters(self, event: Event) -> bool:
         if event.node and not Pattern(event.node).found_in(self._gossip.name):
             return False
         if not event.service:

@@ -12,7 +12,7 @@ import trio
 from catalog.lowlevel import RunningServer
 from catalog_agent.features.history.part import History, Leader
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 """Interval at which the leader compares its configuration and its clock with the history."""
 CLOCK_STEP_SECONDS: Final = 2.0
 """The leader records its clock again after it has jumped by this much."""
@@ -31,6 +31,6 @@ async def record_leaders(server: RunningServer, wall_clock: Callable[[], float])
             with suppress(ValueError):  # another server lacks the history
                 await server.servers.do(History.record_leader, leader, round(now * 1000))
                 recorded, recorded_offset = (term, leader), offset
-        return LOOK_SECONDS
+        return POLL_SECONDS
 
     await server.while_leading(record, wait_change=trio.sleep_forever)

@@ -43,7 +43,7 @@ class Overviews:
             with self._view.until_change(EVERYTHING):
                 report = await self.without_gossip(caller, version, wait)
         report = report or await self.without_gossip(caller, "", wait)
-        return self._merged(report, caller) if self._index else report
+        return self._merge_gossip_services(report, caller) if self._index else report
 
     @offered()
     @needs()
@@ -54,7 +54,7 @@ class Overviews:
         node = self._node
         if node.config.serverless:
             await trio.sleep(wait if last_version else 0)
-            return self._of_agents(caller)
+            return self._report_from_gossip(caller)
         if node.server is None:
             report: OverviewReport = await self._calls.ask(
                 caller, Overviews.without_gossip, last_version, wait, forward=forward
@@ -67,7 +67,7 @@ class Overviews:
     def _index(self) -> str:
         return str(self._view.indexes.get(EVERYTHING, ""))
 
-    def _merged(self, report: OverviewReport, caller: Caller) -> OverviewReport:
+    def _merge_gossip_services(self, report: OverviewReport, caller: Caller) -> OverviewReport:
         services = {one.name.lower(): one for one in report.services}
         for name, instances in self._view.by_name.items():
             shown = [one for one in instances.values() if caller.may_read("node", one.node.name)]
@@ -77,7 +77,7 @@ class Overviews:
         version = f"{report.version}.{self._index}"
         return failing_first(evolve(report, version=version, services=tuple(services.values())))
 
-    def _of_agents(self, caller: Caller) -> OverviewReport:
+    def _report_from_gossip(self, caller: Caller) -> OverviewReport:
         node, nodes, problems = self._node, [], []
         for name, one in node.agents.known.items():
             if caller.may_read("node", name):

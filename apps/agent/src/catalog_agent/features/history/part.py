@@ -195,7 +195,7 @@ class History:
     def record_leader(self, leader: Leader, time_ms: int) -> None:
         """Record an election, or a change of the Raft configuration or of the leader's clock."""
         old, term = self.heads.get(""), quorum.current_call().term
-        head = Head(leader, term, time_ms - _stamp(), time_ms if old is None else old.complete_ms)
+        head = Head(leader, term, time_ms - _now_ms(), time_ms if old is None else old.complete_ms)
         self.heads.put("", head)
         add = partial(self._add, HistoryKind.RAFT)
         if old is None:
@@ -206,7 +206,7 @@ class History:
         if term != old.term:
             self._correct_times(old.term, head.offset_ms - old.offset_ms)
             if old.is_recovered:
-                self._note_replacement()
+                self._record_restore()
             cause = f"the previous leader was {old.leader.name}"
             add(f"{leader.name} was elected leader of term {term}", cause)
         before, after = old.leader.roles, leader.roles
@@ -296,7 +296,7 @@ class History:
         for name in self.agents:
             if name not in registry().services.node_rows:
                 self.agents.pop(name)
-        self._note_replacement()
+        self._record_restore()
 
     def _after_recovery(self, _at: quorum.Moment) -> None:
         if (head := self.heads.get("")) is not None:
@@ -304,7 +304,7 @@ class History:
 
     # Helpers.
 
-    def _note_replacement(self) -> None:
+    def _record_restore(self) -> None:
         cause = "an operator restored a snapshot"
         if event := self._add(HistoryKind.RAFT, "the catalog was replaced", cause):
             self.heads.put("", evolve(self.heads[""], complete_ms=event.time_ms))
@@ -352,7 +352,7 @@ class History:
         """Append an event, if the history has begun. Without an origin it comes from the leader."""
         if (head := self.heads.get("")) is None:
             return None
-        term, time_ms = quorum.current_call().term, _stamp() + head.offset_ms
+        term, time_ms = quorum.current_call().term, _now_ms() + head.offset_ms
         origin = origin or (f"leader {head.leader.name}" if term == head.term else "leader")
         event = HistoryEvent(
             now().index, term, time_ms, kind, text, cause, origin, status, **subject
@@ -379,5 +379,5 @@ def latest(history: History, kind: HistoryKind | None = None) -> Iterator[Histor
         number -= 1
 
 
-def _stamp() -> int:
+def _now_ms() -> int:
     return round(now().time * 1000)

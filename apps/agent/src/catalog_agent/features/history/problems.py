@@ -44,7 +44,7 @@ class ProblemReports:
     _gossip: rumor.Agent
     _servers: Callable[[], Servers]
     _directory: Path | None
-    _started: float
+    _started_at: float
     """The start of the agent, in seconds since 1970."""
     _certificates: CertificateExpiry
     _problems: tuple[Problem, ...] = ()
@@ -54,7 +54,7 @@ class ProblemReports:
         reported, refresh_at = None, 0.0
         while True:
             certificates = certificate_problems(self._certificates)
-            self._problems = (*await self._disk(), *certificates, *self._links())
+            self._problems = (*await self._disk_problems(), *certificates, *self._link_problems())
             found = {(one.text, one.status) for one in self._problems}
             if found != reported or (found and trio.current_time() >= refresh_at):
                 reported = found if await self._send(self._problems) else None
@@ -65,17 +65,17 @@ class ProblemReports:
         """Try to tell the other servers why this one stops."""
         crash = Problem("crash", Status.CRITICAL, f"{self._gossip.name} had to stop", str(error))
         with trio.move_on_after(CRASH_SECONDS_MAX):
-            await self._send((*await self._disk(), crash))
+            await self._send((*await self._disk_problems(), crash))
 
     async def _send(self, problems: tuple[Problem, ...]) -> bool:
-        report = self._gossip.name, round(self._started * 1000), problems[:AGENT_PROBLEMS_MAX]
+        report = self._gossip.name, round(self._started_at * 1000), problems[:AGENT_PROBLEMS_MAX]
         try:
             return await self._servers().do(History.report_agent, *report)
         except (CatalogError, ValueError) as error:  # the servers may lack the history
             log.debug("the problems of this agent were not reported: %s", error)
             return False
 
-    async def _disk(self) -> list[Problem]:
+    async def _disk_problems(self) -> list[Problem]:
         if self._directory is None:
             return []
         disk = f"the disk of {self._gossip.name}"
@@ -92,7 +92,7 @@ class ProblemReports:
             return [Problem("disk", Status.CRITICAL, f"{disk} is full", cause)]
         return [Problem("disk", Status.WARNING, f"{disk} is almost full", cause)]
 
-    def _links(self) -> Iterator[Problem]:
+    def _link_problems(self) -> Iterator[Problem]:
         lossy = {one.peer for one in self._problems}
         for peer, (lost, sent) in sorted(self._gossip.lost_probes().items()):
             if lost >= LOST_PROBES_MIN or peer in lossy:

@@ -47,7 +47,7 @@ class ServerOverview:
         """Return the overview, after waiting up to `wait` seconds for another version."""
         with trio.move_on_after(wait if last_version else 0):
             await self._wait_other_version(last_version)
-        return await self._server.replica.look(lambda whole: self._report(whole, caller))
+        return await self._server.replica.read_stale(lambda whole: self._report(whole, caller))
 
     def _report(self, whole: Any, caller: Caller) -> OverviewReport:
         may_read, now, raft = caller.may_read, round(self._wall_clock() * 1000), self._server.raft
@@ -92,12 +92,16 @@ class ServerOverview:
 
     def _version(self, whole: Any) -> str:
         raft, members = self._server.raft, self._agents.known.values()
-        ill = [(one.name, one.health) for one in members if one.health is not MemberHealth.ALIVE]
-        return f"{whole.history.index()}-{crc32(repr((raft.term, raft.leader, ill)).encode()):x}"
+        unhealthy = [
+            (one.name, one.health) for one in members if one.health is not MemberHealth.ALIVE
+        ]
+        return (
+            f"{whole.history.index()}-{crc32(repr((raft.term, raft.leader, unhealthy)).encode()):x}"
+        )
 
     async def _wait_other_version(self, version: str) -> None:
         async def is_same() -> bool:
-            return await self._server.replica.look(self._version) == version
+            return await self._server.replica.read_stale(self._version) == version
 
         async def watch(wait_change: Callable[[], Awaitable[object]]) -> None:
             while await is_same():
@@ -143,7 +147,7 @@ class ServerOverview:
                 yield Problem("node", state.status, text, explain(state, name), name)
 
     def _services(self, services: Services, hidden_nodes: set[str]) -> Iterator[ServiceSummary]:
-        known, made = {} if hidden_nodes else self._summaries, {}
+        known, summaries = {} if hidden_nodes else self._summaries, {}
         for name in services.instance_rows.distinct("lower_name"):
             index, cached = index_of(service_topic(name)), known.get(name)
             if cached is None or cached[0] != index:
@@ -151,10 +155,10 @@ class ServerOverview:
                 if not (shown := [one for one in instances if one.node.name not in hidden_nodes]):
                     continue
                 cached = index, summarize(min(one.service.name for one in shown), shown)
-            made[name] = cached
+            summaries[name] = cached
             yield cached[1]
         if not hidden_nodes:
-            self._summaries = made
+            self._summaries = summaries
 
 
 def _flapping(whole: Any, now_ms: int, may_read: MayRead) -> Iterator[Problem]:

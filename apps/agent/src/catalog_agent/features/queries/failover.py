@@ -111,11 +111,11 @@ class QueryExecution:
             node.random,
         )
         if (query.name or query.is_template) and not caller.may(Need("query", READ, query.name)):
-            return evolve(final, value=evolve(final.value, query=_outline(query)))
+            return evolve(final, value=evolve(final.value, query=_query_summary(query)))
         return final
 
 
-def _outline(query: PreparedQuery) -> PreparedQuery:
+def _query_summary(query: PreparedQuery) -> PreparedQuery:
     """Return only what Consul's response shows of a query: its service and its DNS TTL."""
     service, token = QueryService(query.service.service), query.token and HIDDEN
     return PreparedQuery(HIDDEN, service, dns_ttl=query.dns_ttl, token=token)
@@ -147,13 +147,17 @@ async def complete(
 async def _fail_over(local: Reply[Any], datacenters: ListDatacenters, run: RunThere) -> Reply[Any]:
     """Return the local reply with the instances of the first other data centre that has any."""
     result, failover, filtered = local.value, local.value.query.service.failover, local.filtered
-    known = await _soon("here", datacenters)
+    known = await _with_timeout("here", datacenters)
     if known is None:
         raise NoPath("the query has no local instance, and the other data centres are not known")
-    away = [one.name for one in _wanted(failover, known, result.datacenter) if _has_failed(one)]
+    away = [
+        one.name
+        for one in _failover_targets(failover, known, result.datacenter)
+        if _has_failed(one)
+    ]
     for tried, name in enumerate(candidates(failover, known, result.datacenter), 1):
         result = evolve(result, failovers=tried)
-        found = await _soon(name, partial(run, name))
+        found = await _with_timeout(name, partial(run, name))
         if found is None:
             away.append(name)
         elif found.value:
@@ -178,10 +182,12 @@ def candidates(failover: Failover, known: Iterable[Datacenter], here: str) -> li
         here: the data centre that has no instance.
 
     """
-    return [one.name for one in _wanted(failover, known, here) if _lives(one)]
+    return [one.name for one in _failover_targets(failover, known, here) if _has_alive_server(one)]
 
 
-def _wanted(failover: Failover, known: Iterable[Datacenter], here: str) -> list[Datacenter]:
+def _failover_targets(
+    failover: Failover, known: Iterable[Datacenter], here: str
+) -> list[Datacenter]:
     others = {one.name: one for one in known if one.name != here}
     wanted = [*list(others)[: failover.nearest_n], *failover.datacenters]
     return [others[name] for name in dict.fromkeys(wanted) if name in others]
@@ -190,15 +196,15 @@ def _wanted(failover: Failover, known: Iterable[Datacenter], here: str) -> list[
 def _has_failed(datacenter: Datacenter) -> bool:
     """Return whether no server there is alive, although not all of them have left."""
     healths = [server.member.health for server in datacenter.servers]
-    return MemberHealth.FAILED in healths and not _lives(datacenter)
+    return MemberHealth.FAILED in healths and not _has_alive_server(datacenter)
 
 
-def _lives(datacenter: Datacenter) -> bool:
+def _has_alive_server(datacenter: Datacenter) -> bool:
     """Return whether a server there is alive: waiting for failed ones takes the whole time."""
     return any(server.member.health.alive for server in datacenter.servers)
 
 
-async def _soon(where: str, ask: Callable[[], Awaitable[T]]) -> T | None:
+async def _with_timeout(where: str, ask: Callable[[], Awaitable[T]]) -> T | None:
     """Return the answer of a data centre; `None`: there is none in time."""
     try:
         with trio.fail_after(TRY_SECONDS_MAX):

@@ -69,7 +69,7 @@ class Queries:
     def run(self, service: QueryService) -> Reply[tuple[Instance, ...]]:
         """Return the instances that a query from another data centre selects, unsorted."""
         found = registry().services.lookup(service.service)
-        chosen = tuple(one for one in found.value.instances if _fits(service, one))
+        chosen = tuple(one for one in found.value.instances if _matches_query(service, one))
         return Reply(chosen, found.index, filtered=found.filtered)
 
     def select(
@@ -78,7 +78,10 @@ class Queries:
         """Return a query with its token and its local instances; see `QueryExecution.execute`."""
         if (query := self._resolve(name)) is None:
             return reply(None, index_of(TOPIC))
-        found, near = self.run(query.service), _origin(near or query.service.near, agent, address)
+        found, near = (
+            self.run(query.service),
+            _near_node(near or query.service.near, agent, address),
+        )
         result = QueryResult(query, nearest_first(found.value, near), near)
         return reply(result, max(found.index, index_of(TOPIC)))
 
@@ -122,7 +125,7 @@ class Queries:
         if query is None or not query.is_template:
             return query
         try:
-            return _filled_in(query, name)
+            return _render_template(query, name)
         except ValueError:
             return None  # with this name the template gives an invalid service, tag or node
 
@@ -132,7 +135,7 @@ def _needs_to_change(query: PreparedQuery | None) -> list[Need]:
     return [Need("query", WRITE, query.name)] if query and has_name else []
 
 
-def _origin(near: str, agent: str, address: str) -> str:
+def _near_node(near: str, agent: str, address: str) -> str:
     """Return the node from which a result is sorted by distance; empty if it is not."""
     if near == "_agent":
         near = agent
@@ -143,7 +146,7 @@ def _origin(near: str, agent: str, address: str) -> str:
     return str(found[0].node) if found else ""
 
 
-def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
+def _render_template(query: PreparedQuery, name: str) -> PreparedQuery:
     """Return a query with the placeholders of its template filled in."""
     template = query.template
     assert template is not None, "only templates are filled in"
@@ -174,7 +177,7 @@ def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
     return evolve(query, service=service)
 
 
-def _fits(service: QueryService, instance: Instance) -> bool:
+def _matches_query(service: QueryService, instance: Instance) -> bool:
     states = [one for one in instance.all_checks if one.id not in service.ignore_check_ids]
     status = worst(state.status for state in states)
     if status is Status.CRITICAL or (service.only_passing and status is not Status.PASSING):
