@@ -161,11 +161,11 @@ def _on_follower_digests(state: State, row: ServerDigests, *, is_diverged: bool)
     _append_compare_entry(state, row.wanted)
 
 
-def _append_compare_entry(state: State, wanted: Index) -> None:
+def _append_compare_entry(state: State, wanted_index: Index) -> None:
     """On the leader: append a `COMPARE`, unless this term has one at this index or a later one."""
     comparison = state.comparison
     may_append = not (state.is_bootstrapping or state.is_transferring)
-    if wanted and may_append and comparison.last_compare_entry < (state.term, wanted):
+    if wanted_index and may_append and comparison.last_compare_entry < (state.term, wanted_index):
         comparison.last_compare_entry = state.term, state.append(Kind.NOOP, (COMPARE,))
 
 
@@ -181,14 +181,21 @@ def _is_incomparable(state: State) -> bool:
 
 
 def _own_server_digests(state: State) -> ServerDigests:
-    comparison, wanted = state.comparison, 0
-    if comparison.is_required and state.caught_up:
-        wanted = state.catch_up_goal + 1
+    comparison, wanted_index = state.comparison, 0
+    # A follower with a snapshot asks early, so that the others take their digests while it replays.
+    is_replaying = state.catch_up_goal > 0 and state.log.mark.index > 0 and not state.is_leader
+    if comparison.is_required and (state.caught_up or is_replaying):
+        wanted_index = state.catch_up_goal + 1
     if state.diverged and comparison.repair_index:
-        wanted = comparison.repair_index + 1
+        wanted_index = comparison.repair_index + 1
     digests = tuple(comparison.own_digests.values())[-DIGESTS_MAX:]
     return ServerDigests(
-        state.id, comparison.environment, digests, comparison.code, wanted, comparison.is_accepted
+        state.id,
+        comparison.environment,
+        digests,
+        comparison.code,
+        wanted_index,
+        comparison.is_accepted,
     )
 
 
@@ -199,13 +206,13 @@ def _diverged_code(state: State) -> int:
 def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
     """Return the others' digests that match one of ours, from the last decided index on."""
     comparison = state.comparison
-    found: dict[Index, dict[NodeId, Digest]] = {}
+    by_index: dict[Index, dict[NodeId, Digest]] = {}
     for name, row in comparison.peer_digests.items():
         for digest in row.digests:
             ours = comparison.own_digests.get(digest.index)
             if ours and ours.format == digest.format and digest.index >= comparison.decided_index:
-                found.setdefault(digest.index, {})[name] = digest
-    return sorted(found.items())
+                by_index.setdefault(digest.index, {})[name] = digest
+    return sorted(by_index.items())
 
 
 # States.
@@ -246,8 +253,8 @@ def _correct_states(
     if majority_state:
         return {majority_state}
     rows = comparison.peer_digests | {state.id: _own_server_digests(state)}
-    if chosen := {each for name, each in states.items() if rows[name].is_chosen}:
-        return chosen
+    if chosen_states := {each for name, each in states.items() if rows[name].is_chosen}:
+        return chosen_states
     for name, row in comparison.peer_digests.items():
         is_comparable = not row.digests or row.digests[-1].format == encoding
         if members.is_voter(name) and is_comparable and name not in states:
@@ -384,10 +391,11 @@ def _compare_environments(state: State) -> None:
         if ours and theirs and comparison.environments.get(name) != row.environment:
             comparison.environments[name] = row.environment
             if ours != theirs:
-                here = "; ".join(line for line in ours if line not in theirs)
-                there = "; ".join(line for line in theirs if line not in ours)
+                only_ours = "; ".join(line for line in ours if line not in theirs)
+                only_theirs = "; ".join(line for line in theirs if line not in ours)
                 text = (
                     f"and {name} differ in settings that can change the result of a command. "
-                    f"Here: {here}. There: {there}. Make them equal, unless no command uses them"
+                    f"Here: {only_ours}. There: {only_theirs}. "
+                    f"Make them equal, unless no command uses them"
                 )
                 state.effects.append(Report("environment_differs", text))

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from quorum._core.events import Digested
-from quorum._core.extensions.comparison import OWN_DIGESTS_MAX
-from quorum._core.messages import Digest
+from quorum._core.effects import Apply
+from quorum._core.events import Digested, Recovered
+from quorum._core.extensions.comparison import COMPARE, OWN_DIGESTS_MAX
+from quorum._core.messages import Digest, Members, SnapshotMark
 from quorum._core.state import Divergence
 
 
@@ -75,3 +76,19 @@ def test_a_skipped_digest_causes_no_tie_among_agreeing_servers(make_group):
     compare(group, 20, "x-y")
     group.advance_time(10 * group.config.election_timeout)
     assert ["c"] == list(compare(group, 21, "---"))
+
+
+def test_a_follower_requests_its_comparison_while_it_still_replays(make_group):
+    """The others take their digests meanwhile, which shortens the catch-up of a large state."""
+    group, members = make_group("abc"), Members(voters=("a", "b", "c"))
+    for name in members.voters:
+        mark = SnapshotMark(index=10, term=1, members=members)
+        group.add(name, members, Recovered(term=1, mark=mark))._state.comparison.code = 1
+    group.stuck_machines.add("c")
+    group.elect("a")
+    group.nodes["c"]._state.comparison.is_required = True
+    group.advance_time(5.0)
+
+    applied = [one for effect in group.effects("b", Apply) for one in effect.entries.payloads]
+    assert 1 == applied.count(COMPARE)
+    assert not group.nodes["c"].statistics().caught_up
