@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 import pytest
 from attrs import frozen
@@ -18,7 +19,9 @@ from quorum.batteries import _leases as leases
 from quorum.batteries import _lock as lock
 from quorum.net._tcp import TcpLinks
 from tests.mutation.framework import Mutation, NamedTest, Verdict, caught_by
+from tests.simulation.api import faults
 from tests.simulation.api.run import SCENARIOS, run
+from tests.simulation.api.workload import EXTRAS
 
 RUNS_MAX = 200
 """The limit on runs per mutation. Most need far fewer, but draws change with the simulation."""
@@ -31,12 +34,21 @@ class Procedure:
     name: str
     promises: str
     """A regular expression for the names of the guarantees that depend on the rule."""
+    workload: str = ""
+    """If the rule matters to only one of the `EXTRAS`: its name. All runs then use it."""
+    fault: Callable[..., object] | None = None
+    """The same for one of the `FAULTS`."""
 
     def detect(self, mutation: Mutation) -> Verdict:
         """See `Detector.detect`."""
         first = [each.procedure.__name__ for each in SCENARIOS].index(self.name)
         with pytest.MonkeyPatch.context() as patch:
             mutation.apply(patch)
+            if self.workload:
+                only_workload = {self.workload: EXTRAS[self.workload]}
+                patch.setattr("tests.simulation.api.run.EXTRAS", only_workload)
+            if self.fault:
+                patch.setattr(faults, "FAULTS", (self.fault,))
             for count in range(RUNS_MAX):
                 if violation := run(first + count * len(SCENARIOS)).violation:
                     caught = re.search(self.promises, violation.promise) is not None
@@ -44,7 +56,13 @@ class Procedure:
         return Verdict(f"API simulation: {self.promises}", caught=False, seeds=RUNS_MAX)
 
 
-@caught_by(Procedure("do_nothing", "Linearizability|Equal replicas|No unexpected error"))
+@caught_by(
+    Procedure(
+        "do_nothing",
+        "Linearizability|Equal replicas|No unexpected error",
+        fault=faults.run_out_of_memory,
+    )
+)
 def api_local_error_is_a_result(patch):
     """A server that runs out of memory skips the command."""
     patch.setattr(local_errors, "is_local", lambda _error: False)
@@ -68,7 +86,7 @@ def api_repetition_applied(patch):
 
 
 @caught_by(
-    Procedure("do_nothing", "Mutual exclusion"),
+    Procedure("do_nothing", "Mutual exclusion", "lock"),
     NamedTest(
         "tests/quorum/batteries/test_batteries_driver.py::test_a_lock_provides_mutual_exclusion"
     ),
@@ -78,19 +96,19 @@ def api_block_outlives_its_lease(patch):
     patch.setattr(lock, "TRUSTED_FRACTION", 5.0)
 
 
-@caught_by(Procedure("do_nothing", "A cancelled wait takes nothing"))
+@caught_by(Procedure("do_nothing", "A cancelled wait takes nothing", "queue"))
 def api_cancelled_wait_keeps_its_item(patch):
     """An item that was taken for a cancelled caller is dropped."""
     patch.setattr(UndoableCall, "abandon", lambda _claim: None)
 
 
-@caught_by(Procedure("do_nothing", "No lease ends early"))
+@caught_by(Procedure("do_nothing", "No lease ends early", "leases"))
 def api_key_expires_early(patch):
     """A key expires after half of its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 2)
 
 
-@caught_by(Procedure("do_nothing", "No key outlives its process"))
+@caught_by(Procedure("do_nothing", "No key outlives its process", "leases"))
 def api_key_expires_late(patch):
     """A key lasts for twice its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + 2 * ttl)
@@ -108,7 +126,7 @@ def api_migration_skipped(patch):
     patch.setattr(Replicated, "migrate", lambda _machine, _version: None)
 
 
-@caught_by(Procedure("restore_backup", "Fencing tokens|Watchers miss nothing"))
+@caught_by(Procedure("restore_backup", "Fencing tokens|Watchers miss nothing", "leases"))
 def api_versions_used_twice(patch):
     """A restored cluster continues with the revision of its backup."""
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
