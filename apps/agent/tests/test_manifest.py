@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
+
 import httpx
 import pytest
 import trio
@@ -12,10 +16,12 @@ from apps.agent.tests.cli.parsing import parse
 from apps.agent.tests.containers import DEPLOY
 from catalog import AgentConfig
 from catalog.testing import open_cluster
+from catalog_agent.cli.config_file import load_settings
 from catalog_agent.cli.interfaces import start_interfaces
 from catalog_agent.cli.serve import configure
 from catalog_agent.registry import open_agent
 from quorumkit import free_ports
+from quorumkit._tls.secret import new_secret
 from tests.catalog.cluster.test_forming import voters_of
 
 
@@ -57,3 +63,20 @@ async def test_three_pods_tolerate_a_failure_after_there_were_five(autojump_cloc
         await trio.sleep(20)
         await first.put("color", b"green")
         assert ["s1", "s2", "s3"] == await voters_of(first)
+
+
+def test_the_guides_settings_file_adds_access_control_to_the_manifest(tmp_path, monkeypatch):
+    """The other settings remain those of the manifest's flags."""
+    flags = settings_of_a_pod()
+    guide = (DEPLOY.parent / "docs" / "containers.md").read_text()
+    (block,) = re.findall(r"(?s)acl-command -->\n```yaml\n(.*?)```", guide)
+    block = block.replace("/var/lib/catalog/agent", "agent").replace("exec catalog", "true")
+    pod = {"NAMESPACE": "shop", "POD_NAME": "s1", "POD_IP": "127.0.0.2"}
+    subprocess.run(yaml.safe_load(block)["command"], cwd=tmp_path, env=os.environ | pod, check=True)
+    monkeypatch.setenv("QUORUM_SECRET", new_secret())
+    file = load_settings(tmp_path / "agent.toml")
+
+    assert file.config.acl.enabled
+    assert (flags.http, flags.ui) == (file.http, file.ui)
+    for name in ("bootstrap_expect", "cluster", "name", "bind", "join", "data_dir", "autopilot"):
+        assert getattr(flags.config, name) == getattr(file.config, name)
