@@ -6,16 +6,16 @@ from functools import partial
 
 import pytest
 import trio
-from attrs import evolve
+from attrs import Factory, define, evolve
 
 import catalog
 import quorum
-from catalog import AccessConfig
-from catalog.parts import Tokens
+from catalog import AccessConfig, Outcome
+from catalog.parts import RegisterNode, RegisterService, Step, Tokens, Transactions
 from catalog.testing import open_cluster
 from quorum._cli.app import main
 from quorum._remote import protocol
-from quorum.net._client_port import BODY_BYTES_MAX
+from quorum.net._framing import BODY_BYTES_MAX
 from quorumkit import ErrorCode, code_of
 from tests.compatibility.edited_servers import InClass
 from tests.compatibility.edited_servers import Servers as EditedServers
@@ -34,6 +34,20 @@ class Newer:
 
     @quorum.command
     def command(self) -> None: ...
+
+
+@define
+class OldTransactions(Transactions):
+    """An application's override that lacks the parameter `compact`."""
+
+    @quorum.command
+    def apply(self, steps: tuple[Step, ...], *, values: bool = True) -> Outcome:  # type: ignore[override]
+        return super().apply(steps, values=values)
+
+
+@define
+class OldRegistry(catalog.Registry):
+    transactions: OldTransactions = Factory(OldTransactions)
 
 
 @pytest.fixture
@@ -127,3 +141,20 @@ def test_a_message_is_not_mistaken_for_a_code():
     denial = quorum.Denied("the shop's ACL not found")
 
     assert code_of(received(denial)) == ""
+
+
+async def test_a_registration_falls_back_on_a_full_outcome(autojump_clock, reworded):
+    """First no server knows `compact`, then one does."""
+
+    async def register_everywhere(service: str) -> None:
+        for name, agent in cluster.nodes.items():
+            node = RegisterNode(catalog.Node("n", "10.0.0.1"))
+            step = RegisterService("n", catalog.Service(service, service + name), cas=0)
+            outcome = await agent.transact([node, step])
+            assert outcome.parts[1].values[0].service == step.service
+
+    async with open_cluster(OldRegistry, servers=2) as cluster:
+        await register_everywhere("old")
+        await cluster.crash("s1")
+        await cluster.start("s1", catalog.Registry)
+        await register_everywhere("mixed")

@@ -83,3 +83,27 @@ def test_a_dict_with_none_does_not_become_a_table():
 def test_check_upgrade_accepts_a_dict_that_becomes_a_table():
     """It runs the commands in both releases."""
     check_upgrade(WithDict, WithTable, [encode(WithDict.add, key) for key in (3, 1)])
+
+
+@dataclass
+class MixedDict:
+    rows: dict[int | str, int] = field(default_factory=lambda: {2: 0, "a": 0})
+
+    @command
+    def remove(self, key: str) -> None:
+        self.rows.pop(key)
+
+
+@dataclass
+class MixedTable(MixedDict):
+    rows: Table[int | str, int] = field(default_factory=Table)  # type: ignore[assignment]
+
+
+def test_unsortable_keys_of_a_former_dict_load_and_can_be_removed():
+    """Until then the table accepts writes, but cannot be iterated."""
+    rows = Machine(MixedDict()).restarted(MixedTable).state.rows
+    rows.put(1, 0)
+    with pytest.raises(TypeError, match="remove the odd ones with `pop`"):
+        list(rows)
+    rows.pop("a")
+    assert [1, 2] == list(rows)

@@ -1,7 +1,4 @@
-"""The demo as a person runs it: real processes, real kills, and nothing left behind.
-
-`tests/systems/test_distributions.py` checks the plain demo, which it runs from the wheels.
-"""
+"""The demo as a person runs it: real processes, real kills, and nothing left behind."""
 
 from __future__ import annotations
 
@@ -104,6 +101,18 @@ def summary_of(
         return summary
 
     return summary_of
+
+
+@pytest.mark.long
+def test_a_cluster_recovers_from_every_kill(summary_of: Callable[..., dict[str, Any]]) -> None:
+    """A new leader is elected, dead providers get no calls, and the old leader catches up."""
+    summary = summary_of()
+
+    assert (1, 3) == (summary["datacenters"], summary["servers"])
+    assert {"s1", "s2", "s3"} >= {summary["leader_before"], summary["leader_after"]}
+    assert summary["leader_before"] != summary["leader_after"]
+    for key in ("failover_s", "provider_removed_s", "node_removed_s", "catch_up_s"):
+        assert summary[key] > 0, key
 
 
 @pytest.mark.long
