@@ -127,16 +127,20 @@ def _load_registry(options: Namespace) -> BaseRegistry:
 def _load_config(options: Namespace) -> AgentConfig:
     """Combine the options, the file and the defaults, in that order."""
     defaults = AgentConfig("default")
-    given = {one.name: getattr(options, one.name, None) for one in fields(AgentConfig)}
-    given["join"] = options.join and ",".join(options.join)
-    found = _read_file(options.config) | {k: v for k, v in given.items() if v is not None}
+    cli_values = {one.name: getattr(options, one.name, None) for one in fields(AgentConfig)}
+    cli_values["join"] = options.join and ",".join(options.join)
+    settings = _read_file(options.config) | {k: v for k, v in cli_values.items() if v is not None}
     for name in TABLES:
-        if isinstance(found.get(name), dict):
-            usual = getattr(defaults, name)
-            kept = asdict(usual, recurse=False, filter=lambda one, _: one.name != "tuning")
-            found[name] = from_table(type(usual), kept | found[name], name, error=ConfigError)
-    host, _, port = str(found.get("bind", defaults.bind)).rpartition(":")
-    is_alone = "join" not in found and is_loopback(host.strip("[]"))
+        if isinstance(settings.get(name), dict):
+            default = getattr(defaults, name)
+            default_fields = asdict(
+                default, recurse=False, filter=lambda one, _: one.name != "tuning"
+            )
+            settings[name] = from_table(
+                type(default), default_fields | settings[name], name, error=ConfigError
+            )
+    host, _, port = str(settings.get("bind", defaults.bind)).rpartition(":")
+    is_alone = "join" not in settings and is_loopback(host.strip("[]"))
     usual_settings = {
         "name": f"{socket.gethostname()}-{port}",
         "server": True,
@@ -144,7 +148,7 @@ def _load_config(options: Namespace) -> AgentConfig:
         "bootstrap_expect": int(is_alone),
     }
     config: AgentConfig = from_table(
-        AgentConfig, usual_settings | found, "the settings", error=ConfigError
+        AgentConfig, usual_settings | settings, "the settings", error=ConfigError
     )
     if not config.server or config.data_dir is None:
         raise ConfigError("this command runs a server: give it --data-dir, and leave `server` out")
@@ -153,7 +157,7 @@ def _load_config(options: Namespace) -> AgentConfig:
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
             f"give this server an empty directory"
         )
-    if "name" not in found and (stored := stored_name(config.data_dir)):
+    if "name" not in settings and (stored := stored_name(config.data_dir)):
         return evolve(config, name=stored)  # each new container has another host name
     return config
 
@@ -187,14 +191,14 @@ def _load_work(target: str) -> LeaderWork:
 
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(prog="python -m catalog")
-    serving = parser.add_subparsers(dest="command", required=True).add_parser(
+    serve_parser = parser.add_subparsers(dest="command", required=True).add_parser(
         "serve",
         help="run a registry server",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
         usage="%(prog)s MODULE:CLASS [OPTION ...] [-- COMMAND ...]",
     )
-    add = serving.add_argument
+    add = serve_parser.add_argument
     add("registry", metavar="MODULE:CLASS", help="the registry class, or a factory for it")
     add("--data-dir", help="this server's data directory")
     add("--name", help="unique in the cluster; by default the stored name, or else HOSTNAME-PORT")
@@ -210,5 +214,5 @@ def _parser() -> ArgumentParser:
     add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
     add("--config", type=Path, metavar="FILE", help="TOML settings, including ACLs and TLS")
     add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
-    add_application(serving)
+    add_application(serve_parser)
     return parser

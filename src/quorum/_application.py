@@ -105,10 +105,10 @@ class Application:
 
     def _reap_exited_orphans(self) -> None:
         with suppress(ChildProcessError):  # another thread has collected its own child
-            while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                if ended.si_pid == self._process.pid:
+            while exited_child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                if exited_child.si_pid == self._process.pid:
                     return  # `wait` needs that status
-                os.waitpid(ended.si_pid, 0)
+                os.waitpid(exited_child.si_pid, 0)
 
 
 class BroadcastDetector:

@@ -161,7 +161,7 @@ def _runs(column: tuple[int, ...]) -> list[int]:
     """Return the run-length encoding as a flat sequence: value, length, value, length ..."""
     if column.count(column[0]) == len(column):
         return [column[0], len(column)]
-    return [number for value, same in groupby(column) for number in (value, len(tuple(same)))]
+    return [number for value, run in groupby(column) for number in (value, len(tuple(run)))]
 
 
 def _expand(data: bytes | memoryview, offset: int, runs: int, count: int) -> tuple[int, ...]:

@@ -60,17 +60,17 @@ def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:
 
 
 def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for variable, text in os.environ.items():
         if not variable.startswith(prefix) or _SERVICE_LINK.search(variable):
             continue
         name = variable.removeprefix(prefix).lower()
         table, _, rest = name.partition("_")
         if table in tables:
-            found.setdefault(table, {})[rest] = _parse_value(text)
+            settings.setdefault(table, {})[rest] = _parse_value(text)
         else:
-            found[name] = text
-    return found
+            settings[name] = text
+    return settings
 
 
 def _parse_value(text: str) -> Any:

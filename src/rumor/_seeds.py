@@ -103,12 +103,12 @@ async def _resolve(seed: Seed) -> list[Address]:
 
 async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
     """Resolve several seeds in parallel; fail only if none has an address."""
-    found: list[Address] = []
+    addresses: list[Address] = []
     errors: list[str] = []
 
     async def resolve_one(seed: Seed) -> None:
         try:
-            found.extend(await _resolve(seed))
+            addresses.extend(await _resolve(seed))
         except ResolveError as error:
             errors.append(f"{seed_text(seed)}: {error}")
         else:
@@ -118,9 +118,9 @@ async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
     async with trio.open_nursery() as nursery:
         for seed in seeds:
             nursery.start_soon(resolve_one, seed)
-    if not found:
+    if not addresses:
         raise ResolveError("; ".join(errors) or "it has no members now")
-    return found
+    return addresses
 
 
 async def _discover(discovery: Discovery) -> list[Seed]:

@@ -109,8 +109,8 @@ def needs_not_checked_before_the_log(patch):
 @caught_by(NamedTest(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
 def transaction_judged_by_its_first_step(patch):
     """Access control decides about only one step of a transaction."""
-    each = transactions._needs_of_each
-    patch.setattr(transactions, "_needs_of_each", lambda steps: each(steps[:1]))
+    each = transactions._permissions_for_each
+    patch.setattr(transactions, "_permissions_for_each", lambda steps: each(steps[:1]))
 
 
 @caught_by(NamedTest(f"{CUSTOM}a_query_sees_only_visible_rows"))
@@ -177,7 +177,7 @@ def agent_lends_its_token(patch):
 @caught_by(NamedTest(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
 def renewal_needs_nothing(patch):
     """A worker without any policy keeps its exclusive row."""
-    patch.setattr("catalog._registry.kept._needs_to_keep", lambda _holder: ())
+    patch.setattr("catalog._registry.kept._permissions_to_keep", lambda _holder: ())
 
 
 @caught_by(

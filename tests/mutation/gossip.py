@@ -346,13 +346,13 @@ def health_without_bound(patch: pytest.MonkeyPatch) -> None:
     def mutated(awareness: Awareness, points: int = 1) -> None:
         awareness.score += points
 
-    patch.setattr(Awareness, "worsen", mutated)
+    patch.setattr(Awareness, "raise_score", mutated)
 
 
 @caught_by(named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"))
 def dead_helpers_count(patch: pytest.MonkeyPatch) -> None:
     """The silence of dead members worsens local health, so that a mass failure is detected late."""
-    patch.setattr(Awareness, "record_failed_probe", lambda awareness, *_: awareness.worsen())
+    patch.setattr(Awareness, "record_failed_probe", lambda awareness, *_: awareness.raise_score())
 
 
 # --- anti-entropy, reconnecting and leaving ---------------------------------------------------
@@ -602,7 +602,7 @@ def crash_is_believed(patch: pytest.MonkeyPatch) -> None:
 @caught_by(crash_test("a_dead_message_reaches_a_member_that_missed_the_accusation"))
 def crash_verdict_withheld(patch: pytest.MonkeyPatch) -> None:
     """A member keeps the verdict to itself."""
-    withhold = lambda state, peer: updates.replace_record(state, peer, spread=False)
+    withhold = lambda state, peer: updates.replace_record(state, peer, rebroadcast=False)
     patch.setattr(crashes, "replace_record", withhold)
 
 

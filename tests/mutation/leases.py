@@ -123,14 +123,14 @@ def lease_read_ahead_of_the_machine(patch):
 @caught_by(NamedTest(DRIVER + "test_the_published_lease_is_withdrawn_before_a_message_is_sent"))
 def lease_published_after_the_messages(patch):
     """Rule 4: readers in other processes learn of an entry only after it was acknowledged."""
-    stepped, perform = LeaseReads.stepped, Loop._perform
+    after_step, perform = LeaseReads.after_step, Loop._perform
 
     def mutated(loop, *arguments):
         events = perform(loop, *arguments)
-        stepped(loop.lease_reads)
+        after_step(loop.lease_reads)
         return events
 
-    patch.setattr(LeaseReads, "stepped", lambda _: None)
+    patch.setattr(LeaseReads, "after_step", lambda _: None)
     patch.setattr(Loop, "_perform", mutated)
 
 
@@ -156,7 +156,7 @@ def length_changed_within_a_lease(patch):
     """Rule 5: a leader switches leases off while some still last."""
 
     def mutated(state):
-        members, wanted = state.log.members, lease._wanted_length(state)
+        members, wanted = state.log.members, lease._shortest_lease_length(state)
         if wanted != members.read_lease and state.is_config_committed:
             membership.append_configuration(state, evolve(members, read_lease=wanted))
 
@@ -166,7 +166,7 @@ def length_changed_within_a_lease(patch):
 @caught_by(_test("leases_begin_when_all_members_have_asked_for_them"))
 def length_chosen_by_the_leader(patch):
     """A leader switches leases on although a member may run 0.4."""
-    patch.setattr(lease, "_wanted_length", lambda state: state.config.read_lease)
+    patch.setattr(lease, "_shortest_lease_length", lambda state: state.config.read_lease)
 
 
 @caught_by(

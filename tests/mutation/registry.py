@@ -339,7 +339,7 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent compares its registrations with the catalog only at its start."""
     patch.setattr(SyncInterval, "next_full", lambda _: 1e9)
-    patch.setattr(anti_entropy, "RETURN_SECONDS", 0.0)
+    patch.setattr(anti_entropy, "REREGISTER_SECONDS", 0.0)
 
 
 @caught_by(named("registry/services/test_part.py::test_a_sync_leaves_exactly_the_agents_checks"))

@@ -104,7 +104,7 @@ def median_of_the_unsorted(patch):
     def mutated(voters, values, absent):
         return [values.get(voter, absent) for voter in voters][len(voters) // 2]
 
-    patch.setattr(majority, "_reached", mutated)
+    patch.setattr(majority, "_majority_value", mutated)
 
 
 @caught_by(Seeds("Commit", {"faults": CHANGES}))

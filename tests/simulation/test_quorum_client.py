@@ -10,8 +10,7 @@ import pytest
 
 from quorum import Indeterminate, Stopped, Unavailable
 from quorum._remote.core.requests import READ, WATCH
-from quorum.net._connection import RECEIVING
-from quorum.net._framing import frame
+from quorum.net._framing import RECEIVING, frame
 from tests.simulation.client.run import run
 from tests.simulation.client.world import NAMES, TIMEOUT, World
 

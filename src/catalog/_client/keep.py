@@ -95,7 +95,7 @@ class KeptRow(Generic[Row]):
         """
         self.check()
         try:
-            await self._write(row, begins=False)
+            await self._write(row, is_new_hold=False)
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
@@ -143,8 +143,8 @@ class KeptRow(Generic[Row]):
                 raise
             return False
 
-    async def _write(self, row: Row, *, begins: bool) -> None:
-        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=begins)
+    async def _write(self, row: Row, *, is_new_hold: bool) -> None:
+        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
         await self._servers().do(self._command, row, self._holder)
 
     async def _keep_alive(self, random: Random) -> None:
@@ -189,7 +189,7 @@ class KeptRow(Generic[Row]):
         """Write the row, as soon as that is possible."""
         outage, pause = Outage(), pauses(*PAUSE_SECONDS, random)
         while True:
-            sent_at, rival = trio.current_time(), ""
+            sent_at, other_holder = trio.current_time(), ""
             try:
                 if await self._try_acquire(sent_at):
                     if outage.ended():
@@ -197,19 +197,19 @@ class KeptRow(Generic[Row]):
                     return
                 problem = "the servers answer slowly"
             except RowHeld as held:
-                problem, rival = f"another process holds it ({held.detail})", held.rival
+                problem, other_holder = f"another process holds it ({held.detail})", held.rival
             except (Unavailable, Indeterminate) as error:
                 problem = str(error)
             if outage.failed(problem, trio.current_time()):
                 text = "waiting for %(row)s: %(reason)s"
                 log_event(WARNING, "row_waits", text, row=self._name, reason=problem)
             await trio.sleep(next(pause))
-            if rival:
-                await self._wait_for_release(rival)
+            if other_holder:
+                await self._wait_for_release(other_holder)
 
     async def _try_acquire(self, sent_at: float) -> bool:
         """Write the row and hold it; return false if too little of its first period is left."""
-        await self._write(self._row, begins=True)
+        await self._write(self._row, is_new_hold=True)
         hold = await self._servers().read(Holders.find, self._holder.id)
         seconds = trio.current_time() - sent_at
         if hold is None and seconds < PAUSE_SECONDS[1]:

@@ -37,10 +37,10 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
         return row.key
 
     def _to_change_events(self, changes: list[tuple[ChangeKind, KeyValue]]) -> list[KeyChange]:
-        found = [
+        events = [
             KeyChange(self.index, row.key, None)
             if kind is ChangeKind.REMOVED
             else KeyChange(row.modify_index, row.key, row)
             for kind, row in changes
         ]
-        return sorted(found, key=lambda change: (change.index, change.key))
+        return sorted(events, key=lambda change: (change.index, change.key))

@@ -80,7 +80,7 @@ class RemoteAgent:
         self._pin_candidates = addresses
         """The agents that may be pinned, in the order of preference."""
         self._pinned_agent: Address | None = None
-        self._open_holds = InterruptibleWaits()
+        self._pending_hold_calls = InterruptibleWaits()
         """The open calls of `Registrar.hold`. If they fail, their services are registered again."""
         self._is_leaderless = False
         """True if the last lookup has shown that the agent in use reaches no leader."""
@@ -125,7 +125,11 @@ class RemoteAgent:
             return await self._call_any_agent(call, hold)
         if call.offer.method is Registrar.register and not call.arguments["service"].address:
             self._stay_on_first_host()
-        with self._open_holds.waiting() if call.offer.method is Registrar.hold else nullcontext():
+        with (
+            self._pending_hold_calls.waiting()
+            if call.offer.method is Registrar.hold
+            else nullcontext()
+        ):
             return await self._call_pinned_agent(call, hold)
 
     async def _call_any_agent(self, call: AgentCall, hold: float) -> Any:
@@ -171,7 +175,9 @@ class RemoteAgent:
         ]
         if self._pinned_agent is not None and self._pinned_agent not in self._pin_candidates:
             self._pinned_agent = None
-            self._open_holds.interrupt_all(NoServers("this client has moved to its first agent"))
+            self._pending_hold_calls.interrupt_all(
+                NoServers("this client has moved to its first agent")
+            )
 
     def _all_addresses(self) -> list[Address]:
         return list(dict.fromkeys([*self._configured_addresses, *self._discovered_servers]))
@@ -251,13 +257,13 @@ class RemoteAgent:
     async def _discover_servers(self, agents: Sequence[Address]) -> None:
         call = call_of(AgentControl.servers, (), {})
         try:
-            found = await self._connections.send_to_any(lambda: agents, call, 0.0)
+            servers = await self._connections.send_to_any(lambda: agents, call, 0.0)
         except ServersNeeded as error:
             self._no_servers_reason = str(error)
         except ProtocolError:
             pass  # a server of `open_replica` does not offer this
         else:
-            addresses, self._no_servers_reason = [parse_address(one) for one in found], ""
+            addresses, self._no_servers_reason = [parse_address(one) for one in servers], ""
             self._discovered_servers = (
                 self.random.sample(addresses, len(addresses)) or self._discovered_servers
             )

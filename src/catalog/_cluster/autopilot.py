@@ -55,21 +55,29 @@ class ServerState:
     """Seconds for which it has been healthy without interruption."""
     silent: bool = False
     """True for a voter that does not answer the leader."""
-    contact: float = 0.0
+    seconds_since_contact: float = 0.0
     """Seconds since its last answer to the leader."""
-    responds: bool = True
+    is_responsive: bool = True
     """False if it has not answered the question for its health. Gossip notices a failure later."""
-    lacks: bool = False
+    is_missing_commands: bool = False
     """True if its class lacks a command that all voters have."""
 
     @property
     def eligible(self) -> bool:
         """True if the server may become a learner, or a voter once it is stable."""
-        return self.status is GossipStatus.ALIVE and self.responds and not self.lacks
+        return (
+            self.status is GossipStatus.ALIVE
+            and self.is_responsive
+            and not self.is_missing_commands
+        )
 
     def is_dead_for(self, seconds: float) -> bool:
         """Return whether gossip has lost this voter, and Raft has had no answer for this long."""
-        return self.status is not GossipStatus.ALIVE and self.silent and self.contact >= seconds
+        return (
+            self.status is not GossipStatus.ALIVE
+            and self.silent
+            and self.seconds_since_contact >= seconds
+        )
 
 
 @define
@@ -138,12 +146,12 @@ def without(members: quorum.lowlevel.Members, *names: str) -> quorum.lowlevel.Me
 def _remove_departed(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState]
 ) -> tuple[quorum.lowlevel.Members, str] | None:
-    left = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
-    remaining = without(members, *left)
-    if left and (
+    departed = [name for name in members.everyone if states[name].status is GossipStatus.LEFT]
+    remaining = without(members, *departed)
+    if departed and (
         remaining.voters == members.voters or _has_healthy_majority(remaining.voters, states)
     ):
-        return remaining, "; ".join(f"{name} has left: it is removed" for name in left)
+        return remaining, "; ".join(f"{name} has left: it is removed" for name in departed)
     return None
 
 
@@ -160,20 +168,27 @@ def _promote(
     members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[quorum.lowlevel.Members, str] | None:
     may_replace = config.remove_lost and len(members.voters) >= config.voters_min
-    lost = [name for name in members.voters if may_replace and states[name].silent]
-    lost.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)  # failed ones first
-    contacts = [states[name].contact for name in members.voters if not states[name].silent]
-    stable_min = max([config.stable_seconds, *contacts])
+    silent_voters = [name for name in members.voters if may_replace and states[name].silent]
+    silent_voters.sort(
+        key=lambda name: states[name].status is GossipStatus.ALIVE
+    )  # failed ones first
+    contact_ages = [
+        states[name].seconds_since_contact for name in members.voters if not states[name].silent
+    ]
+    stable_min = max([config.stable_seconds, *contact_ages])
     for name in members.learners:
         one = states[name]
         if not (one.eligible and one.healthy and one.stable >= stable_min):
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
-        why = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
-        if lost:
-            promoted, why = without(promoted, lost[0]), f"{why} instead of {lost[0]}, which is lost"
+        reason = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
+        if silent_voters:
+            promoted, reason = (
+                without(promoted, silent_voters[0]),
+                f"{reason} instead of {silent_voters[0]}, which is lost",
+            )
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
-            return promoted, why
+            return promoted, reason
     return None
 
 

@@ -90,14 +90,14 @@ class Autopilot:
 
     async def _log_quorum_loss(self) -> None:
         """Log a reason for a missing leader that only gossip shows: a majority has no data."""
-        reported = ""
+        last_logged = ""
         while True:
             with trio.move_on_after(QUORUM_LOSS_CHECK_SECONDS):
                 await self._agents.wait_change()
-            if (obstacle := self._describe_quorum_loss()) and obstacle != reported:
+            if (problem := self._describe_quorum_loss()) and problem != last_logged:
                 text = "%(server)s reports that %(reason)s"
-                log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=obstacle)
-            reported = obstacle
+                log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=problem)
+            last_logged = problem
 
     async def _ask_why_excluded(self) -> None:
         """While this server has no leader, ask whether there is one that does not admit it.
@@ -212,7 +212,7 @@ class Autopilot:
     ) -> ServerHealth:
         now, since = trio.current_time(), self._tracker.since(name)
         match = {**dict(statistics.match), self._server.id: statistics.last_index}
-        contacts = {**dict(statistics.contacts), self._server.id: now}
+        contact_times = {**dict(statistics.contacts), self._server.id: now}
         return ServerHealth(
             name=name,
             address=self._address(name),
@@ -224,7 +224,7 @@ class Autopilot:
             stable=0.0 if since is None or not self._server.is_leader else now - since,
             # Until a server has answered, its contact time is only when the leader began to send,
             # so it is not reported.
-            contact=now - contacts[name] if match.get(name) else None,
+            contact=now - contact_times[name] if match.get(name) else None,
             last_index=match.get(name),
             term=statistics.term if match.get(name) else None,
             problem=problem,
@@ -302,11 +302,13 @@ class Autopilot:
                 decision = decide(self._members, self._server_states(problems, compatible), config)
                 if decision is None:
                     break
-                members, why = decision
-                removes = set(self._members.everyone) - set(members.everyone)
-                lost = any(self._gossip_status(name) is GossipStatus.LOST for name in removes)
+                members, reason = decision
+                removed_names = set(self._members.everyone) - set(members.everyone)
+                removes_lost = any(
+                    self._gossip_status(name) is GossipStatus.LOST for name in removed_names
+                )
                 text = "autopilot: %(change)s"
-                log_event(WARNING if lost else INFO, "autopilot", text, change=why)
+                log_event(WARNING if removes_lost else INFO, "autopilot", text, change=reason)
                 await self._change_members(members)
         return (await self.active()).config.interval
 
@@ -318,9 +320,9 @@ class Autopilot:
         problems = dict.fromkeys(sorted({*members.everyone, *self._servers}), "")
 
         async def ask(name: str) -> None:
-            why = self._why_cannot_vote(name) or await self._probe_readiness(name)
-            if name in members.voters or why != health.NO_VOTE:
-                problems[name] = why
+            reason = self._why_cannot_vote(name) or await self._probe_readiness(name)
+            if name in members.voters or reason != health.NO_VOTE:
+                problems[name] = reason
 
         async with trio.open_nursery() as nursery:
             for name in problems:
@@ -334,8 +336,8 @@ class Autopilot:
     async def _probe_readiness(self, name: str) -> str:
         if name == self._server.id:
             return self._own_status.why_not_ready()
-        why = await self._call_server(name, AgentStatus.ready, name)
-        return NO_RESPONSE if why is None else why
+        reason = await self._call_server(name, AgentStatus.ready, name)
+        return NO_RESPONSE if reason is None else reason
 
     async def _call_server(self, name: str, method: Method[..., T], *args: object) -> T | None:
         """Return the answer of another server; `None`: it gives none."""
@@ -356,37 +358,43 @@ class Autopilot:
             set(self._own_status.command_names),
             set(),
         )
-        new = [name for name, why in problems.items() if name not in voters and why != NO_RESPONSE]
+        new = [
+            name
+            for name, reason in problems.items()
+            if name not in voters and reason != NO_RESPONSE
+        ]
         for name in statistics.other_releases if new else ():
             if name in voters and (theirs := await self._call_server(name, AgentStatus.commands)):
                 required.intersection_update(theirs)
-        lacking = {}
+        missing_commands = {}
         for name in filter(self._is_alive, new):
             if (theirs := await self._call_server(name, AgentStatus.commands)) is None:
                 continue
             if required.issubset(theirs):
                 compatible.add(name)
                 continue
-            text = lacking[name] = _describe_missing_commands(name, required.difference(theirs))
+            text = missing_commands[name] = _describe_missing_commands(
+                name, required.difference(theirs)
+            )
             if text != self._own_status.lacking.get(name):
                 log_event(ERROR, "commands_missing", "autopilot: %(reason)s", reason=text)
-        self._own_status.lacking = lacking
+        self._own_status.lacking = missing_commands
         return compatible
 
     def _server_states(
         self, problems: Mapping[str, str], compatible: set[str]
     ) -> dict[str, ServerState]:
         now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
-        contacts = dict(statistics.contacts)
+        contact_times = dict(statistics.contacts)
         return {
             name: ServerState(
                 self._gossip_status(name),
                 healthy=tracker.healthy(name),
                 stable=tracker.stable(name, now=now),
                 silent=name in statistics.silent,
-                contact=now - contacts.get(name, now),
-                responds=problems.get(name) != NO_RESPONSE,
-                lacks=name not in compatible,
+                seconds_since_contact=now - contact_times.get(name, now),
+                is_responsive=problems.get(name) != NO_RESPONSE,
+                is_missing_commands=name not in compatible,
             )
             for name in sorted({*statistics.members.everyone, *self._servers})
         }

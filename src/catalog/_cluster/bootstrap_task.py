@@ -117,8 +117,8 @@ class BootstrapTask:
                         known.address, Operator.admit, me.name, ours.kind, checks_tokens=True
                     )
             except (CatalogError, ValueError, trio.TooSlowError) as error:
-                why = str(error) or "it does not answer"
-                text = self._join_error = f"{name} does not admit {me.name} yet: {why}"
+                reason = str(error) or "it does not answer"
+                text = self._join_error = f"{name} does not admit {me.name} yet: {reason}"
                 self._log(text, ERROR if isinstance(error, ValueError) else INFO)
                 waiting(text)
             else:

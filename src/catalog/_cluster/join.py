@@ -107,19 +107,19 @@ class InboundGossipFilter:
         self.expects_call: Callable[[], bool] = lambda: False
         """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
         self._gossip, self._agents = gossip, agents
-        self._contacted = trio.Event()
+        self._first_contact_event = trio.Event()
         gossip.screen_calls(self._accepts_inbound)
 
     def _accepts_inbound(self) -> bool:
-        self._contacted.set()
+        self._first_contact_event.set()
         return self.expects_call()
 
     async def run(self) -> None:
         """Ask the fellow members after each call, until the ID is known."""
         agents = self._agents
         while not agents.identity.id:
-            await self._contacted.wait()
-            self._contacted = trio.Event()
+            await self._first_contact_event.wait()
+            self._first_contact_event = trio.Event()
             others = [one for one in agents.known.values() if one.alive and one is not agents.me]
             asked = [one for one in others if one.server] or others
             with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):

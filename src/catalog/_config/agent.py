@@ -287,10 +287,10 @@ class AgentConfig:
         self._check_addresses()
 
     def _check_addresses(self) -> None:
-        places = [("bind", self.bind, self.advertise)]
+        endpoints = [("bind", self.bind, self.advertise)]
         if self.bind_wan is not None:
-            places.append(("bind_wan", self.bind_wan, self.advertise_wan))
-        for name, bind, advertise in places:
+            endpoints.append(("bind_wan", self.bind_wan, self.advertise_wan))
+        for name, bind, advertise in endpoints:
             if parse_address(address := advertise or bind)[0] in WILDCARDS:
                 raise ConfigError(
                     f"{address!r} stands for all interfaces: set "

@@ -44,7 +44,7 @@ async def send_coordinates(
         await trio.sleep(least * random.uniform(0.75, 1.25))
         here = Coordinate.of(gossip.name, gossip.coordinate)
         threshold = MOVED_SECONDS if trio.current_time() >= due else JUMPED_SECONDS
-        if sent is None or _moved_by(sent, here) > threshold:
+        if sent is None or _distance_moved(sent, here) > threshold:
             try:
                 await servers().do(Coordinates.update, (here,))
             except CatalogError as error:
@@ -55,6 +55,6 @@ async def send_coordinates(
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
 
-def _moved_by(one: Coordinate, two: Coordinate) -> float:
-    distance = dist(one.vector, two.vector) + abs(one.height - two.height)
-    return distance + abs(one.adjustment - two.adjustment)
+def _distance_moved(first: Coordinate, second: Coordinate) -> float:
+    distance = dist(first.vector, second.vector) + abs(first.height - second.height)
+    return distance + abs(first.adjustment - second.adjustment)

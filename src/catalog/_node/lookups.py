@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import trio
 
 from catalog._callers import Caller, needs
-from catalog._node.gossip_services.results import FINDERS, union
+from catalog._node.gossip_services.results import GOSSIP_QUERIES, union
 from catalog._node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
 from catalog._registry.access.authorizer import may_discover
 from catalog._registry.calls import Reply
@@ -263,19 +263,19 @@ class Lookups:
         """Return both parts together; raise `NoServers` if that would mislead the reader."""
         reply = self._shared_result(read, raft, self.view.index(read.topic), self._merge)
         if self.view.partial and self._is_local(read):
-            why = "this agent has reached none of the others since its start"
+            reason = "this agent has reached none of the others since its start"
         elif raft.partial or (raft.cached and not raft.known_leader and not self._has_gossip(read)):
-            why = "no server answers"
+            reason = "no server answers"
         else:
             return reply
         found = reply.value.instances if read.is_lookup else reply.value
         if found and (read.is_lookup or read.query is Services.node):
             return evolve_unchecked(reply, known_leader=False, partial=True)
-        raise NoServers(f"the result is not known, because {why}; try again later")
+        raise NoServers(f"the result is not known, because {reason}; try again later")
 
     def _merge(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
         arguments, index = dict(read.arguments), self.view.index(read.topic)
-        gossip = FINDERS[read.query](self.view, **arguments)
+        gossip = GOSSIP_QUERIES[read.query](self.view, **arguments)
         value = union(raft.value, gossip, near=arguments.get("near", ""))
         # Without Raft instances, the index is the same at an agent that no server answers.
         if not self._has_gossip(read) or (raft.value and raft.value.instances):
@@ -332,8 +332,12 @@ class Lookups:
             self._unavailable_reads.add(mode)
             self._nursery.start_soon(self._wait_available, read, mode)
         now = trio.current_time()
-        then, last = self._fallback_replies.get((read.arguments, read.token), (now, UNKNOWN))
-        return evolve_unchecked(last, age=last.age + now - then, known_leader=False, cached=True)
+        cached_at, last_reply = self._fallback_replies.get(
+            (read.arguments, read.token), (now, UNKNOWN)
+        )
+        return evolve_unchecked(
+            last_reply, age=last_reply.age + now - cached_at, known_leader=False, cached=True
+        )
 
     async def _wait_raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
         """Return the servers' part once they answer."""

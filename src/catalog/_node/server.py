@@ -66,18 +66,18 @@ class RunningServer:
         stalled."""
         self._config, self._agents = membership.config, membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
-        self._started_at, self._current_at = trio.current_time(), -inf
+        self._started_at, self._last_up_to_date_at = trio.current_time(), -inf
         nursery.start_soon(self._monitor_lag)
 
     @property
     def age(self) -> float:
         """Seconds since the replica was last known to be current."""
-        return self._clock.current_time() - self._current_at
+        return self._clock.current_time() - self._last_up_to_date_at
 
     @property
     def was_current(self) -> bool:
         """False if the replica has not caught up since it started, or its state is incorrect."""
-        return self._current_at > -inf
+        return self._last_up_to_date_at > -inf
 
     @property
     def knows_all_members(self) -> bool:
@@ -149,9 +149,9 @@ class RunningServer:
             with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
                 try:
                     _, age = await self.replica.read_stale_with_age(nothing)
-                    self._current_at = trio.current_time() - age
+                    self._last_up_to_date_at = trio.current_time() - age
                 except quorum.errors.StateDiverged:
-                    is_unusable, self._current_at = True, -inf
+                    is_unusable, self._last_up_to_date_at = True, -inf
             lag = min(self.age, trio.current_time() - self._started_at)
             is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
             lagging_checks = (

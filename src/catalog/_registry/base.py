@@ -45,7 +45,7 @@ class BaseRegistry(quorum.Guarded):
             validate(call.arguments)
         except (TypeError, ValueError) as error:
             raise PermissionDenied(f"an argument is invalid: {error}") from None
-        self.tokens._check(call, lambda: _needs_of(call, owner))  # noqa: SLF001 - hidden from clients
+        self.tokens._check(call, lambda: _required_permissions(call, owner))  # noqa: SLF001 - hidden from clients
         return True
 
     def _checks_callers(self) -> bool:
@@ -59,7 +59,7 @@ class BaseRegistry(quorum.Guarded):
         return True
 
 
-def _needs_of(call: quorum.Call, owner: object) -> list[Need]:
+def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
     # Even in report-only mode, or anybody could read the table with the secrets of the tokens.
     if isinstance(owner, Table | KeptTable) and not hasattr(call.method, "needs"):
         return [MANAGE]

@@ -73,11 +73,11 @@ class Coordinates:
 
     rows: Table[str, Coordinate] = Factory(Table)
 
-    def _needs_to_find(self, node: str) -> list[Need]:
+    def _permissions_to_find(self, node: str) -> list[Need]:
         """A hidden node must not look like one without a coordinate."""
         return [Need("node", READ, registry().services._stored_node_name(node))] if node else []  # noqa: SLF001 - hidden from clients
 
-    @needs(_needs_to_find)
+    @needs(_permissions_to_find)
     def find(self, node: str = "") -> Reply[tuple[Coordinate, ...]]:
         """Return the coordinates of one node, or of all nodes sorted by name."""
         if not node:
@@ -85,10 +85,10 @@ class Coordinates:
         found = self.rows.get(registry().services._stored_node_name(node))  # noqa: SLF001 - hidden from clients
         return reply(() if found is None else (found,), index_of(TOPIC))
 
-    def _needs_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
+    def _permissions_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
         return [Need("node", WRITE, one.node) for one in coordinates] or [ANY_WRITE]
 
-    @needs(_needs_to_update)
+    @needs(_permissions_to_update)
     @quorum.command
     def update(self, coordinates: tuple[Coordinate, ...]) -> int:
         """Store node coordinates, skipping unknown nodes. Return the log index."""

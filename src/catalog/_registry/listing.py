@@ -87,13 +87,13 @@ def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
             yield from _tables_of(value, f"{prefix}{name}.")
 
 
-def _visible_rows(found: _TableInfo) -> dict[Any, Any] | None:
+def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
     """Return the rows that the caller may read; `None` if it may not even know of the table."""
-    reader, rows = caller(), found.table.scan()
+    reader, rows = caller(), table_info.table.scan()
     if reader.may(MANAGE):
         return rows
-    shown = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
-    return {key: row for key, row in shown.items() if row is not None} or None
+    visible = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}
+    return {key: row for key, row in visible.items() if row is not None} or None
 
 
 def _fields_of(kind: Any) -> tuple[str, ...]:
@@ -103,6 +103,6 @@ def _fields_of(kind: Any) -> tuple[str, ...]:
     return tuple(one.name for one in dataclasses.fields(kind)) if is_record else ()
 
 
-def _matches(found: object, wanted: str) -> bool:
-    members = found if isinstance(found, tuple | frozenset) else ()
-    return wanted in map(str, (found, *members))
+def _matches(actual: object, expected: str) -> bool:
+    members = actual if isinstance(actual, tuple | frozenset) else ()
+    return expected in map(str, (actual, *members))

@@ -27,9 +27,9 @@ from catalog._rpc.channel import (
     CANCEL,
     DELTA,
     FAILURE,
-    FAULTS,
     HELLO,
     PING,
+    TRANSPORT_ERRORS,
     Frame,
     FrameStream,
 )
@@ -148,7 +148,7 @@ class Connection:
                 finally:
                     self._close()
                 nursery.cancel_scope.cancel()
-        except* FAULTS as group:
+        except* TRANSPORT_ERRORS as group:
             text, why = "connection to the agent at %(address)s: %(error)s", str(first_error(group))
             log_event(INFO, "connection_lost", text, address=self._address, error=why)
 
@@ -336,7 +336,9 @@ class Connections:
         if address not in self._dialers:
             if len(self._dialers) >= DIALERS_MAX:
                 del self._dialers[next(iter(self._dialers))]
-            self._dialers[address] = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=FAULTS)
+            self._dialers[address] = Dialer(
+                [address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS
+            )
         try:
             stream, answer = await on_trio.dial(
                 self._dialers[address],

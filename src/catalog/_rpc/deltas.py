@@ -78,13 +78,13 @@ class SentLookups:
         self._slots[key], self._size = new, self._size + new.size
         return body
 
-    def _slots_to_evict(self, kept: Hashable, growth: int) -> list[Hashable]:
+    def _slots_to_evict(self, protected_key: Hashable, growth: int) -> list[Hashable]:
         """Return the keys of the slots to evict."""
         excess, keys = self._size + growth - INSTANCES_MAX, []
         for key, slot in self._slots.items():
             if excess <= 0:
                 break
-            if key != kept:
+            if key != protected_key:
                 keys.append(key)
                 excess -= slot.size
         return keys

@@ -9,7 +9,7 @@ import trio
 
 import quorum.net
 import rumor
-from catalog._rpc.channel import FAULTS
+from catalog._rpc.channel import TRANSPORT_ERRORS
 from catalog._rpc.connections import Connections
 from catalog._rpc.offers import Offers
 from catalog._rpc.serving import Answer, Serving
@@ -42,7 +42,7 @@ async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
     """Relay bytes in both directions until either stream closes, then close both."""
 
     async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
-        with suppress(*FAULTS):
+        with suppress(*TRANSPORT_ERRORS):
             async for data in source:
                 await target.send_all(data)
         nursery.cancel_scope.cancel()

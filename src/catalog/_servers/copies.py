@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol
 import trio
 
 from catalog._registry.calls import Reply
-from catalog._servers.options import NOTICE_SECONDS
+from catalog._servers.options import FAILURE_DETECTION_SECONDS
 from catalog._turns import current_turns
 
 UNUSED_MAX: Final = 512
@@ -101,7 +101,7 @@ class CacheEntry:
         if self.connected:
             self.current_at = trio.current_time()
         elif was_connected:  # the outage began before it was noticed
-            self.current_at = max(self._replied_at, trio.current_time() - NOTICE_SECONDS)
+            self.current_at = max(self._replied_at, trio.current_time() - FAILURE_DETECTION_SECONDS)
         if self.connected != was_connected:
             self.lost_at = trio.current_time()
             current_turns().wake_in_batches(self._waiters)
@@ -113,7 +113,7 @@ class QueryCache:
     def __init__(self, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
         self._start = start
         self._entries: dict[Hashable, CacheEntry] = {}
-        self._unused: dict[Hashable, CacheEntry] = {}
+        self._idle_entries: dict[Hashable, CacheEntry] = {}
         """The entries without a reader, the least recently used one first."""
         self._start_slots = trio.Semaphore(STARTING_MAX)
         self._is_monitor_running = False
@@ -128,7 +128,7 @@ class QueryCache:
         self, key: Hashable, source: Callable[[], Source], linger: float
     ) -> Iterator[CacheEntry]:
         """Keep an entry current during the block, and for `linger` seconds after it."""
-        self._unused.pop(key, None)
+        self._idle_entries.pop(key, None)
         entry = self._entries.get(key) or self._add(key, source())
         entry.readers += 1
         try:
@@ -137,9 +137,9 @@ class QueryCache:
             entry.readers -= 1
             entry.ends_at = max(entry.ends_at, trio.current_time() + linger)
             if not entry.readers and self._entries.get(key) is entry:
-                self._unused[key] = entry
-                if len(self._unused) > UNUSED_MAX:
-                    self._evict(next(iter(self._unused)))
+                self._idle_entries[key] = entry
+                if len(self._idle_entries) > UNUSED_MAX:
+                    self._evict(next(iter(self._idle_entries)))
 
     def _add(self, key: Hashable, source: Source) -> CacheEntry:
         entry = self._entries[key] = CacheEntry(source)
@@ -167,7 +167,7 @@ class QueryCache:
         return entry
 
     def _evict(self, key: Hashable) -> None:
-        self._unused.pop(key, None)
+        self._idle_entries.pop(key, None)
         self._entries.pop(key).scope.cancel()
 
     async def _monitor(self) -> None:
@@ -176,7 +176,7 @@ class QueryCache:
             await trio.sleep(CONTACT_SECONDS)
             for entry in self._entries.values():
                 entry.check_contact()
-            for key, entry in list(self._unused.items()):
+            for key, entry in list(self._idle_entries.items()):
                 if entry.ends_at <= trio.current_time() and (
                     entry.connected or entry.reply is None
                 ):

@@ -30,7 +30,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
 from catalog._servers.copies import CacheEntry, QueryCache
 from catalog._servers.no_ops import NO_OP_RESULTS, is_no_op
-from catalog._servers.options import NOTICE_SECONDS, Consistency, Following, ReadOptions
+from catalog._servers.options import FAILURE_DETECTION_SECONDS, Consistency, Following, ReadOptions
 from catalog._servers.route import Handle, Route
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import (
@@ -58,13 +58,13 @@ CACHE_SECONDS: Final = 600.0
 """How long an entry is cached after a cached read."""
 FIRST_COPY_SECONDS: Final = 0.25
 """The first cached read waits up to this long for its cache entry, so that the second one hits."""
-MOVE_SECONDS: Final = 5.0
+FAILOVER_SECONDS: Final = 5.0
 """A blocking query gives its cache entry this long to find another server, then asks one itself."""
-FOLLOW_SECONDS: Final = NOTICE_SECONDS / 3
+FOLLOW_SECONDS: Final = FAILURE_DETECTION_SECONDS / 3
 """How long a subscriber waits for its cache entry, and then for a server; see `Following`."""
 OUTAGE_SECONDS: Final = 1.0
 """It waits at least so long, so that its reader does not ask all the time in an outage."""
-CURRENT_SECONDS: Final = 3.0
+STALE_AFTER_SECONDS: Final = 3.0
 """A server whose state is older than this counts as having no leader."""
 RETRY_SECONDS: Final = 0.25
 """The pause of a watch after an error that waiting may cure."""
@@ -184,13 +184,13 @@ class Servers:
             reply, age = await self.read_stale_with_age(query, *args, **kwargs)
             # An infinite age is that of a server that has not caught up since its start.
             if age < inf and (options.max_stale is None or age <= options.max_stale):
-                return evolve_unchecked(reply, age=age, known_leader=age < CURRENT_SECONDS)
+                return evolve_unchecked(reply, age=age, known_leader=age < STALE_AFTER_SECONDS)
         return await self.read(query, *args, **kwargs)
 
     async def _blocking_query(
         self,
         entry: CacheEntry,
-        ask: Callable[[], Awaitable[Reply[T]]],
+        fetch: Callable[[], Awaitable[Reply[T]]],
         after: int,
         options: ReadOptions,
     ) -> Reply[T]:
@@ -199,7 +199,7 @@ class Servers:
         if not (entry.connected and entry.reply and entry.reply.index == after):
             with trio.move_on_at(deadline):
                 await entry.started.wait()
-            first = await ask()
+            first = await fetch()
             if first.index > after or (first.index < after and await self._is_unknown_index(after)):
                 return first
         with trio.move_on_at(deadline):
@@ -209,7 +209,7 @@ class Servers:
         is_stale = options.consistency is Consistency.STALE and options.max_stale is None
         if is_stale and entry.connected and entry.reply is not None and entry.reply.index == after:
             return evolve_unchecked(entry.reply, age=entry.age)  # so idle subscribers cost no reads
-        return await ask()
+        return await fetch()
 
     async def _is_unknown_index(self, index: int) -> bool:
         """Return whether an index is of an earlier cluster, whose data is lost."""
@@ -217,38 +217,40 @@ class Servers:
             return await self.read(Indexes.is_unknown, index)
         return False
 
-    async def _call(self, how: str, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    async def _call(
+        self, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
+    ) -> Any:
         route = self.routes(self.datacenter)
-        if how == "read_stale_with_age":
+        if call_kind == "read_stale_with_age":
             await trio.lowlevel.checkpoint()  # a replica answers without one
         for attempt in count():
-            handle = await route.handle(stale=how == "read_stale_with_age")
+            handle = await route.handle(stale=call_kind == "read_stale_with_age")
             part = self.part_with(method, handle, route)
             try:
-                return await getattr(part, how)(method, *args, **kwargs)
+                return await getattr(part, call_kind)(method, *args, **kwargs)
             except Refused as error:
                 if type(error) is Refused:  # from a query in this process
                     raise CallRefused(error.detail, error.code) from error
                 raise
             except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
-                if how == "do" and error.in_doubt:
+                if call_kind == "do" and error.in_doubt:
                     raise quorum.Indeterminate(error.reason) from error
             except (Unavailable, PermissionDenied, quorum.Stopped) as error:
-                if not attempt and how == "read" and _was_paused(error, handle, route):
+                if not attempt and call_kind == "read" and _was_paused(error, handle, route):
                     continue
                 if primary := _redirect_to_primary(error, self):
-                    return await self._call_at(primary, how, method, args, kwargs)
-                raise await _translate_error(error, route, writes=how == "do") from error
+                    return await self._call_at(primary, call_kind, method, args, kwargs)
+                raise await _translate_error(error, route, writes=call_kind == "do") from error
             except (TypeError, ValueError) as error:
                 _raise_if_lacking(error)
                 raise
         raise AssertionError("the attempts do not end")
 
     async def _call_at(
-        self, primary: Servers, how: str, method: Callable[..., Any], args: Any, kwargs: Any
+        self, primary: Servers, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
         """Make a call in the primary data centre. A token that it creates then works here too."""
-        result = await primary._call(how, method, args, kwargs)
+        result = await primary._call(call_kind, method, args, kwargs)
         if method is Tokens.set_token:
             await self.wait_copied((args[0] if args else kwargs["token"]).accessor)
         return result
@@ -271,8 +273,8 @@ class Servers:
             part = route.parts[key] = self._find_part(method, whole)
         return part
 
-    def _find_part(self, method: Callable[..., Any], whole: Handle) -> Any:
-        whole = whole if self.token is None else whole.with_token(self.token)
+    def _find_part(self, method: Callable[..., Any], root: Handle) -> Any:
+        root = root if self.token is None else root.with_token(self.token)
         choose = _parts_of(self.registry_type).get(method)
         name = getattr(method, "__qualname__", "")
         if choose is None and self.token is not None and not _has_method(self.registry_type, name):
@@ -280,7 +282,7 @@ class Servers:
                 f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
                 f"give `connect` or `open_catalog` the class that has it"
             )
-        return whole if choose is None else whole.part(choose)
+        return root if choose is None else root.part(choose)
 
 
 class Results(AsyncIterator[T], Generic[T]):
@@ -343,7 +345,7 @@ def nothing(_registry: object) -> None:
 
 
 async def _follow(
-    entry: CacheEntry, ask: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
+    entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
 ) -> Reply[T]:
     """Return the next reply for a subscriber; see `Following`."""
 
@@ -356,7 +358,7 @@ async def _follow(
         raise Overloaded("many watches are starting, and this one is still queued; try again")
     if not is_watching():
         with trio.move_on_after(FOLLOW_SECONDS):
-            return await ask()
+            return await fetch()
         raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
     first = entry.reply
     assert first is not None, "it is watching"
@@ -371,27 +373,27 @@ async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
     """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
     rewinds = entry.rewinds
 
-    def has_news() -> bool:
+    def has_changed() -> bool:
         return entry.rewinds != rewinds or (entry.reply is not None and entry.reply.index > after)
 
-    while not has_news():
+    while not has_changed():
         if entry.connected:
-            await entry.until(lambda: has_news() or not entry.connected)
+            await entry.until(lambda: has_changed() or not entry.connected)
             continue
-        outage_timeout = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + MOVE_SECONDS)
+        outage_timeout = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + FAILOVER_SECONDS)
         with trio.move_on_at(outage_timeout) as outage:
-            await entry.until(lambda: has_news() or entry.connected)
+            await entry.until(lambda: has_changed() or entry.connected)
         if outage.cancelled_caught:
             return
 
 
 async def _cached_reply(
-    entry: CacheEntry, ask: Callable[[], Awaitable[Reply[T]]], max_age: float
+    entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], max_age: float
 ) -> Reply[T]:
     """Return the cached reply if it is current enough, or if no server answers."""
     if entry.reply is None or (entry.connected and entry.age > max_age):
         try:
-            reply = await ask()
+            reply = await fetch()
         except Unavailable:
             if entry.reply is None:
                 raise

@@ -61,12 +61,14 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
 
 def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
     """Return the members from before a restart by name, as failed ones."""
-    found = {}
+    saved_members = {}
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
         members = members_in_snapshot(snapshot.read_bytes()) if snapshot else {}
         for name, address in members.items():
-            found[name] = WanMember(name, split(name)[1], address, MemberHealth.FAILED, None)
-    return found
+            saved_members[name] = WanMember(
+                name, split(name)[1], address, MemberHealth.FAILED, None
+            )
+    return saved_members
 
 
 class Pool:

@@ -188,7 +188,7 @@ class Wan:
         hold: float,
     ) -> Any:
         """Send a call to the next hop. If that server seems cut off, later calls prefer another."""
-        asked: list[Address] = []
+        tried_addresses: list[Address] = []
         is_last_hop = self._pool is not None  # a gateway is not to blame for a missing leader
 
         def demoted_at(address: Address) -> float:
@@ -206,24 +206,29 @@ class Wan:
                 await connections.reach([one for one in ranked() if one != address], in_order=True)
 
         try:
-            result = await connections.send_to_any(ranked, call, hold, on_send=asked.append)
+            result = await connections.send_to_any(
+                ranked, call, hold, on_send=tried_addresses.append
+            )
         except (NoLeader, NoPath) as error:
-            if asked and (is_last_hop or isinstance(error, NoPath)):
-                await demote(asked[-1])
+            if tried_addresses and (is_last_hop or isinstance(error, NoPath)):
+                await demote(tried_addresses[-1])
             raise
         is_leaderless = is_last_hop and isinstance(result, Reply) and not result.known_leader
-        if is_leaderless and trio.current_time() >= demoted_at(asked[-1]) + DEMOTE_SECONDS:
-            await demote(asked[-1])
+        if (
+            is_leaderless
+            and trio.current_time() >= demoted_at(tried_addresses[-1]) + DEMOTE_SECONDS
+        ):
+            await demote(tried_addresses[-1])
         return result
 
     async def _open_next_hop(
-        self, connections: Connections, addresses: list[Address], there: str, *, relayed: bool
+        self, connections: Connections, addresses: list[Address], datacenter: str, *, relayed: bool
     ) -> trio.abc.Stream:
         if not addresses:
             raise NoServers(NO_SERVER)
         self._round_robin += 1
         return await connections.open_stream(
-            addresses[self._round_robin % len(addresses)], REGISTRY, there, relayed=relayed
+            addresses[self._round_robin % len(addresses)], REGISTRY, datacenter, relayed=relayed
         )
 
     async def _call_gateway(
@@ -250,30 +255,32 @@ class Wan:
         return [one.address for one in present if one.server and one.alive and one.metadata.wan]
 
 
-def _servers(pool: Pool, there: str) -> list[WanMember]:
+def _servers(pool: Pool, datacenter: str) -> list[WanMember]:
     """Return the servers to ask in another data centre; raise `NoPath` if it is unknown."""
-    if servers := pool.view(age=VIEW_AGE_SECONDS_MAX).servers(there) or pool.view().servers(there):
+    if servers := pool.view(age=VIEW_AGE_SECONDS_MAX).servers(datacenter) or pool.view().servers(
+        datacenter
+    ):
         return servers
     raise NoPath(
-        f"no data centre {there!r} is known, only {', '.join(pool.view().names)}: correct the "
+        f"no data centre {datacenter!r} is known, only {', '.join(pool.view().names)}: correct the "
         f"name, or join it (catalog join --wan)"
     )
 
 
 @contextmanager
-def _datacenter_errors(there: str, servers: list[WanMember]) -> Iterator[None]:
+def _datacenter_errors(datacenter: str, servers: list[WanMember]) -> Iterator[None]:
     """Let the errors of a call name the data centre, and say why it was not reached."""
     try:
         yield
     except NoServers as error:
         failed = not servers[0].alive
-        why = "all of them have failed, as seen from here" if failed else "the link may be cut"
+        reason = "all of them have failed, as seen from here" if failed else "the link may be cut"
         raise NoPath(
-            f"no server of data centre {there!r} was reached: {why} (the last attempt: "
+            f"no server of data centre {datacenter!r} was reached: {reason} (the last attempt: "
             f"{reason_of(error)})"
         ) from error
     except (Unavailable, Indeterminate) as error:
-        raise type(error)(f"data centre {there!r}: {reason_of(error)}") from error
+        raise type(error)(f"data centre {datacenter!r}: {reason_of(error)}") from error
 
 
 def _check_forwardable(call: AgentCall) -> None:

@@ -90,11 +90,11 @@ class Network:
         await trio.sleep(DELAY_SECONDS)
         if address not in self.listening:
             raise ConnectionRefusedError
-        near, far = memory_stream_pair()
-        self._pipe(near.send_stream, far.receive_stream, source, target)
-        self._pipe(far.send_stream, near.receive_stream, target, source)
-        self.listening[address].send_nowait(far)
-        return near
+        client_end, server_end = memory_stream_pair()
+        self._pipe(client_end.send_stream, server_end.receive_stream, source, target)
+        self._pipe(server_end.send_stream, client_end.receive_stream, target, source)
+        self.listening[address].send_nowait(server_end)
+        return client_end
 
     def _pipe(
         self, sent: MemorySendStream, received: MemoryReceiveStream, source: str, target: str

@@ -87,7 +87,7 @@ def _sample_call(name: str, method: Callable[..., Any]) -> str | None:
 
 def _methods(kind: type) -> dict[str, Callable[..., Any]]:
     """Return the commands and the queries of a class by name, its own ones first."""
-    found = {}
+    methods = {}
     for name in dict.fromkeys(name for base in kind.__mro__ for name in vars(base)):
         method = inspect.getattr_static(kind, name)
         if name.startswith("_") or inspect.iscoroutinefunction(method):
@@ -95,8 +95,8 @@ def _methods(kind: type) -> dict[str, Callable[..., Any]]:
         with suppress(TypeError):
             if not command_or_none(method):
                 check_query(method)
-            found[name] = method
-    return found
+            methods[name] = method
+    return methods
 
 
 def _parse(text: str) -> ast.Call:

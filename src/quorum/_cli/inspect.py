@@ -88,15 +88,15 @@ def _describe_segment(
         return None
     check_journal_format(segment.name, first)
     start = ChainEnd(first.chain_end.sequence - 1, first.previous)
-    found = list(chained_records(data, 0, start))
-    last = found[-1]
+    records = list(chained_records(data, 0, start))
+    last = records[-1]
     tail = classify_tail(data, last.stop, last.chain_end)
     yield (
         f"{segment.name}: {len(data)} bytes, records {first.chain_end.sequence} to "
         f"{last.chain_end.sequence} in {last.stop} bytes, then {tail.value}"
     )
     header = None
-    for record in found:
+    for record in records:
         what, header = _describe_record(record, header)
         if each_record:
             yield f"  at {record.start}, {len(record.body)} bytes: {what}"

@@ -72,8 +72,8 @@ def run(options: Namespace) -> int:
 def _replies_of_replicas(members: Members, answers: HelloReplies) -> list[HelloReply]:
     """Leave out servers with a `StateMachine` of the user's own, which has no library version."""
     hello_replies = {each.server: each for each in answers.values() if isinstance(each, HelloReply)}
-    found = (hello_replies[name] for name in members.everyone if name in hello_replies)
-    return [each for each in found if each.release != NO_RELEASE]
+    replies = (hello_replies[name] for name in members.everyone if name in hello_replies)
+    return [each for each in replies if each.release != NO_RELEASE]
 
 
 def _library_status(members: Members, hello_replies: list[HelloReply]) -> str:

@@ -125,13 +125,15 @@ def grantable_length(state: State) -> float:
     """Rule 5: return the length of new leases. It is 0 while the configuration is changing."""
     length = state.log.members.read_lease
     return (
-        length if length and state.is_config_committed and length == _wanted_length(state) else 0.0
+        length
+        if length and state.is_config_committed and length == _shortest_lease_length(state)
+        else 0.0
     )
 
 
 def update_length(state: State) -> None:
     """Rule 5: on the leader, append the length that the members want, once no lease is left."""
-    members, wanted = state.log.members, _wanted_length(state)
+    members, wanted = state.log.members, _shortest_lease_length(state)
     _, own_end = state.lease
     if wanted == members.read_lease or state.lease_holders or state.now < own_end:
         return
@@ -139,11 +141,13 @@ def update_length(state: State) -> None:
         append_configuration(state, evolve(members, read_lease=wanted))
 
 
-def _wanted_length(state: State) -> float:
+def _shortest_lease_length(state: State) -> float:
     """Return the shortest `Config.read_lease` of all members.
 
     A member that has not answered this leader counts with the present length.
     """
-    present = state.log.members.read_lease
-    reported = [present if it.read_lease is None else it.read_lease for it in state.peers.values()]
-    return float(min([state.config.read_lease or 0.0, *reported]))
+    current_length = state.log.members.read_lease
+    peer_lengths = [
+        current_length if it.read_lease is None else it.read_lease for it in state.peers.values()
+    ]
+    return float(min([state.config.read_lease or 0.0, *peer_lengths]))

@@ -21,13 +21,15 @@ def reached(members: Members, values: Mapping[NodeId, Number], absent: Number) -
 
     A voter that is missing from `values` counts as `absent`. Without voters the result is `absent`.
     """
-    agreed = _reached(members.voters, values, absent)
+    agreed = _majority_value(members.voters, values, absent)
     if members.outgoing:
-        agreed = min(agreed, _reached(members.outgoing, values, absent))
+        agreed = min(agreed, _majority_value(members.outgoing, values, absent))
     return agreed
 
 
-def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, Number], absent: Number) -> Number:
+def _majority_value(
+    voters: Sequence[NodeId], values: Mapping[NodeId, Number], absent: Number
+) -> Number:
     if not voters:
         return absent
     # Sorting beats anything cleverer for the handful of servers that a cluster has.

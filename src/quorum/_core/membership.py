@@ -68,9 +68,9 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
 def _outdated_learners(state: State, voters: tuple[NodeId, ...]) -> str:
     """Describe the learners among these new voters that may be unable to apply the log."""
     return "; ".join(
-        f"{name} stays a learner, because {why}"
+        f"{name} stays a learner, because {reason}"
         for name in state.log.members.learners
-        if name in voters and name in state.peers and (why := versions.why_outdated(state, name))
+        if name in voters and name in state.peers and (reason := versions.why_outdated(state, name))
     )
 
 
@@ -84,23 +84,23 @@ def _has_reachable_majority(
     committed. With `grace`, a voter also counts if it has not answered this leader yet, but has had
     less than an election timeout to do so.
     """
-    present, since = state.log.members.voters, state.now - state.config.election_timeout
-    lost = [
+    current_voters, cutoff = state.log.members.voters, state.now - state.config.election_timeout
+    unreachable = [
         name
         for name, peer in state.peers.items()
-        if peer.last_contact <= since
+        if peer.last_contact <= cutoff
         or not (peer.has_answered or grace)
-        or (name in present and not peer.counts_for_quorum)
+        or (name in current_voters and not peer.counts_for_quorum)
     ]
-    return 2 * len({*voters} - {*lost}) > len(voters)
+    return 2 * len({*voters} - {*unreachable}) > len(voters)
 
 
 def _encoded_bytes_max(members: Members) -> int:
     """Return the bytes to which a configuration can grow by server IDs, promotions and a lease."""
     names, longest = members.everyone, "0" * ID_LENGTH_MAX
     ids = [(name, longest) for name in names]
-    grown = evolve(members, voters=names, outgoing=names, cluster_id=longest, server_ids=ids)
-    return len(evolve(grown, read_lease=float_info.max).to_bytes())
+    worst_case = evolve(members, voters=names, outgoing=names, cluster_id=longest, server_ids=ids)
+    return len(evolve(worst_case, read_lease=float_info.max).to_bytes())
 
 
 def _next_configuration(old: Members, new: Members) -> Members:
@@ -109,12 +109,12 @@ def _next_configuration(old: Members, new: Members) -> Members:
     outgoing = () if new.voters == old.voters else old.voters
     learners = tuple(name for name in new.learners if name not in new.voters)
     joining = tuple(name for name in new.joining if name in learners)
-    wanted = {*new.voters, *outgoing, *learners}
+    member_names = {*new.voters, *outgoing, *learners}
     return Members(
         voters=new.voters,
         outgoing=outgoing,
         learners=learners,
-        addresses=_filter_by_name(wanted, addresses.items()),
+        addresses=_filter_by_name(member_names, addresses.items()),
         joining=joining,
         replacing=[
             pair for pair in _filter_by_name(joining, new.replacing) if pair[1] in new.voters

@@ -88,9 +88,11 @@ def _hash_of_module(code: object) -> str | None:
 
 
 def _globals(code: object) -> dict[str, Any]:
-    defined = _definition(code)
-    module = None if is_library(str(defined.__module__)) else sys.modules.get(defined.__module__)
-    return getattr(defined, "__globals__", vars(module) if module else {})
+    definition = _definition(code)
+    module = (
+        None if is_library(str(definition.__module__)) else sys.modules.get(definition.__module__)
+    )
+    return getattr(definition, "__globals__", vars(module) if module else {})
 
 
 def _definition(code: Any) -> Any:

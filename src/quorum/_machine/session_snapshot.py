@@ -103,8 +103,9 @@ def unpack(snapshot: bytes) -> tuple[SessionTable, bytes]:
         end = _HEAD.size + _HEAD.unpack_from(snapshot)[1]
         limits, clock, rows = cbor2.loads(snapshot[_HEAD.size : end], **STRICT)
         sessions = tuple(
-            SessionRow(*fields, tuple(map(tuple, results))) for *fields, results in rows
-        )  # type: ignore[call-arg]
+            SessionRow(*fields, tuple(map(tuple, results)))  # type: ignore[call-arg]
+            for *fields, results in rows
+        )
         session_table = SessionTable(Limits(*limits), clock, sessions)
         _check_table(session_table)
         _check(pack(session_table) == snapshot[:end], "the table is not in its one valid encoding")

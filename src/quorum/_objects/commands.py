@@ -49,8 +49,8 @@ from quorum._values.object_graph import (
     SCALARS,
     differ,
     difference,
+    exceeds_depth,
     has_more_values,
-    is_deeper,
     tables_as_dicts,
 )
 from quorum._values.records import substitute_type_vars
@@ -320,9 +320,9 @@ class CommandMethod:
                 raise TypeError(
                     f"{self}: `{name}` cannot be serialized, {error!r:.200}; {TYPES_ADVICE}"
                 ) from error
-            if found := difference(value, decoded, ARGUMENT_DEPTH_MAX):
+            if mismatch := difference(value, decoded, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
-                    f"{self}: `{name}{found[0]:.80}` {found[1]}: give what its annotation "
+                    f"{self}: `{name}{mismatch[0]:.80}` {mismatch[1]}: give what its annotation "
                     f"says, as docs/raft/types.md describes"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
@@ -483,15 +483,17 @@ class CommandMethod:
             decoded = form.typed(loads_with_tuples(data))
             if not differ([result], [decoded], DEPTH_MAX):
                 return data
-            found = difference(result, decoded, DEPTH_MAX)
+            mismatch = difference(result, decoded, DEPTH_MAX)
         except Exception as error:  # noqa: BLE001 - reported as a TypeError
-            if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
+            if not (
+                isinstance(error, RecursionError) and exceeds_depth(result, ARGUMENT_DEPTH_MAX)
+            ):
                 raise_if_local(error)
-            found = "", f"cannot be serialized, {error!r:.200}"
-        if found:
+            mismatch = "", f"cannot be serialized, {error!r:.200}"
+        if mismatch:
             raise TypeError(
-                f"{self}: `result{found[0]:.80}` {found[1]}: return what its annotation says, or "
-                f"correct the annotation"
+                f"{self}: `result{mismatch[0]:.80}` {mismatch[1]}: return what its annotation "
+                f"says, or correct the annotation"
             )
         return data
 

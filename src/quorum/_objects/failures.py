@@ -21,7 +21,7 @@ import cbor2
 
 from quorum._machine.local_errors import describe, raise_if_local
 from quorum._machine.state_machine import Failed, ServerTraceback
-from quorum._values.object_graph import difference, field_names, has_more_values, is_deeper
+from quorum._values.object_graph import difference, exceeds_depth, field_names, has_more_values
 from quorum._values.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
 from quorum.errors import CommandFailed, Denied, QuorumError
 from quorumkit._errors import ErrorWithOutcome
@@ -35,7 +35,7 @@ A larger one is not sent to the caller.
 
 _DEPTH_MAX: Final = 8
 
-_MISLEADING: Final = (
+_NEVER_RERAISED: Final = (
     QuorumError,
     ErrorWithOutcome,
     StopIteration,
@@ -129,7 +129,7 @@ def _is_importable(kind: type) -> bool:
 def _survives_round_trip(value: Any) -> bool:
     """Return whether a value arrives unchanged, and is encoded alike on all servers."""
     try:
-        if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
+        if has_more_values(value, VALUES_MAX) or exceeds_depth(value, _DEPTH_MAX):
             return False
         copy = loads_with_tuples(cbor2.dumps(value, encoders=_ENCODERS))
         return difference(value, copy, _DEPTH_MAX) is None
@@ -148,19 +148,19 @@ _ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _r
 
 def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
     """Return those of the named exception classes that this process has, base classes first."""
-    found: list[type[Exception]] = [Exception]
+    exception_classes: list[type[Exception]] = [Exception]
     if [Denied.__module__, Denied.__qualname__] in map(list, classes):
-        found.append(Denied)  # the one error of ours that a method is meant to raise
+        exception_classes.append(Denied)  # the one error of ours that a method is meant to raise
     for module, name in reversed(classes):
-        found += [
+        exception_classes += [
             kind
-            for base in found
+            for base in exception_classes
             for kind in base.__subclasses__()
             if kind.__qualname__ == name
             and (kind.__module__ == module or "__main__" in (kind.__module__, module))
-            and not issubclass(kind, _MISLEADING)
+            and not issubclass(kind, _NEVER_RERAISED)
         ]
-    return found[1:]
+    return exception_classes[1:]
 
 
 @cache

@@ -414,13 +414,13 @@ class Client(Generic[S]):
 
     def _undoable_call(
         self,
-        act: Callable[[Client[S]], Awaitable[R]],
+        action: Callable[[Client[S]], Awaitable[R]],
         undo: Callable[[Client[S], R], Awaitable[object]],
     ) -> UndoableCall[R]:
         without_timeout = Client(self._shared, self._path, patient=True, token=self._token)
         return UndoableCall(
             self._shared.undoable_calls,
-            partial(act, without_timeout),
+            partial(action, without_timeout),
             partial(undo, without_timeout),
         )
 

@@ -62,8 +62,8 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
 def _is_only_serving_member(statistics: Statistics) -> bool:
     """Return whether this server is the only voter, or all other members have diverged."""
     members = statistics.members
-    serving = set(members.everyone).difference(statistics.diverged)
-    return members.voters == (statistics.id,) or serving == {statistics.id}
+    serving_members = set(members.everyone).difference(statistics.diverged)
+    return members.voters == (statistics.id,) or serving_members == {statistics.id}
 
 
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:

@@ -352,8 +352,8 @@ def _hash(data: SnapshotData) -> bytes:
 
 def _hash_with_snapshot_flag(data: SnapshotData) -> bytes:
     """Return the hash of the digest that `SnapshotCheck.read` returned, and then its flag byte."""
-    whole = b"".join(_chunks(data))
-    return _hash(whole[1:]) + whole[:1]
+    content = b"".join(_chunks(data))
+    return _hash(content[1:]) + content[:1]
 
 
 def _chunks(data: SnapshotData) -> Iterable[bytes]:

@@ -43,7 +43,7 @@ class LeaseReads:
         self._read_count += 1
         return self._index if now < self._valid_until and self._read_count <= READS_MAX else None
 
-    def stepped(self) -> None:
+    def after_step(self) -> None:
         """Discard the cached answer, renew the budget and publish the lease, after each step."""
         self._read_count = 0
         if self.publish is not None:

@@ -370,7 +370,7 @@ class Loop:
                 events = (LocalPause(now - self._next_step_deadline), *events)
             self._next_step_deadline = now + self.config.election_timeout / STEPS_PER_TIMEOUT
             effects = self.core.step(events, now=now)
-            self.lease_reads.stepped()  # before an acknowledgement or a commit leaves this server
+            self.lease_reads.after_step()  # before an acknowledgement or commit leaves this server
             self.counters.steps += 1
             events = self._perform(effects, machine_effects) if effects else ()
             if (

@@ -96,7 +96,7 @@ class SnapshotTaker:
         """Callers of `request` whose snapshot is being saved."""
         self._next_waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
-        self._requested = trio.Event()
+        self._request_event = trio.Event()
         self.drop_through: Index | None = None
         """If set, snapshots keep no tail of the log, until one of them covers this index."""
         self.disk_work: DiskWork | None = None
@@ -112,7 +112,7 @@ class SnapshotTaker:
         """
         waiter = Waiter()
         self._next_waiters.append(waiter)
-        self._requested.set()
+        self._request_event.set()
         self._inbox.put(SnapshotRequested())
         return waiter
 
@@ -126,7 +126,7 @@ class SnapshotTaker:
     async def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""
         self._current_waiters, self._next_waiters = self._next_waiters, []
-        self._requested = trio.Event()
+        self._request_event = trio.Event()
         self.schedule.begun()
         if self._host.directory is not None:
             try:  # any other error of a sync must stop the server
@@ -269,7 +269,7 @@ class SnapshotTaker:
         while self._current_waiters:
             self._current_waiters.pop().fail(SnapshotFailed(*error.args))
         with trio.move_on_at(self._retry_at):
-            await self._requested.wait()
+            await self._request_event.wait()
         self.schedule.ended(is_saved=False)
         # Without a request, the core would try again only after another entry.
         self._inbox.put(SnapshotRequested())

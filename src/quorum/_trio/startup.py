@@ -178,8 +178,8 @@ def _start_background_tasks(server: Server, nursery: trio.Nursery) -> None:
     if expiry := certificate_expiry(server):
         nursery.start_soon(expiry.run, partial(_log_expiry, server.id))
     if isinstance(loop.links, TcpLinks):
-        keep = partial(maintain_own_address, loop, loop.links.announcer, nursery)
-        nursery.start_soon(loop.supervise, keep)
+        maintain_address = partial(maintain_own_address, loop, loop.links.announcer, nursery)
+        nursery.start_soon(loop.supervise, maintain_address)
         watch = partial(stop_when_superseded, loop, loop.links.announcer)
         nursery.start_soon(loop.supervise, watch)
     nursery.start_soon(loop.supervise, partial(handle_divergence, loop))

@@ -84,8 +84,8 @@ class TolerantForm:
                 known += getattr(sys.modules.get(origin.__module__), "__dict__", {}).values()
             kinds += [each for each in inner if each not in kinds]
         own = [each for each in known + kinds if _is_record(each) or isinstance(each, EnumType)]
-        named: list[Any] = [*own, *CUSTOM_TYPES, *_BUILT_IN]
-        return {each.__name__: each for each in named}
+        known_classes: list[Any] = [*own, *CUSTOM_TYPES, *_BUILT_IN]
+        return {each.__name__: each for each in known_classes}
 
     def _new_hooks(self, kind: Any) -> Hooks:
         members, form = members_of(kind), Form(kind)
@@ -139,26 +139,32 @@ class TolerantForm:
             items = [hooks.plain(each) for hooks, each in with_hooks(value)]
             return sorted(items, key=cbor2.dumps) if origin in (set, frozenset) else items
 
-        whole = Hooks(plain, lambda data: origin(it.typed(each) for it, each in with_hooks(data)))
-        return deque_hooks(whole) if origin is deque else whole
+        container_hooks = Hooks(
+            plain, lambda data: origin(it.typed(each) for it, each in with_hooks(data))
+        )
+        return deque_hooks(container_hooks) if origin is deque else container_hooks
 
     def _record_hooks(self, kind: Any) -> Hooks:
-        origin, of = get_origin(kind) or kind, self.hooks_of
+        origin, hooks_of = get_origin(kind) or kind, self.hooks_of
         hints = {name: field_hint(kind, name) for name in field_names(origin) or ()}
         make = record_maker(origin)
         return Hooks(
-            lambda value: {name: of(hints[name]).plain(getattr(value, name)) for name in hints},
-            lambda data: make({name: of(hints[name]).typed(data[name]) for name in data}),
+            lambda value: {
+                name: hooks_of(hints[name]).plain(getattr(value, name)) for name in hints
+            },
+            lambda data: make({name: hooks_of(hints[name]).typed(data[name]) for name in data}),
         )
 
     def _dict_hooks(self, origin: type, key: Any, item: Any) -> Hooks:
-        of = self.hooks_of
+        hooks_of = self.hooks_of
         items = Hooks(
-            lambda value: {as_key(of(key).plain(k)): of(item).plain(v) for k, v in value.items()},
-            lambda data: {of(key).typed(k): of(item).typed(v) for k, v in data.items()},
+            lambda value: {
+                as_key(hooks_of(key).plain(k)): hooks_of(item).plain(v) for k, v in value.items()
+            },
+            lambda data: {hooks_of(key).typed(k): hooks_of(item).typed(v) for k, v in data.items()},
         )
         is_implied = origin is defaultdict and item is not Any
-        return dict_hooks(items, lambda: of(item), item if is_implied else None)
+        return dict_hooks(items, lambda: hooks_of(item), item if is_implied else None)
 
 
 def _convert_if_lossless(hooks: Hooks, value: Any) -> list[Any]:

@@ -124,7 +124,7 @@ def clear_type_caches() -> None:
     _shape.cache_clear()
 
 
-def is_deeper(root: object, depth_max: int) -> bool:
+def exceeds_depth(root: object, depth_max: int) -> bool:
     """Return whether an object has more levels than this, or contains itself."""
     level = [root]
     for _ in range(depth_max):

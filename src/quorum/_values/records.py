@@ -55,14 +55,14 @@ def implied_hints(kind: Any) -> dict[str, Any]:
 @per_type
 def _final_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the fields with a bare `Final`, which are those of their defaults."""
-    found = {}
+    final_hints = {}
     for one in _fields(kind):
         is_text = isinstance(one.type, str) and one.type.endswith("Final")
         is_bare = (get_type_hints(kind)[one.name] if is_text else one.type) is Final
         has_default = one.default is not dataclasses.MISSING and one.default is not attrs.NOTHING
         if is_bare and has_default and not has_factory(kind, one.name):
-            found[one.name] = type(one.default)
-    return found
+            final_hints[one.name] = type(one.default)
+    return final_hints
 
 
 @per_type
@@ -244,11 +244,13 @@ def resolve_alias(kind: Any) -> Any:
     origin = get_origin(kind) or kind
     if type(origin).__name__ == "TypeAliasType":  # of `typing` or of `typing_extensions`
         type_arguments = dict(zip(origin.__type_params__, get_args(kind), strict=False))
-        return substitute_type_vars(_resolved(origin.__value__, origin.__module__), type_arguments)
+        return substitute_type_vars(
+            _resolve_annotation(origin.__value__, origin.__module__), type_arguments
+        )
     return kind.__supertype__ if isinstance(kind, NewType) else kind
 
 
-def _resolved(kind: Any, module: str) -> Any:
+def _resolve_annotation(kind: Any, module: str) -> Any:
     """Return an annotation whose strings are evaluated in this module."""
     holder = type("Holder", (), {"__annotations__": {"value": kind}, "__module__": module})
     return get_type_hints(holder)["value"]

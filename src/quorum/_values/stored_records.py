@@ -33,7 +33,9 @@ def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
 
     def make(values: Mapping[str, Any]) -> Any:
-        arguments = {keywords[name]: _copied(values[name]) for name in values if name in keywords}
+        arguments = {
+            keywords[name]: _copy_container(values[name]) for name in values if name in keywords
+        }
         try:
             record = kind(**arguments)
         except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
@@ -81,20 +83,20 @@ def is_read_only_mapping(kind: Any, name: str) -> bool:
 
 def _converters(kind: Any) -> dict[str, Callable[[Any], Any]]:
     fields = attrs.fields(kind)
-    return {one.name: partial(_converted, one.converter) for one in fields if one.converter}
+    return {one.name: partial(_apply_converter, one.converter) for one in fields if one.converter}
 
 
-def _converted(converter: Callable[[Any], Any], value: Any) -> Any:
+def _apply_converter(converter: Callable[[Any], Any], value: Any) -> Any:
     """Return a stored value in the class that a converter chooses, if that changes nothing else."""
     try:
-        actual = converter(_copied(value))
+        actual = converter(_copy_container(value))
     except Exception as error:  # noqa: BLE001 - a check of the application may raise anything
         raise_if_local(error)
         return value
     return actual if type(actual) is not type(value) and (actual == value) is True else value
 
 
-def _copied(value: Any) -> Any:
+def _copy_container(value: Any) -> Any:
     """Return a copy of a container, which the constructor may change in place, as `sort` does."""
     return value.copy() if type(value) in (list, dict, set) else value
 

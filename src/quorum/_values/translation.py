@@ -252,10 +252,10 @@ class Translator:
                 )
             elif name == FIELDS_SET_KEY:
                 fields_set = (_target_field_name(theirs, ours, each) for each in item)
-                if kept := sorted(
+                if kept_fields := sorted(
                     one for one in fields_set if one in theirs.fields or FIELDS_SET_KEY in one
                 ):
-                    others[name] = kept
+                    others[name] = kept_fields
             elif ours.kind == "record" and name not in ours.fields:
                 others[name] = item  # not a field, like the places of shared arguments
             elif not (self._drops_field(theirs, name) or cbor2.dumps(item) == default):
@@ -308,8 +308,8 @@ class Translator:
         """Return True if no value of this type needs a translation, so that it can be skipped."""
         known = self._unchanged_cache.get((source, target))
         if known is None:
-            found = self._differences(source, target, "", set())
-            known = bool(source) and all(each.kind == "default" for each in found)
+            differences = self._differences(source, target, "", set())
+            known = bool(source) and all(each.kind == "default" for each in differences)
             self._unchanged_cache[source, target] = known
         return known
 
@@ -327,11 +327,11 @@ class Translator:
                     self._translate_column(present, sum(flags), source, target),
                 ]
             case ["lists" | "dicts" as kind, lengths, *parts] if ours.parts and theirs.parts:
-                sized = (with_sizes(packed, read_plain(lengths, size)) for packed in parts)
+                sized_parts = (with_sizes(packed, read_plain(lengths, size)) for packed in parts)
                 translated = (
                     [self._translate_column(*block, our_part, their_part) for block in blocks]
                     for blocks, our_part, their_part in zip(
-                        sized, ours.parts, theirs.parts, strict=True
+                        sized_parts, ours.parts, theirs.parts, strict=True
                     )
                 )
                 return [kind, lengths, *translated]
@@ -342,14 +342,16 @@ class Translator:
     def _field_columns(
         self, fields: Mapping[str, Column], size: int, ours: Node, theirs: Node
     ) -> dict[str, Column]:
-        kept = {}
+        kept_columns = {}
         for name, column in fields.items():
             source, default, _ = ours.fields.get(name, _NO_FIELD)
             if name in theirs.fields:
-                kept[name] = self._translate_column(column, size, source, theirs.fields[name].type)
+                kept_columns[name] = self._translate_column(
+                    column, size, source, theirs.fields[name].type
+                )
             elif name == FIELDS_SET_KEY:
                 kind, distinct, numbers = column
-                kept[name] = [
+                kept_columns[name] = [
                     kind,
                     [sorted(theirs.fields.keys() & one) for one in distinct],
                     numbers,
@@ -358,7 +360,7 @@ class Translator:
                 for value in read_plain(column, size):
                     if cbor2.dumps(value) != default:
                         raise Untranslatable(value, name)
-        return kept
+        return kept_columns
 
     # Types.
 

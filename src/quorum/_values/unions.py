@@ -233,8 +233,10 @@ class _Union:
         for member, tag in self._tags.items():
             if tag in plain:
                 return member
-        fitting = [one for one in self._records if one.member not in self._tags and one.fits(plain)]
-        best = max(fitting, key=lambda one: len(plain.keys() & one.fields), default=None)
+        candidates = [
+            one for one in self._records if one.member not in self._tags and one.fits(plain)
+        ]
+        best = max(candidates, key=lambda one: len(plain.keys() & one.fields), default=None)
         return best and best.member
 
     def _is_own_scalar(self, value: Any) -> bool:

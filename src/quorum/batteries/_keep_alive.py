@@ -130,8 +130,8 @@ class _LeasedKey:
 
     async def _take_over(self) -> None:
         while not self.version:
-            found = await self._leases.read(Leases.get, self._key)
-            await self._put(expected=found.version if found else 0)
+            existing = await self._leases.read(Leases.get, self._key)
+            await self._put(expected=existing.version if existing else 0)
 
     async def _renew(self) -> None:
         if await self._leases.do(Leases.renew, self._key, self._ttl, self.version):

@@ -227,12 +227,12 @@ class Lock:
         return not self.token and next(iter(self.waiters), ticket) == ticket
 
     def _acquire(self, ticket: int, holder: str, lease: float, at: Moment) -> tuple[int, float]:
-        ahead = list(takewhile(lambda each: each != ticket, self.waiters))
+        earlier_waiters = list(takewhile(lambda each: each != ticket, self.waiters))
         held_until = self.until if self.token else 0.0
-        blocked_until = max([held_until, *(self.waiters[each] for each in ahead)])
+        blocked_until = max([held_until, *(self.waiters[each] for each in earlier_waiters)])
         if at.time < blocked_until:
             return 0, blocked_until - at.time
-        for each in (*ahead, ticket):
+        for each in (*earlier_waiters, ticket):
             self.waiters.pop(each, None)
         self.token, self.holder, self.until = at.index, holder, at.time + lease
         return self.token, _recovery_wait(self.recovered_at, at)
@@ -539,7 +539,7 @@ async def _hold(
         number, lease_holder = await (_acquire(reference) if wait else _try_acquire(reference))
     finally:
         await reference.stop_waiting()
-    async with _holding(reference, number, lease_holder) as token:
+    async with _renew_then_release(reference, number, lease_holder) as token:
         yield token
 
 
@@ -551,12 +551,12 @@ async def hold_acquired(
     reference = _LockReference(locks, name, "", lease)
     if (holder := await _refresh(reference, number, requested_at)) is None:
         raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
-    async with _holding(reference, number, holder) as token:
+    async with _renew_then_release(reference, number, holder) as token:
         yield token
 
 
 @asynccontextmanager
-async def _holding(
+async def _renew_then_release(
     reference: _LockReference, number: int, holder: LeaseHolder
 ) -> AsyncIterator[Token]:
     """Renew a lease during the block, and release the lock after it."""

@@ -26,7 +26,7 @@ from quorum.net._connection import (
     Stream,
     read_magic,
 )
-from quorum.net._framing import MAGIC, PREFIX, FrameReader
+from quorum.net._framing import BODY_BYTES_MAX, MAGIC, PREFIX, FrameReader
 from quorum.net._tls import BaseTls, Tls
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import peer_host
@@ -47,9 +47,6 @@ CLIENT_SILENT_CHECKS_MAX = 30
 
 CHECKS_PER_BATCH = 50
 """Other tasks may run after so many connections have got their keepalives."""
-
-BODY_BYTES_MAX = 16 << 20
-"""The size limit of a request or a reply."""
 
 BUFFER_BYTES_MAX = 128 << 20
 """The limit for the incomplete requests and unsent replies of all connections together.
@@ -175,8 +172,8 @@ def _raise_file_limit(clients: int) -> None:
     """Raise the process's limit of open files for so many clients, or raise `ProtocolError`."""
     if clients > CLIENTS_MAX:
         raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
-    needed = clients + min(clients, RESERVED_FILES)
-    if allow_open_files(needed) < needed:
+    files_needed = clients + min(clients, RESERVED_FILES)
+    if allow_open_files(files_needed) < files_needed:
         raise ProtocolError(
             f"{clients - 1} clients are connected, and more would use up the open files of this "
             f"process: raise their hard limit to {CLIENTS_MAX + RESERVED_FILES} (`ulimit -Hn`)"

@@ -31,7 +31,7 @@ from attrs import evolve
 
 from quorum._core.messages import ANONYMOUS
 from quorum.errors import ProtocolError
-from quorum.net._framing import MAGIC, FrameReader, frame
+from quorum.net._framing import KEEPALIVE, MAGIC, RECEIVING, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
 from quorumkit._net.listeners import peer_host
 from quorumkit._net.streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
@@ -54,12 +54,6 @@ CHECK_SECONDS = 1.0
 SILENT_CHECKS_MAX = 3
 """A connection is broken after this many consecutive checks without received data. Counting checks
 instead of seconds lets a suspended process read its pending data first."""
-
-KEEPALIVE = frame(b"")
-"""An empty frame, which readers skip."""
-
-RECEIVING = b"\x00\x43"
-"""The body that answers a part of a large message. No message is that short."""
 
 _RECEIVING_FRAME = frame(RECEIVING)
 _CLOSED_EARLY = "the connection was closed too early: the other end's log may say why"

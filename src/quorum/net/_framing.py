@@ -25,12 +25,22 @@ FRAME_BYTES_MAX = 80 << 20
 """The largest frame body in bytes. No setting lowers it: a server must accept every entry that
 another server has accepted, whatever its own limits for commands are."""
 
+BODY_BYTES_MAX = 16 << 20
+"""The size limit of a client's request or its reply."""
+
 _FRAME = struct.Struct("<II")
 
 
 def frame(body: bytes) -> bytes:
     """Return a frame: the body with its length and checksum."""
     return _FRAME.pack(len(body), zlib.crc32(body)) + body
+
+
+KEEPALIVE = frame(b"")
+"""An empty frame, which readers skip."""
+
+RECEIVING = b"\x00\x43"
+"""The body that answers a part of a large message. No message is that short."""
 
 
 class FrameReader:

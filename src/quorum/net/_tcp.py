@@ -475,7 +475,7 @@ class TcpLinks(FindsCluster):
         """Exchange messages until the connection ends."""
         assert self._receiver is not None
         assert self._nursery is not None
-        identity, announced = hello.identity, hello.announcement
+        identity, announcement = hello.identity, hello.announcement
         self._check_cluster(peer.name, identity)
         receiver, name, started_at = self._receiver, peer.name, trio.current_time()
         connection = Connection(
@@ -488,8 +488,8 @@ class TcpLinks(FindsCluster):
         sender = Sender(name, identity, self._hello)
         if self._own_identity.frames:
             connection.send(self._own_identity.frames)
-        host = peer_host(stream, default="") if announced.listen else ""
-        peer.opened(connection, PeerProcess(identity.server_id, announced, host))
+        host = peer_host(stream, default="") if announcement.listen else ""
+        peer.opened(connection, PeerProcess(identity.server_id, announcement, host))
         self._log_connected(peer, has_cluster=bool(receiver.identity.cluster_id))
         try:
             with connection.scope:

@@ -354,13 +354,15 @@ def _read_digests(data: bytes) -> Digests:
 
 
 def _take_row(source: BytesIO) -> ServerDigests:
-    name_length, text_length, count, code, wanted, is_chosen = _take_fields(source, _DIGESTS_ROW)
+    name_length, text_length, count, code, wanted_index, is_chosen = _take_fields(
+        source, _DIGESTS_ROW
+    )
     if text_length > ENVIRONMENT_LENGTH_MAX or count > DIGESTS_MAX:
         raise ValueError("the digests of a server are too long")
     check_name(name := _take(source, name_length).decode())
     environment = _take(source, text_length).decode("ascii")
     digests = tuple(Digest(*_take_fields(source, _DIGEST)) for _ in range(count))
-    return ServerDigests(name, environment, digests, code, wanted, _boolean(is_chosen))
+    return ServerDigests(name, environment, digests, code, wanted_index, _boolean(is_chosen))
 
 
 def _take_schemas(source: BytesIO) -> tuple[NodeId, bytes]:
@@ -407,12 +409,12 @@ def encode_hello(hello: Hello) -> bytes:
     return body + _pack_announcement(hello.announcement)
 
 
-def _pack_announcement(announced: Announcement) -> bytes:
-    if announced == Announcement():
+def _pack_announcement(announcement: Announcement) -> bytes:
+    if announcement == Announcement():
         return b""
-    addresses = announced.given, announced.listen
+    addresses = announcement.given, announcement.listen
     texts = [format_address(one).encode() if one else b"" for one in addresses]
-    return _ANNOUNCEMENT.pack(announced.members_index, *map(len, texts)) + b"".join(texts)
+    return _ANNOUNCEMENT.pack(announcement.members_index, *map(len, texts)) + b"".join(texts)
 
 
 def _read_announcement(data: bytes) -> Announcement:

@@ -118,10 +118,10 @@ def _describe(key: Hashable, accesses: list[Access]) -> str:
 
     def until(moment: float) -> list[Access]:
         """Return the accesses as they were known at a moment: later returns are still open."""
-        begun = [one for one in accesses if one.invoked <= moment]
+        invoked_accesses = [one for one in accesses if one.invoked <= moment]
         return [
             one if one.returned <= moment else evolve(one, returned=inf)
-            for one in begun
+            for one in invoked_accesses
             if one.put or one.returned <= moment
         ]
 

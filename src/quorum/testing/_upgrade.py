@@ -126,17 +126,17 @@ def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> It
 
 def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: str) -> Iterator[str]:
     for source, target, problems in ((old, new, _REMOVAL_PROBLEMS), (new, old, _ADDITION_PROBLEMS)):
-        for found in Translator(source.schemas[key], target.schemas[key]).differences():
-            _, is_tag, name = found.path.rpartition(f".{TAG_PREFIX}")
+        for difference in Translator(source.schemas[key], target.schemas[key]).differences():
+            _, is_tag, name = difference.path.rpartition(f".{TAG_PREFIX}")
             if is_tag:
                 yield (
                     f"`{name}` in {what} has gained or lost a twin with equal fields in its union, "
                     f"or was renamed: keep its name, and give a new class a required field of its "
                     f"own"
                 )
-            elif found.kind in problems:
-                path = f"`{found.path.removeprefix('.')}` in " if found.path else ""
-                yield f"{path}{what} {problems[found.kind]}"
+            elif difference.kind in problems:
+                path = f"`{difference.path.removeprefix('.')}` in " if difference.path else ""
+                yield f"{path}{what} {problems[difference.kind]}"
 
 
 # Behaviour.
@@ -151,9 +151,9 @@ def _dry_run(
     for machine in (before, after):
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
-        if (this := _object_of(machine)) and (older := _object_of(before)):
-            activation = older.encode_library_version(with_schema=True)
-            this.apply(Entries(1, (1,), (0,), b"\x00", (activation,)))
+        if (new_object := _object_of(machine)) and (old_object := _object_of(before)):
+            activation = old_object.encode_library_version(with_schema=True)
+            new_object.apply(Entries(1, (1,), (0,), b"\x00", (activation,)))
     if not _states_match(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return

@@ -190,18 +190,18 @@ class ContextTask(Generic[T]):
             raise interrupted(writes=True)
 
     async def _run(self, *, task_status: trio.TaskStatus[T]) -> None:
-        entered = False
+        has_entered = False
         self._portal.open_blocks[self._exit_requested] = self._exited
         try:
             async with self._manager as value:
-                entered = True
+                has_entered = True
                 task_status.started(value)
                 try:
                     await self._exit_requested.wait()
                 finally:
                     self._on_end()
         except Exception as error:
-            if not entered:
+            if not has_entered:
                 raise
             self.exit_error = error
         except BaseException:

@@ -321,9 +321,9 @@ def _discard_lost_threads() -> None:
     test job here uses up one of them. When none is left, trio starts a new thread.
     """
     while True:
-        ran = Event()
-        trio.lowlevel.start_thread_soon(ran.set, lambda _: None)
-        if ran.wait(PROBE_SECONDS):
+        probe_done = Event()
+        trio.lowlevel.start_thread_soon(probe_done.set, lambda _: None)
+        if probe_done.wait(PROBE_SECONDS):
             return
 
 

@@ -164,15 +164,15 @@ class Run:
 
 def _first_assertion(error: BaseException, ignored: BaseException | None) -> AssertionError | None:
     """Return an assertion among this error, the members of groups, and the errors they replaced."""
-    found = [error]
-    for each in found:
+    errors = [error]
+    for each in errors:
         if isinstance(each, AssertionError):
             return each
         members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-        found += [
+        errors += [
             one
             for one in (*members, each.__context__)
-            if one is not None and one not in (ignored, *found)
+            if one is not None and one not in (ignored, *errors)
         ]
     return None
 

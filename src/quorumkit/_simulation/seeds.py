@@ -187,11 +187,11 @@ class _LivelockDetector(trio.abc.Instrument):
 def _skipping_real_sleep() -> Iterator[list[str]]:
     """Let `time.sleep` return at once in this thread; yield a list for its first caller."""
     locations: list[str] = []
-    real, thread = time.sleep, get_ident()
+    real_sleep, thread = time.sleep, get_ident()
 
     def sleep(seconds: float) -> None:
         if get_ident() != thread:
-            real(seconds)
+            real_sleep(seconds)
         elif not locations:
             locations.append(
                 user_code_location(reversed(list(traceback.walk_stack(inspect.currentframe()))))
@@ -201,7 +201,7 @@ def _skipping_real_sleep() -> Iterator[list[str]]:
     try:
         yield locations
     finally:
-        time.sleep = real
+        time.sleep = real_sleep
 
 
 @contextmanager

@@ -67,7 +67,7 @@ class LeaseHolder:
     """Sends one renewal. Its result is false if the servers have ended the lease."""
     sent: float
     _period: float
-    _trusted_for: float
+    _validity_seconds: float
     _retry_after: float
     _retry_on: tuple[type[Exception], ...]
     problem: str = field(default="", init=False)
@@ -123,9 +123,9 @@ class LeaseHolder:
 
     def _extend(self, sent: float) -> None:
         if self._guarded_scope is None:
-            self.lease = Leased(sent + self._trusted_for)
+            self.lease = Leased(sent + self._validity_seconds)
         elif self.lease.seconds_left():
-            self.lease.deadline = self._guarded_scope.deadline = sent + self._trusted_for
+            self.lease.deadline = self._guarded_scope.deadline = sent + self._validity_seconds
         else:
             self.lose()
         self.sent, self.problem = sent, ""

@@ -177,10 +177,10 @@ class Certificates:
         """Return a value that changes with the files."""
         files = filter(None, (self._certificate, self._key, self._authority))
         try:
-            found = [Path(file).stat() for file in files]
+            stats = [Path(file).stat() for file in files]
         except OSError:  # a file is being replaced
             return None
-        return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in found]
+        return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in stats]
 
     def _context(self, side: int) -> ssl.SSLContext:
         context = PrivateContext(side)

@@ -42,9 +42,9 @@ class Awareness:
     def record_alive(self, name: Name) -> None:
         """Count the failed probes of a member that has proved to be alive."""
         if name in self.pending_penalties:
-            self.worsen(self.pending_penalties.pop(name))
+            self.raise_score(self.pending_penalties.pop(name))
 
-    def worsen(self, points: int = 1) -> None:
+    def raise_score(self, points: int = 1) -> None:
         """Raise the score after signs that the fault is our own."""
         self.score = min(self.score + points, self.score_max)
 

@@ -168,5 +168,5 @@ def _random_unit_vector(random: Random) -> list[float]:
             return [part / length for part in offset]
 
 
-def _subtract(one: tuple[float, ...], two: tuple[float, ...]) -> list[float]:
-    return list(map(sub, one, two))
+def _subtract(first: tuple[float, ...], second: tuple[float, ...]) -> list[float]:
+    return list(map(sub, first, second))

@@ -263,5 +263,5 @@ def _complete_if_done(state: State, tag: int, join: PendingJoin) -> None:
 def _complete_join(state: State, tag: int, join: PendingJoin) -> None:
     if not join.is_completed:
         join.is_completed = True
-        answered = sum(seed.has_answered for seed in join.seeds.values())
-        state.effects.append(Completed(tag, answered))
+        answered_count = sum(seed.has_answered for seed in join.seeds.values())
+        state.effects.append(Completed(tag, answered_count))

@@ -107,11 +107,11 @@ def _choose_helpers(state: State, target: Name) -> list[Peer]:
     After a mass failure the survivors thus find each other, and share what they have detected.
     """
     count, unresponsive = state.config.indirect_probes, state.awareness.pending_penalties
-    without = {target, *state.suspicions}
-    helpers = state.members.sample(count, state.random, without={*without, *unresponsive})
+    excluded = {target, *state.suspicions}
+    helpers = state.members.sample(count, state.random, without={*excluded, *unresponsive})
     if unresponsive and len(helpers) < count:
-        without.update(helper.name for helper in helpers)
-        helpers += state.members.sample(count - len(helpers), state.random, without=without)
+        excluded.update(helper.name for helper in helpers)
+        helpers += state.members.sample(count - len(helpers), state.random, without=excluded)
     return helpers
 
 
@@ -253,7 +253,7 @@ def _on_probe_failed(state: State, probe: Probe) -> None:
     helpers = [name for name, has_answered in probe.helpers.items() if not has_answered]
     config = state.config
     if state.now > probe.started_at + probe.scale * config.probe_interval + config.probe_timeout:
-        state.awareness.worsen(1 + len(helpers))  # the probe ends late, so this member is slow
+        state.awareness.raise_score(1 + len(helpers))  # the probe ends late, so this member is slow
     else:
         state.awareness.record_failed_probe(
             probe.target, [one for one in helpers if is_live(state, one)]

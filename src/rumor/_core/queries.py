@@ -139,6 +139,6 @@ def _send_answer(state: State, query: Query, message: QueryAck | QueryAnswer) ->
         on_answer(state, message)
         return
     state.send(query.address, message, recipient=query.origin)
-    without = (query.origin,)
-    for peer in state.members.sample(query.relays, state.random, without=without):
+    excluded = (query.origin,)
+    for peer in state.members.sample(query.relays, state.random, without=excluded):
         state.send(peer.address, QueryRelay(query.origin, message), recipient=peer.name)

@@ -77,15 +77,15 @@ def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, l
         _note_missing(state, version, source, LAZY_INTERVALS if lazy else 1.0)
 
 
-def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, spread: bool) -> None:
-    """Apply the deltas of an exchange; if `spread`, tell others of the new versions."""
+def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, rebroadcast: bool) -> None:
+    """Apply the deltas of an exchange; if `rebroadcast`, tell others of the new versions."""
     for delta in deltas:
         copy = None if delta.name == state.me else _record_set_for(state, delta.name, delta.run_id)
         if copy is None or delta.version < _version_floor(state, copy):
             continue
         before = copy.version
         _emit_changes(state, copy, before, copy.merge(delta) + copy.advance())
-        if spread and copy.version > before and len(deltas) <= FORWARDED_MAX:
+        if rebroadcast and copy.version > before and len(deltas) <= FORWARDED_MAX:
             _forward(state, copy, copy.stamp)
 
 

@@ -49,8 +49,8 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
     state.effects.append(Completed(tag, 1))
 
 
-def on_event(state: State, event: UserEvent, *, spread: bool = True) -> None:
-    """Deliver and remember an event if it is new, and pass it on unless `spread` is false."""
+def on_event(state: State, event: UserEvent, *, rebroadcast: bool = True) -> None:
+    """Deliver and remember an event if it is new, and pass it on unless `rebroadcast` is false."""
     if not advance_clock(state, event.clock) or not state.event_ledger.is_new(*event.key):
         return
     key = event.origin, event.series
@@ -60,7 +60,7 @@ def on_event(state: State, event: UserEvent, *, spread: bool = True) -> None:
     series.add(event.sequence)
     state.effects.append(Deliver(event))
     state.user_events[event.key] = event
-    if spread:
+    if rebroadcast:
         state.backlog.put(event.key, state.encode(event), Priority.EVENT)
     if len(state.user_events) > state.config.events_max:
         oldest = next(iter(state.user_events))
@@ -163,6 +163,6 @@ def _track_gap(state: State, key: SeriesKey, series: Series) -> None:
             state.schedule.set((TimerKind.GAPS, 0), state.now + state.config.probe_interval)
 
 
-def _report_lost_events(state: State, lost: int) -> None:
-    if lost:
-        state.effects.append(EventsLost(lost))
+def _report_lost_events(state: State, lost_count: int) -> None:
+    if lost_count:
+        state.effects.append(EventsLost(lost_count))

@@ -202,13 +202,15 @@ class ClusterKeys:
 
     async def _remove(self, key_id: str, *, force: bool) -> KeyReport:
         """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
-        held = await self._list_keys_before("remove", force=force)
-        using = [name for name, each in held.held.items() if each.fingerprints[0] == key_id]
-        if using:
+        key_report = await self._list_keys_before("remove", force=force)
+        primary_users = [
+            name for name, each in key_report.held.items() if each.fingerprints[0] == key_id
+        ]
+        if primary_users:
             raise KeysIncomplete(
-                f"remove: {', '.join(using)} would be cut off, because they use the key {key_id}; "
-                f"let them use another one first",
-                held,
+                f"remove: {', '.join(primary_users)} would be cut off, because they use the key "
+                f"{key_id}; let them use another one first",
+                key_report,
             )
         report = await self._broadcast_operation(REMOVE, bytes.fromhex(key_id))
         return _require_complete("remove", report, "no member uses it any more")
@@ -229,19 +231,19 @@ class ClusterKeys:
 
     async def _broadcast_operation(self, operation: bytes, key: bytes = b"") -> KeyReport:
         """Send an operation to all members, and again to those that do not answer."""
-        held: dict[Name, Held] = {}
+        keys_by_member: dict[Name, Held] = {}
         for attempt in range(ATTEMPTS):
-            silent = [name for name in self._live_members() if name not in held]
+            silent = [name for name in self._live_members() if name not in keys_by_member]
             if not silent:
                 break
             names_fit = attempt > 0 and sum(map(len, silent)) + 6 * len(silent) <= NAMES_BYTES_MAX
             async with self._send_query(operation + key, silent if names_fit else ()) as poll:
                 async for response in poll:
-                    held[response.source] = _parse_response(response)
-                    if all(name in held for name in self._live_members()):
+                    keys_by_member[response.source] = _parse_response(response)
+                    if all(name in keys_by_member for name in self._live_members()):
                         break
-        silent = [name for name in self._live_members() if name not in held]
-        return KeyReport(MappingProxyType(held), tuple(silent))
+        silent = [name for name in self._live_members() if name not in keys_by_member]
+        return KeyReport(MappingProxyType(keys_by_member), tuple(silent))
 
 
 def _parse_response(response: Response) -> Held:

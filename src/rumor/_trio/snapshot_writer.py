@@ -105,22 +105,22 @@ class SnapshotWriter:
 
     def _event_count_records(self) -> list[Record]:
         """Return the records of the counts of user events that differ from the file."""
-        counts, written = self._swim.event_counts, self._file.state.counts
+        counts, saved_counts = self._swim.event_counts, self._file.state.counts
         current = {(one.name, one.series): one for one in counts if one.count}
         changed = [
-            (COUNT, *astuple(one)) for key, one in current.items() if written.get(key) != one
+            (COUNT, *astuple(one)) for key, one in current.items() if saved_counts.get(key) != one
         ]
-        return [*changed, *((COUNT, *key, 0, 0) for key in written if key not in current)]
+        return [*changed, *((COUNT, *key, 0, 0) for key in saved_counts if key not in current)]
 
 
 def _record_of(
-    name: Name, members: Mapping[Name, Peer], written: Mapping[Name, Address]
+    name: Name, members: Mapping[Name, Peer], saved_addresses: Mapping[Name, Address]
 ) -> Record | None:
     """Return the record of a member's change, or ``None`` if the file has it already."""
     peer = members.get(name)
     if peer is None or peer.health is Health.LEFT:
-        return (REMOVED, name) if name in written else None
-    return None if written.get(name) == peer.address else (MEMBER, name, *peer.address)
+        return (REMOVED, name) if name in saved_addresses else None
+    return None if saved_addresses.get(name) == peer.address else (MEMBER, name, *peer.address)
 
 
 def open_snapshot(

@@ -150,7 +150,7 @@ class _Cluster(Generic[A]):
 
     async def _run_member(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
         """Run one process of a member, from its start to its crash."""
-        address, ended = self._addresses[name], trio.Event()
+        address, stopped_event = self._addresses[name], trio.Event()
         with trio.CancelScope() as scope:
             async with open_agent(
                 name,
@@ -160,13 +160,13 @@ class _Cluster(Generic[A]):
                 open_port=self._network.open_port,
                 random=self._run.draw_random(),
             ) as agent:
-                self._processes[name] = agent, scope, ended
+                self._processes[name] = agent, scope, stopped_event
                 task_status.started()
                 work = partial(self._run_application, name, agent)
                 while await self._run.attempt(work) == "interrupted":  # noqa: ASYNC110 - a pause
                     await trio.sleep(self._config.probe_interval)
                 await trio.sleep_forever()
-        ended.set()
+        stopped_event.set()
 
     def _run_application(self, name: Name, agent: Agent) -> Awaitable[object]:
         application = self._application()

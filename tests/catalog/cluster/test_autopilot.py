@@ -24,7 +24,7 @@ YOUNG = ServerState(GossipStatus.ALIVE, healthy=True, stable=9.9)
 ILL = ServerState(GossipStatus.ALIVE)
 SILENT = ServerState(GossipStatus.ALIVE, silent=True)
 LOST = ServerState(GossipStatus.LOST, silent=True)
-DEAD = evolve(LOST, contact=10.0)
+DEAD = evolve(LOST, seconds_since_contact=10.0)
 LEFT = ServerState(GossipStatus.LEFT)
 UNKNOWN = ServerState(GossipStatus.UNKNOWN)
 
@@ -78,9 +78,14 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abc", "d", {**THREE, "d": LOST}, ("abc", "")),
         ("abc", "d", {**THREE, "d": UNKNOWN}, ("abc", "")),
         # A voter that is not silent yet may be lost, and one that was exchanged does not return.
-        ("abc", "d", {**THREE, "c": evolve(ILL, contact=100.1), "d": WELL}, None),
-        ("abc", "d", {**THREE, "c": evolve(SILENT, contact=100.1), "d": WELL}, ("abd", "")),
-        ("abd", "", {**THREE, "c": evolve(ILL, responds=False), "d": WELL}, None),
+        ("abc", "d", {**THREE, "c": evolve(ILL, seconds_since_contact=100.1), "d": WELL}, None),
+        (
+            "abc",
+            "d",
+            {**THREE, "c": evolve(SILENT, seconds_since_contact=100.1), "d": WELL},
+            ("abd", ""),
+        ),
+        ("abd", "", {**THREE, "c": evolve(ILL, is_responsive=False), "d": WELL}, None),
         # Not while too few of the rest are healthy.
         ("abcde", "f", {**FIVE, "b": ILL, "c": ILL, "d": ILL, "e": LOST, "f": WELL}, None),
     ],
@@ -102,7 +107,7 @@ def test_autopilot_makes_one_safe_membership_change_at_a_time(voters, learners, 
         ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.UNKNOWN)}, "abcd"),
         ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.ALIVE)}, None),
         ({"voters_min": 3}, {"e": evolve(DEAD, silent=False)}, None),
-        ({"voters_min": 3}, {"e": evolve(DEAD, contact=9.9)}, None),
+        ({"voters_min": 3}, {"e": evolve(DEAD, seconds_since_contact=9.9)}, None),
         ({"voters_min": 3}, {"c": ILL, "d": ILL, "e": DEAD}, None),
     ],
 )
@@ -131,7 +136,7 @@ def test_removal_of_failed_servers_can_be_disabled_and_limited():
 
 def test_a_server_that_lacks_a_feature_is_neither_added_nor_promoted():
     """It could not apply the log."""
-    seen = {**THREE, "d": evolve(WELL, lacks=True)}
+    seen = {**THREE, "d": evolve(WELL, is_missing_commands=True)}
 
     assert decided(members("abc"), seen) is None
     assert decided(members("abc", "d"), seen) is None

@@ -12,8 +12,8 @@ from quorum._core.messages import AppendEntries, Entries, TimeoutNow
 from quorum.lowlevel import Members
 from quorum.net import _peer as peers
 from quorum.net import _tcp as tcp
-from quorum.net._connection import RECEIVING, Connection, initiate_handshake
-from quorum.net._framing import FrameReader, frame
+from quorum.net._connection import Connection, initiate_handshake
+from quorum.net._framing import RECEIVING, FrameReader, frame
 from quorum.net._peer import Peer
 from quorum.net.wire import Hello
 from quorumkit._dialer import Dialer

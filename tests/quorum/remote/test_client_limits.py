@@ -17,7 +17,7 @@ from quorum._remote.core import client as client_core
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.net import _client_port as client_port
 from quorum.net import _connection as connection
-from quorum.net._framing import MAGIC, PREFIX
+from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX
 from quorumkit import free_ports
 from quorumkit._net.addresses import parse_address
 from quorumkit._system import allow_open_files
@@ -174,8 +174,8 @@ async def test_liveness_checks_continue_when_the_oldest_client_leaves(servers, m
     await servers.start("a")
     callers = [await trio.open_tcp_stream(*parse_address(servers.at["a"])) for _ in range(3)]
     for caller in callers:
-        await caller.send_all(PREFIX + MAGIC + connection.KEEPALIVE)
-        assert (await caller.receive_some()).startswith(connection.KEEPALIVE)
+        await caller.send_all(PREFIX + MAGIC + KEEPALIVE)
+        assert (await caller.receive_some()).startswith(KEEPALIVE)
     await callers[0].aclose()
     with trio.fail_after(30):
         for caller in callers[1:]:

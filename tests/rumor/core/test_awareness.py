@@ -26,6 +26,6 @@ def test_score_stays_within_its_bounds(start: int, change: int, score: int, scal
     if change < 0:
         awareness.improve()
     else:
-        awareness.worsen(change)
+        awareness.raise_score(change)
 
     assert (score, scale) == (awareness.score, awareness.scale)

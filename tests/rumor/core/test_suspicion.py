@@ -64,7 +64,9 @@ def test_exchanges_become_rarer_in_large_clusters(members: int, scale: int) -> N
 
 def test_each_accuser_counts_once() -> None:
     """Neither the first accuser nor a repeated one is a confirmation."""
-    suspicion = Suspicion(0, started=100, timeout_min=2, timeout_max=30, expected_confirmations=3)
+    suspicion = Suspicion(
+        0, started_at=100, timeout_min=2, timeout_max=30, expected_confirmations=3
+    )
 
     assert [suspicion.confirm(name) for name in ("a", "a", "b", "b", "c", "d", "e")] == [
         True,
@@ -79,7 +81,9 @@ def test_each_accuser_counts_once() -> None:
 
 def test_deadline_counts_from_the_start() -> None:
     """The suspicion began at 100; one confirmation takes 14 of its 30 seconds away."""
-    suspicion = Suspicion(0, started=100, timeout_min=2, timeout_max=30, expected_confirmations=3)
+    suspicion = Suspicion(
+        0, started_at=100, timeout_min=2, timeout_max=30, expected_confirmations=3
+    )
     suspicion.confirm("a")
     unconfirmed = suspicion.deadline
     suspicion.confirm("b")

@@ -26,8 +26,7 @@ from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorum.errors import SessionExpired, Unavailable
-from quorum.net._connection import KEEPALIVE
-from quorum.net._framing import MAGIC, PREFIX, FrameReader
+from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX, FrameReader
 from quorumkit._dialer import DialError
 from tests.simulation.raft.world.invariants import Violation
 

@@ -14,7 +14,8 @@ A violation is reported by one of these names:
 ``Registration``  When a registration or deregistration is acknowledged, the catalog contains it.
 ``Order``         A subscriber's copy never goes back, and its changes add up to the catalog.
 ``Copy``          A subscriber's copy equals the catalog at the copy's index.
-``Age``           A result is no older than it says, and a copy at most `NOTICE_SECONDS` older.
+``Age``           A result is no older than it says, and a copy at most `FAILURE_DETECTION_SECONDS`
+                  older.
 ``Exception``     There is no other error: no agent stops by itself.
 ``Index``         The index of a service rises with each change. A request that waits for a change
                   returns a change, or ends at its time limit. Only an outage ends it earlier.
@@ -46,7 +47,7 @@ __all__ = ["Invariants", "Violation"]
 
 SLACK = 0.05
 """Tolerance of time limits in seconds: decisions are applied a little later."""
-NOTICE_SECONDS = 10.0
+FAILURE_DETECTION_SECONDS = 10.0
 """A copy counts as current until its watch notices that its server is silent or behind. That takes
 some seconds, and a paused subscriber may get a reply that is as old as its wait."""
 
@@ -248,7 +249,9 @@ class Invariants(Replicas):
         if view.instances != self.instances(view.name, view.index):
             raise Violation("Copy", f"{who} has {view.name} at {view.index}: {view.instances}")
         past = self.services[view.name]
-        self.aged(f"{who}: {view.name}", past, view.index, age + NOTICE_SECONDS, at=self.now())
+        self.aged(
+            f"{who}: {view.name}", past, view.index, age + FAILURE_DETECTION_SECONDS, at=self.now()
+        )
 
     def told(self, who: str, name: str, instances: Iterable[Instance], index: int) -> None:
         """Check the sum of all that a subscriber has received up to an index."""

@@ -173,21 +173,21 @@ class AccessControl:
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
         bearer = await self._resolve_token(request, call.token)
-        caller, wanted = self._checked_caller(request, call.token, bearer), needs()
-        if caller.missing(wanted) and not self._report_only:  # it may just have been granted
+        caller, required = self._checked_caller(request, call.token, bearer), needs()
+        if caller.missing(required) and not self._report_only:  # it may just have been granted
             bearer = await self._resolve_token(request, call.token, fresh=True)
-            caller.permissions, wanted = permissions_of(bearer), needs()
-        self._authorizer.check(request, caller, wanted)
-        if _is_write(call, wanted) or self._report_only:
+            caller.permissions, required = permissions_of(bearer), needs()
+        self._authorizer.check(request, caller, required)
+        if _is_write(call, required) or self._report_only:
             result = await run(caller)
         else:
-            result = await self._while_permitted(caller, bearer, wanted, run)
+            result = await self._while_permitted(caller, bearer, required, run)
             caller.permissions = permissions_of(await self._resolve_token(request, call.token))
-            if caller.missing(wanted):  # the agent's copy may still lack what was granted above
+            if caller.missing(required):  # the agent's copy may still lack what was granted above
                 caller.permissions = permissions_of(
                     await self._resolve_token(request, call.token, fresh=True)
                 )
-            caller.require(*wanted)
+            caller.require(*required)
         visible: T = caller.visible(result)
         return visible
 
@@ -195,22 +195,22 @@ class AccessControl:
         self,
         caller: CheckedCaller,
         bearer: Bearer,
-        wanted: list[Need],
+        required: list[Need],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
         """Run a read, which may wait for a change, until it loses its token or a permission."""
 
-        def reconsider(changed: Bearer | None) -> None:
+        def on_access_change(changed: Bearer | None) -> None:
             if changed is not None:
                 caller.permissions = permissions_of(changed)
-            if changed is None or caller.missing(wanted):
+            if changed is None or caller.missing(required):
                 scope.cancel()
 
         seconds = inf if bearer.expires is None else bearer.expires - self._authorizer.wall_clock()
         scope = trio.move_on_after(max(0.0, seconds))
-        with scope, self._token_cache.listening(caller.token, reconsider):
+        with scope, self._token_cache.listening(caller.token, on_access_change):
             return await run(caller)
-        caller.require(*wanted)
+        caller.require(*required)
         raise TokenNotFound(NO_TOKEN)
 
     async def _is_enabled_for(self, secret: str) -> bool:
@@ -250,5 +250,5 @@ class AccessControl:
         return caller
 
 
-def _is_write(call: AgentCall, wanted: list[Need]) -> bool:
-    return not call.offer.repeatable or any(one.access is WRITE for one in wanted)
+def _is_write(call: AgentCall, required: list[Need]) -> bool:
+    return not call.offer.repeatable or any(one.access is WRITE for one in required)

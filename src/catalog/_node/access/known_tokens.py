@@ -117,8 +117,8 @@ class KnownTokens:
         """Return the replica's last answer, if it would give the same one at this version."""
         if watched.resolved is None:
             return None
-        then, bearer = watched.resolved
-        is_valid = then == version and not self._has_expired(bearer.expires)
+        cached_version, bearer = watched.resolved
+        is_valid = cached_version == version and not self._has_expired(bearer.expires)
         return bearer if is_valid else None
 
     async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
@@ -133,11 +133,11 @@ class KnownTokens:
                 return bearer
         return await servers.read(Tokens.resolve)
 
-    async def _with_short_timeout(self, ask: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
+    async def _with_short_timeout(self, fetch: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
         """Return the servers' answer; `None` if it does not come at once."""
         if trio.current_time() >= self._backoff_until:
             with trio.move_on_after(RESOLVE_SECONDS), suppress(Unavailable):
-                return await ask()
+                return await fetch()
             self._backoff_until = trio.current_time() + BACKOFF_SECONDS
         return None
 

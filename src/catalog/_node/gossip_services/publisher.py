@@ -101,7 +101,7 @@ class RecordPublisher:
                 self._wakeup = trio.Event()
                 await self._flush()
 
-    def reconsider(self) -> None:
+    def on_access_change(self) -> None:
         """Publish exactly the instances that are allowed after a change of access control."""
         self._review.restart()
         self._mark_all_dirty()
@@ -197,8 +197,8 @@ class RecordPublisher:
         is_denied = (service.name, known[key].token) in self._review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
-        bare = _without_defaults(service, terminating=service.terminating)
-        return Published(bare, _states(known[key], chars)).encode()
+        compact_service = _without_defaults(service, terminating=service.terminating)
+        return Published(compact_service, _states(known[key], chars)).encode()
 
 
 def _without_defaults(service: Service, *, terminating: bool) -> Service:

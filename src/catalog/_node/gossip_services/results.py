@@ -14,28 +14,30 @@ from catalog._unchecked import evolve_unchecked
 
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
     known = view.by_name.get(name.lower(), {})
-    found = (known[key] for key in sorted(known))
-    return View(0, name, tuple(one for one in found if has_meta(one.node, node_meta)))
+    matches = (known[key] for key in sorted(known))
+    return View(0, name, tuple(one for one in matches if has_meta(one.node, node_meta)))
 
 
 def _names(view: GossipView, node_meta: Pairs) -> Tags:
-    found = (one for named in view.by_name.values() for one in named.values())
-    services = (one.service for one in found if has_meta(one.node, node_meta))
+    matches = (one for by_key in view.by_name.values() for one in by_key.values())
+    services = (one.service for one in matches if has_meta(one.node, node_meta))
     return tags_of((one.name, one.tags) for one in services)
 
 
 def _nodes(
     view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
 ) -> tuple[NodeView, ...]:
-    found = (one for one in view.nodes() if has_meta(one.node, node_meta))
-    return tuple(one if instances else evolve_unchecked(one, instances=()) for one in found)
+    matches = (one for one in view.nodes() if has_meta(one.node, node_meta))
+    return tuple(one if instances else evolve_unchecked(one, instances=()) for one in matches)
 
 
 def _checks(
     view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
 ) -> tuple[NodeCheck, ...]:
-    found = (check for one in _nodes(view, node_meta, instances=True) for check in _checks_of(one))
-    return tuple(check for check in found if status in (None, check.state.status))
+    matches = (
+        check for one in _nodes(view, node_meta, instances=True) for check in _checks_of(one)
+    )
+    return tuple(check for check in matches if status in (None, check.state.status))
 
 
 def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
@@ -44,7 +46,7 @@ def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
         yield from (NodeCheck(view.node, one.service, state) for state in one.checks)
 
 
-FINDERS: Final[Mapping[object, Callable[..., Any]]] = {
+GOSSIP_QUERIES: Final[Mapping[object, Callable[..., Any]]] = {
     Services.lookup: _lookup,
     Services.names: _names,
     Services.nodes: _nodes,

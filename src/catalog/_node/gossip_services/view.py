@@ -155,7 +155,7 @@ class GossipView:
         for owner in (*self._by_node, *self._gossip.records(PREFIX)):
             self.refresh(owner)
 
-    def reconsider(self) -> None:
+    def on_access_change(self) -> None:
         """Decode all records again, because other services may be allowed now."""
         for held in self._by_node.values():
             held.update({key: (b"", one) for key, (_, one) in held.items()})
@@ -222,8 +222,15 @@ class GossipView:
             if one is not None:
                 service = evolve_unchecked(one.service, create_index=0, modify_index=0)
                 definition = sign * _fingerprint(one.node, service)
-                whole = sign * _fingerprint(one.node, service, one.checks, one.node_checks)
-                changes.update({("service", service.name.lower()): whole, EVERYTHING: whole})
+                fingerprint_delta = sign * _fingerprint(
+                    one.node, service, one.checks, one.node_checks
+                )
+                changes.update(
+                    {
+                        ("service", service.name.lower()): fingerprint_delta,
+                        EVERYTHING: fingerprint_delta,
+                    }
+                )
                 changes[SERVICES] += definition
         if not changes[SERVICES]:
             del changes[SERVICES]

@@ -16,7 +16,7 @@ import quorum
 from catalog._log import log_event
 from catalog._node.local.difference import catalog_state_of, difference
 from catalog._node.local.group_commit import GroupCommit
-from catalog._node.local.owners import RETURN_SECONDS
+from catalog._node.local.owners import REREGISTER_SECONDS
 from catalog._node.local.registrations import NODE, LocalState
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
@@ -92,10 +92,10 @@ class AntiEntropy:
 
     async def _run_round(self, now: float) -> None:
         """Write what has changed, or compare everything if it is time to."""
-        everything, outputs = now >= self._full_sync_at, now >= self._output_sync_at
-        if everything:
-            self._is_full_sync_due, self._compares_outputs = True, outputs
-        is_starting = now < self._started_at + RETURN_SECONDS
+        is_full_sync, syncs_outputs = now >= self._full_sync_at, now >= self._output_sync_at
+        if is_full_sync:
+            self._is_full_sync_due, self._compares_outputs = True, syncs_outputs
+        is_starting = now < self._started_at + REREGISTER_SECONDS
         try:
             await self._writes.commit()
         except CatalogError as error:
@@ -106,12 +106,12 @@ class AntiEntropy:
             return
         if self._outage.ended():
             log_event(WARNING, "sync_goes_on", "changes on this node reach the catalog again")
-        if everything:
-            if outputs:
+        if is_full_sync:
+            if syncs_outputs:
                 self._output_sync_at = now + self._interval.next_outputs()
             self._full_sync_at = now + self._interval.next_full()
             if is_starting:
-                self._full_sync_at = min(self._full_sync_at, self._started_at + RETURN_SECONDS)
+                self._full_sync_at = min(self._full_sync_at, self._started_at + REREGISTER_SECONDS)
 
     async def _sync(self) -> None:
         """Write the registrations that have changed, or all that differ if a comparison is due."""
@@ -134,19 +134,19 @@ class AntiEntropy:
         # The node may be that of an agent whose name differs only in case.
         view = reply.value if reply.value and reply.value.node.name == local.node.name else None
         stored = catalog_state_of(view, local.node.role)
-        found = difference(local, stored, outputs=self._compares_outputs)
+        delta = difference(local, stored, outputs=self._compares_outputs)
         self.index = max(self.index, reply.index)
-        for key in (local.registrations.keys() | self._errors.keys()).difference(found):
+        for key in (local.registrations.keys() | self._errors.keys()).difference(delta):
             if key not in local.changed:
                 self._mark_in_sync(key)
         # The agent's token may not see all that it has written with other tokens.
-        hidden = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
+        hidden_keys = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
         self._catalog_keys |= stored.keys()
-        is_starting = trio.current_time() < self._started_at + RETURN_SECONDS
+        is_starting = trio.current_time() < self._started_at + REREGISTER_SECONDS
         # Removing a service that returns would end the sessions that depend on its checks.
         return [
             key
-            for key in (*found, *hidden)
+            for key in (*delta, *hidden_keys)
             if key in local.registrations
             or key in changed
             or not (is_starting and self._may_reregister(key))
@@ -154,8 +154,10 @@ class AntiEntropy:
 
     async def _write_all(self, keys: Iterable[str]) -> None:
         """Write registrations at the same time, so that they share entries of the log."""
-        wanted = [key for key in keys if key in self._catalog_keys or self._local.in_raft(key)]
-        self._catalog_keys.update(wanted)
+        keys_to_write = [
+            key for key in keys if key in self._catalog_keys or self._local.in_raft(key)
+        ]
+        self._catalog_keys.update(keys_to_write)
         failures: list[CatalogError] = []
 
         async def write(key: str) -> None:
@@ -165,7 +167,7 @@ class AntiEntropy:
                 failures.append(error)
 
         async with trio.open_nursery() as nursery:
-            for key in wanted:
+            for key in keys_to_write:
                 nursery.start_soon(write, key)
         if failures:
             raise failures[0]

@@ -22,7 +22,7 @@ from catalog._node.local.registrations import Claim, LocalState, Registration
 from catalog._node.local.writer import NodeWriter
 from catalog._registry.services.values import Service
 
-RETURN_SECONDS: Final = 10.0
+REREGISTER_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
 RECONNECT_SECONDS: Final = 1.0
 """The time after its start in which the programs that are running find an agent again."""
@@ -84,7 +84,8 @@ class Owners:
     def may_be_held(self, known: Registration) -> bool:
         """Return whether the latest owner still runs, or may return after the agent's restart."""
         return (
-            known.owner in known.claims or trio.current_time() < self._started_at + RETURN_SECONDS
+            known.owner in known.claims
+            or trio.current_time() < self._started_at + REREGISTER_SECONDS
         )
 
     def was_last(self, known: Registration, owner: str) -> bool:
@@ -173,7 +174,7 @@ class Owners:
         await trio.sleep(RECONNECT_SECONDS)
         self._owned_before_restart.clear()
         self._reconnected.set()
-        await trio.sleep_until(self._started_at + RETURN_SECONDS)
+        await trio.sleep_until(self._started_at + REREGISTER_SECONDS)
         for key, known in list(self._local.registrations.items()):
             if known.owner and known.owner not in known.claims:
                 self.end_claim(key, known.owner)

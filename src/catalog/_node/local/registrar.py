@@ -106,26 +106,26 @@ class Registrar:
 
     # Permissions. An unknown ID needs none, because its call fails anyway.
 
-    def _needs_to_register(self, service: Service) -> list[Need]:
+    def _permissions_to_register(self, service: Service) -> list[Need]:
         before = self.local.service(service.id) or service
         return [Need("service", WRITE, one) for one in dict.fromkeys((service.name, before.name))]
 
-    def _needs_to_change(self, service_id: str) -> list[Need]:
-        return self._needs_on(service_id, remove=False)
+    def _permissions_to_change(self, service_id: str) -> list[Need]:
+        return self._permissions_for_name(service_id, remove=False)
 
-    def _needs_to_remove(self, service_id: str) -> list[Need]:
-        return self._needs_on(service_id, remove=True)
+    def _permissions_to_remove(self, service_id: str) -> list[Need]:
+        return self._permissions_for_name(service_id, remove=True)
 
-    def _needs_of_check(self, check_id: str) -> list[Need]:
+    def _permissions_for_check(self, check_id: str) -> list[Need]:
         owner = self.local.owner(check_id)
         is_known = check_id in self.local.registrations[owner].states
-        return self._needs_to_change(owner) if is_known else []
+        return self._permissions_to_change(owner) if is_known else []
 
-    def _needs_to_read(self, service_id: str) -> list[Need]:
+    def _permissions_to_read(self, service_id: str) -> list[Need]:
         service = self.local.service(service_id)
         return [] if service is None else [Need("service", READ, service.name)]
 
-    def _needs_on(self, key: str, *, remove: bool) -> list[Need]:
+    def _permissions_for_name(self, key: str, *, remove: bool) -> list[Need]:
         if (known := self.local.registrations.get(key)) is None:
             return []
         name = known.service.name if known.service else NODE
@@ -134,7 +134,7 @@ class Registrar:
     # Services.
 
     @offered()
-    @needs(_needs_to_register)
+    @needs(_permissions_to_register)
     async def register(
         self, caller: Caller, service: Service, *, keep: bool = True, owner: str = ""
     ) -> int:
@@ -173,7 +173,7 @@ class Registrar:
             raise
 
     @offered(repeatable=False)
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     async def hold(self, _caller: Caller, service_id: str, owner: str) -> None:
         """Signal that a service's owner is alive, by blocking until the caller disconnects.
 
@@ -183,7 +183,7 @@ class Registrar:
         await self._owners.hold(service_id, owner)
 
     @offered()
-    @needs(_needs_to_remove)
+    @needs(_permissions_to_remove)
     async def deregister(self, caller: Caller, service_id: str, *, owner: str = "") -> int:
         """Deregister a service. If `owner` is given, the service stays while others own it."""
         if owner:
@@ -208,7 +208,7 @@ class Registrar:
         return await self.deregister(Caller(), service_id, owner=owner)
 
     @offered()
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     async def drain(self, caller: Caller, service_id: str, *, terminating: bool = True) -> int:
         """Start or stop draining a service, so that it keeps its clients but gets no new ones."""
         self._writer.note(service_id, caller.token)
@@ -216,7 +216,7 @@ class Registrar:
         return await self._publish(service_id)
 
     @offered()
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     async def maintain(
         self, caller: Caller, service_id: str = NODE, *, enable: bool = True, reason: str = ""
     ) -> int:
@@ -232,7 +232,7 @@ class Registrar:
         return tuple(service for _, service in sorted(self.local.services.items()))
 
     @offered()
-    @needs(_needs_to_read)
+    @needs(_permissions_to_read)
     async def service(
         self, _caller: Caller, service_id: str, unlike: Service | None = None, wait: float = 10.0
     ) -> Service | None:
@@ -257,7 +257,7 @@ class Registrar:
     # Checks.
 
     @offered()
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     async def register_check(self, caller: Caller, check: Check, service_id: str = NODE) -> int:
         """Register a service or node check, which must have an ID."""
         self._writer.note(service_id, caller.token)
@@ -269,7 +269,7 @@ class Registrar:
             raise
 
     @offered()
-    @needs(_needs_of_check)
+    @needs(_permissions_for_check)
     async def deregister_check(self, _caller: Caller, check_id: str) -> int:
         """Deregister a check, or end the maintenance with this ID."""
         return await self._publish(self.local.deregister_check(check_id))
@@ -281,7 +281,7 @@ class Registrar:
         return self.local.entries()
 
     @offered()
-    @needs(_needs_of_check)
+    @needs(_permissions_for_check)
     async def report(
         self, caller: Caller, check_id: str, status: Status = Status.PASSING, output: str = ""
     ) -> None:
@@ -292,7 +292,7 @@ class Registrar:
         self.take_result(check_id, status, _require_encodable(output))
 
     @offered()
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     async def heartbeat(
         self, caller: Caller, service_id: str, status: Status = Status.PASSING, output: str = ""
     ) -> None:
@@ -363,9 +363,9 @@ class Registrar:
             if not self._config.serverless:
                 await self.anti_entropy.run()
 
-    def reconsider(self) -> None:
+    def on_access_change(self) -> None:
         """Apply a change of access control to the instances with gossip replication."""
-        self._publisher.reconsider()
+        self._publisher.on_access_change()
 
     async def leave(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""

@@ -517,9 +517,9 @@ class LocalState:
         self._on_change(key)
 
     def _start_check(self, key: str, check_id: str, check: Check, *, now: float) -> None:
-        found = self.registrations[key]
-        name = found.service.name if found.service else ""
-        known = found.runs.get(check_id)
+        registration = self.registrations[key]
+        name = registration.service.name if registration.service else ""
+        known = registration.runs.get(check_id)
         if known is not None:
             self._mark_redefined(known.check, check_id)
             known.redefine(check, service=name)
@@ -528,32 +528,36 @@ class LocalState:
             last = self._saved_results.get(check_id)
             if last is not None and last.kind == check.KIND:
                 run.resume(last.status, last.output, now=now)
-            found.runs[check_id] = run
+            registration.runs[check_id] = run
             self._owners[check_id] = key
         self._mark_redefined(check, check_id)
         self._deadlines.add(check_id)
 
-    def _remove_run(self, found: Registration, check_id: str) -> None:
-        self._mark_redefined(found.runs.pop(check_id).check, check_id)
+    def _remove_run(self, registration: Registration, check_id: str) -> None:
+        self._mark_redefined(registration.runs.pop(check_id).check, check_id)
         del self._owners[check_id]
 
     def _mark_redefined(self, check: Check, check_id: str) -> None:
         if not isinstance(check, TtlCheck):
             self.redefined[check_id] = None
 
-    def _remove_from_definition(self, found: Registration, check_id: str) -> None:
+    def _remove_from_definition(self, registration: Registration, check_id: str) -> None:
         """Take a check out of its service's definition; the others keep their IDs."""
-        service = found.service
-        if service is None or check_id in found.separate or check_id not in found.runs:
+        service = registration.service
+        if (
+            service is None
+            or check_id in registration.separate
+            or check_id not in registration.runs
+        ):
             return
-        named = service.named_checks().items()
-        rest = tuple(evolve(check, id=name) for name, check in named if name != check_id)
-        found.service = evolve_unchecked(service, checks=rest)
+        named_checks = service.named_checks().items()
+        rest = tuple(evolve(check, id=name) for name, check in named_checks if name != check_id)
+        registration.service = evolve_unchecked(service, checks=rest)
 
-    def _set_maintenance(self, found: Registration, state: CheckState | None) -> None:
-        if found.maintenance is not None:
-            del self._owners[found.maintenance.id]
-        found.maintenance = state
+    def _set_maintenance(self, registration: Registration, state: CheckState | None) -> None:
+        if registration.maintenance is not None:
+            del self._owners[registration.maintenance.id]
+        registration.maintenance = state
 
     def _status_changed(self, check_id: str) -> None:
         self._mark_changed(self._owners[check_id])
@@ -569,19 +573,19 @@ class LocalState:
     def _require_free_check_id(self, check_id: str, key: str) -> None:
         owner = self._owners.get(check_id, key)
         if owner != key:
-            whose = f"service {owner!r}" if owner else "the node"
-            raise ValueError(f"check {check_id!r} belongs to {whose}: choose another check ID")
+            owner_text = f"service {owner!r}" if owner else "the node"
+            raise ValueError(f"check {check_id!r} belongs to {owner_text}: choose another check ID")
         reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_VACATED)
         if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
             raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
 
     def _require_registration(self, service_id: str) -> Registration:
-        found = self.registrations.get(service_id)
-        if found is None or found.service is None:
+        registration = self.registrations.get(service_id)
+        if registration is None or registration.service is None:
             raise NotRegistered(
                 f"no service {service_id!r} is registered with this agent: register it first"
             )
-        return found
+        return registration
 
 
 @contextmanager

@@ -126,8 +126,10 @@ class NodeWriter:
         return 0
 
     def _is_out_of_use(self, key: str) -> bool:
-        found = self._local.registrations.get(key)
-        if found is None or found.service is None:
+        registration = self._local.registrations.get(key)
+        if registration is None or registration.service is None:
             return False
-        states = found.states.values()
-        return found.service.terminating or any(one.status is Status.CRITICAL for one in states)
+        states = registration.states.values()
+        return registration.service.terminating or any(
+            one.status is Status.CRITICAL for one in states
+        )

@@ -91,10 +91,10 @@ class Audit:
 
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
-    found = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
+    names = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
     for value in map(arguments.get, ("service", "token", "policy", "role")):
-        found |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
-    return found
+        names |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
+    return names
 
 
 class AuditFileHandler(RotatingFileHandler):

@@ -112,16 +112,16 @@ class _Reader:
     def _tokenize(self, text: str) -> Iterator[_Token]:
         at, line = 0, 1
         while at < len(text):
-            found = TOKEN.match(text, at)
-            if found is None:
+            token_match = TOKEN.match(text, at)
+            if token_match is None:
                 raise self._syntax_error(line, f"unexpected {text[at : at + 10]!r}")
-            if found["text"]:
-                yield _Token("text", self._unquote(found[0], line), line)
-            elif found["end"]:
-                yield _Token("text", found["document"], line)
-            elif not found["space"]:
-                yield _Token(found["sign"] or "word", found[0], line)
-            at, line = found.end(), line + found[0].count("\n")
+            if token_match["text"]:
+                yield _Token("text", self._unquote(token_match[0], line), line)
+            elif token_match["end"]:
+                yield _Token("text", token_match["document"], line)
+            elif not token_match["space"]:
+                yield _Token(token_match["sign"] or "word", token_match[0], line)
+            at, line = token_match.end(), line + token_match[0].count("\n")
         yield _Token("end", "", line)
 
     def _unquote(self, quoted: str, line: int) -> str:

@@ -132,12 +132,12 @@ class Permissions:
         grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
         return self._decision_for(resource, wanted, grant)
 
-    def _decision_for(self, resource: str, wanted: Access, grant: Grant | None) -> Decision:
+    def _decision_for(self, resource: str, requested: Access, grant: Grant | None) -> Decision:
         if grant is not None:
             access = grant.rule.access
         else:
             access = Access.DENY if resource == "acl" else self._default
-        return Decision(access.includes(wanted), grant)
+        return Decision(access.includes(requested), grant)
 
     def decide_below(self, resource: str, wanted: Access, prefix: str) -> Decision:
         """Decide about all names that begin with a prefix: none of them may be denied."""

@@ -110,9 +110,9 @@ class Policy:
 
 def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:
     """Return a policy that is made of rules; nothing is parsed."""
-    usual = Policy(MANAGEMENT_ID, "x", rules=rules)
+    template = Policy(MANAGEMENT_ID, "x", rules=rules)
     text = "\n".join(map(str, rules))
-    return evolve_unchecked(usual, id=id, name=name, text=text, datacenters=datacenters)
+    return evolve_unchecked(template, id=id, name=name, text=text, datacenters=datacenters)
 
 
 def _global_policy(id: str, name: str, description: str, access: Access) -> Policy:

@@ -159,14 +159,14 @@ class Keys(quorum.lowlevel.Expiring):
         self.delays.take_due()
 
     def _on_session_ended(self, session: SessionRecord) -> None:
-        held = list(self.entries.where("session", session.id).values())
-        for entry in held:
+        locked_entries = list(self.entries.where("session", session.id).values())
+        for entry in locked_entries:
             if session.lock_delay:
                 self.delays.start(entry.key, session.lock_delay)
             if session.behaviour is Behaviour.RELEASE:
                 self._write(entry.key, entry.value, entry.flags, "")
         if session.behaviour is Behaviour.DELETE:
-            self._remove(held)
+            self._remove(locked_entries)
 
     def _after_recovery(self, at: quorum.Moment) -> None:
         """Let lock indexes leap over those that the former cluster gave out after its backup."""
@@ -174,9 +174,11 @@ class Keys(quorum.lowlevel.Expiring):
 
     def _scan_prefix(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
         """Return the keys under a prefix, and the index of the last change there."""
-        found = tuple(self.entries.starting_with(prefix).values())
-        gone = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
-        return found, max([one.modify_index for one in found] + [one.index for one in gone])
+        entries = tuple(self.entries.starting_with(prefix).values())
+        deletions = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
+        return entries, max(
+            [one.modify_index for one in entries] + [one.index for one in deletions]
+        )
 
     def _floor(self, name: str) -> Tombstone:
         return self.floors.get(name) or Tombstone()
@@ -235,8 +237,10 @@ class Keys(quorum.lowlevel.Expiring):
         for key in reaped:
             if new.pop(key, None) is None:
                 self.tombstones.pop(key)
-        gone = (self._floor("swept"), *reaped.values())
-        floor = Tombstone(max(one.index for one in gone), max(one.lock_index for one in gone))
+        deletions = (self._floor("swept"), *reaped.values())
+        floor = Tombstone(
+            max(one.index for one in deletions), max(one.lock_index for one in deletions)
+        )
         self.floors.put("swept", floor)
 
 

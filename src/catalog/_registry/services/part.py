@@ -157,54 +157,66 @@ class Services(ServiceTables):
 
     # What the commands need. The rules for a node's own spelling count, not for the sender's.
 
-    def _needs_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
+    def _permissions_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
         old, node = self._old_and_new(node, keep_identity=keep_identity)
         if old is not None and (old.node == node or not update):
             return []
         former = [row.node.name for row in self._nodes_replaced_by(old, node)]
         return [Need("node", WRITE, name) for name in (node.name, *former)]
 
-    def _needs_to_register_node(
+    def _permissions_to_register_node(
         self, node: Node, *, cas: int | None, update: bool, keep_identity: bool
     ) -> list[Need]:
         """An unchanged node needs no permission of its own, unless its index is compared."""
-        unchanged = ANY_WRITE if cas is None else self._need(node.name, None)
-        return self._needs_for_node(node, update=update, keep_identity=keep_identity) or [unchanged]
+        unchanged = ANY_WRITE if cas is None else self._permission_to_change(node.name, None)
+        return self._permissions_for_node(node, update=update, keep_identity=keep_identity) or [
+            unchanged
+        ]
 
-    def _needs_for_case_variants(self, node: str) -> list[Need]:
+    def _permissions_for_case_variants(self, node: str) -> list[Need]:
         """After a removal, commands with this name reach a node with another spelling."""
         names = self.node_rows.where("lower_name", node.lower()) or [node]
         return [Need("node", WRITE, name) for name in names]
 
-    def _needs_for_service(self, node: str, service: Service) -> list[Need]:
+    def _permissions_for_service(self, node: str, service: Service) -> list[Need]:
         old = self._instance_to_change(node, service.id)
         names = dict.fromkeys((service.name, old.service.name if old else service.name))
         return [Need("service", WRITE, name) for name in names]
 
-    def _needs_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
+    def _permissions_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
         owners = [self._instance_to_change(node, service_id) if service_id else None]
-        found = self._check_to_change(node, check.id)
-        return [self._need(node, owner) for owner in (*owners, *(found or ())[:1])]
+        existing = self._check_to_change(node, check.id)
+        return [
+            self._permission_to_change(node, owner) for owner in (*owners, *(existing or ())[:1])
+        ]
 
-    def _needs_for_agent(self, node: Node, service: Service | None) -> list[Need]:
-        wanted = [Need("node", WRITE, node.name)]
-        wanted += self._needs_for_node(node, update=True, keep_identity=False)
-        return wanted + (self._needs_for_service(node.name, service) if service else [])
+    def _permissions_for_agent(self, node: Node, service: Service | None) -> list[Need]:
+        required = [Need("node", WRITE, node.name)]
+        required += self._permissions_for_node(node, update=True, keep_identity=False)
+        return required + (self._permissions_for_service(node.name, service) if service else [])
 
-    def _needs_to_sync(
+    def _permissions_to_sync(
         self, node: str, service: Service | None, checks: tuple[CheckState, ...]
     ) -> list[Need]:
-        wanted = self._needs_for_service(node, service) if service else [self._need(node, None)]
+        required = (
+            self._permissions_for_service(node, service)
+            if service
+            else [self._permission_to_change(node, None)]
+        )
         owners = (self._owner_to_change(node, state.id) for state in checks)
-        return wanted + [self._need(node, owner, remove=True) for owner in owners if owner]
+        return required + [
+            self._permission_to_change(node, owner, remove=True) for owner in owners if owner
+        ]
 
-    def _need(self, node: str, owner: Owner | None, *, remove: bool = False) -> Need:
+    def _permission_to_change(
+        self, node: str, owner: Owner | None, *, remove: bool = False
+    ) -> Need:
         name = owner.service.name if isinstance(owner, InstanceRow) else None
         return need_to_change(self._stored_node_name(node), name, remove=remove)
 
     # Commands.
 
-    @needs(_needs_to_register_node)
+    @needs(_permissions_to_register_node)
     @quorum.command
     def register_node(
         self,
@@ -242,7 +254,7 @@ class Services(ServiceTables):
         self._put_node(old, node, {} if old is None else old.states)
         return now().index
 
-    @needs(_needs_for_case_variants)
+    @needs(_permissions_for_case_variants)
     @quorum.command
     def deregister_node(self, node: str, *, cas: int | None = None) -> int:
         """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
@@ -252,7 +264,7 @@ class Services(ServiceTables):
             self._remove_node(row)
         return now().index
 
-    @needs(_needs_for_service)
+    @needs(_permissions_for_service)
     @quorum.command
     def register_service(
         self, node: str, service: Service, *, cas: int | None = None, keep_checks: bool = False
@@ -298,7 +310,7 @@ class Services(ServiceTables):
         self._put_instance(old, node_row.node.name, service, states)
 
     @needs(
-        lambda self, node, service_id: self._need(
+        lambda self, node, service_id: self._permission_to_change(
             node, self._instance_to_change(node, service_id), remove=True
         )
     )
@@ -311,7 +323,7 @@ class Services(ServiceTables):
             self._remove_instance(row)
         return now().index
 
-    @needs(_needs_for_check)
+    @needs(_permissions_for_check)
     @quorum.command
     def register_check(
         self, node: str, check: CheckState, service_id: str = "", *, cas: int | None = None
@@ -328,7 +340,7 @@ class Services(ServiceTables):
         return now().index
 
     @needs(
-        lambda self, node, check_id: self._need(
+        lambda self, node, check_id: self._permission_to_change(
             node, self._owner_to_change(node, check_id), remove=True
         )
     )
@@ -344,7 +356,11 @@ class Services(ServiceTables):
             self._remove_check(*found)
         return now().index
 
-    @needs(lambda self, node, check_id: self._need(node, self._owner_to_change(node, check_id)))
+    @needs(
+        lambda self, node, check_id: self._permission_to_change(
+            node, self._owner_to_change(node, check_id)
+        )
+    )
     @quorum.command
     def set_check(self, node: str, check_id: str, status: Status, output: str = "") -> int:
         """Store the result of a known check."""
@@ -356,7 +372,7 @@ class Services(ServiceTables):
         self._put_checks(owner, {**owner.states, new.id: new})
         return now().index
 
-    @needs(lambda self, node: self._need(node, None))
+    @needs(lambda self, node: self._permission_to_change(node, None))
     @quorum.command
     def set_node_health(self, node: str, status: Status, output: str = "") -> int:
         """Store the health of a node as gossip reports it."""
@@ -366,7 +382,7 @@ class Services(ServiceTables):
         self._put_checks(node_row, {**node_row.states, GOSSIP_CHECK: health})
         return now().index
 
-    @needs(_needs_for_agent)
+    @needs(_permissions_for_agent)
     @quorum.command
     def register_agent(self, node: Node, service: Service | None = None) -> int:
         """Register the node of a live agent, and for a server also its service."""
@@ -376,7 +392,7 @@ class Services(ServiceTables):
             self.register_service(node.name, service)
         return now().index
 
-    @needs(_needs_to_sync)
+    @needs(_permissions_to_sync)
     @quorum.command
     def sync(
         self,
@@ -438,8 +454,8 @@ class Services(ServiceTables):
         )
 
     def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
-        found = self._check_to_change(node, check_id)
-        return None if found is None else found[0]
+        existing = self._check_to_change(node, check_id)
+        return None if existing is None else existing[0]
 
     def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
         """Return the node that is replaced, and the new one with the spelling of its name."""
@@ -472,10 +488,10 @@ class Services(ServiceTables):
         """Return the owner's check with this ID. Refuse an ID that is in use elsewhere."""
         other, state = self._check_to_change(node, check_id) or (owner, None)
         if other is not owner:
-            whose = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
+            owner_text = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
             raise Refused(
                 f"check {check_id!r} on node {self._stored_node_name(node)!r} belongs to "
-                f"{whose or 'the node itself'}: choose another check id",
+                f"{owner_text or 'the node itself'}: choose another check id",
                 CHECK_TAKEN,
             )
         return state

@@ -153,13 +153,13 @@ class ServiceTables:
         lower = id.lower()
         services = self.instance_rows.where("check_keys", (node_row.node.name, lower)).values()
         owners: tuple[Owner, ...] = (node_row, *services)
-        found = {
+        matches = {
             state.id: (owner, state)
             for owner in owners
             for state in owner.states.values()
             if state.id.lower() == lower
         }
-        return found.get(id if exact else _stored_name(id, found))
+        return matches.get(id if exact else _stored_name(id, matches))
 
     def _rows_on(self, node: str) -> Collection[InstanceRow]:
         return self.instance_rows.where("node", node).values()
@@ -265,12 +265,12 @@ class ServiceTables:
             self._views.pop(row.lower_name, None)
 
 
-def _stored_name(wanted: str, case_variants: Collection[str]) -> str:
+def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
     """Return the stored spelling of a name; an unknown one stays as it is."""
-    for one in (wanted, wanted.lower()):
+    for one in (requested_name, requested_name.lower()):
         if one in case_variants:
             return one
-    return min(case_variants, default=wanted)
+    return min(case_variants, default=requested_name)
 
 
 def _with_indexes(states: States, before: States) -> States:

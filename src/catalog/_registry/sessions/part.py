@@ -54,15 +54,15 @@ class Sessions(quorum.lowlevel.Expiring):
         rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
         return reply(tuple(rows.values()), index_of(_topic_of(node) if node else ANY_SESSION))
 
-    def _needs_to_create(self, session: SessionRecord) -> Need:
+    def _permissions_to_create(self, session: SessionRecord) -> Need:
         """The rules for the node's own spelling count, not those for the sender's."""
         return Need("session", WRITE, registry().services._stored_node_name(session.node))  # noqa: SLF001 - hidden from clients
 
-    def _needs_to_change(self, session: str) -> Need:
+    def _permissions_to_change(self, session: str) -> Need:
         row = self.rows.get(session)
         return ANY_WRITE if row is None else Need("session", WRITE, row.node)
 
-    @needs(_needs_to_create)
+    @needs(_permissions_to_create)
     @quorum.command
     def create(self, session: SessionRecord) -> int:
         """Create a session. Its node and checks must exist, and no check may be critical."""
@@ -86,7 +86,7 @@ class Sessions(quorum.lowlevel.Expiring):
         note_change(ANY_SESSION, _topic_of(node))
         return now().index
 
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     @quorum.command
     def renew(self, session: str) -> SessionRecord | None:
         """Renew a session for another TTL and return it, or `None` if it no longer exists."""
@@ -95,7 +95,7 @@ class Sessions(quorum.lowlevel.Expiring):
             self.timers.start_lease(session, GRACE_FACTOR * row.ttl)
         return row
 
-    @needs(_needs_to_change)
+    @needs(_permissions_to_change)
     @quorum.command
     def destroy(self, session: str) -> int:
         """Destroy a session; an unknown one is not an error."""

@@ -238,9 +238,9 @@ def _has_majority(state: State) -> bool:
 
     If not, the missing disk stays in the configuration: only its return can revive the cluster.
     """
-    since = state.now - state.config.election_timeout
+    cutoff = state.now - state.config.election_timeout
     answers = {
-        name: peer.counts_for_quorum and peer.last_contact > since
+        name: peer.counts_for_quorum and peer.last_contact > cutoff
         for name, peer in state.peers.items()
     }
     return won(state.log.members, {**answers, state.id: True})

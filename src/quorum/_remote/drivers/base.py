@@ -40,7 +40,7 @@ class ClientDriver(ABC):
                 elif type(effect) is Transmit:
                     self._transmit(*effect)
                 elif type(effect) is HangUp:
-                    self._hang_up(effect.connection)
+                    self._disconnect(effect.connection)
                 elif type(effect) is Dial:
                     self._dial(effect)
         if core.deadline < self._timer_at:
@@ -60,7 +60,7 @@ class ClientDriver(ABC):
         """See `Transmit`."""
 
     @abstractmethod
-    def _hang_up(self, connection: ClientConnection) -> None:
+    def _disconnect(self, connection: ClientConnection) -> None:
         """See `HangUp`."""
 
     @abstractmethod

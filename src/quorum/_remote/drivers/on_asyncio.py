@@ -132,7 +132,7 @@ class AsyncioDriver(ClientDriver):
         if not transport.is_closing():  # otherwise `connection_lost` is about to be called
             transport.write(data)
 
-    def _hang_up(self, connection: ClientConnection) -> None:
+    def _disconnect(self, connection: ClientConnection) -> None:
         self._protocols.pop(connection).close()
 
     def _dial(self, dial: Dial) -> None:

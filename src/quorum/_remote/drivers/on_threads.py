@@ -131,7 +131,7 @@ class ThreadDriver(ClientDriver):
         """
         self._core, self._new_calls = self._new_core(), []
         for connection in list(self._sockets):
-            self._hang_up(connection)
+            self._disconnect(connection)
         for call in self._calls.values():
             call.request = None
             if call.writes and not call.is_done:
@@ -237,7 +237,7 @@ class ThreadDriver(ClientDriver):
         if sock.unsent:
             self._wake_reader()
 
-    def _hang_up(self, connection: ClientConnection) -> None:
+    def _disconnect(self, connection: ClientConnection) -> None:
         if sock := self._sockets.pop(connection, None):
             self._wake_reader()
             sock.close()

@@ -110,7 +110,7 @@ class TrioDriver(ClientDriver):
     def _dial(self, dial: Dial) -> None:
         self.nursery.start_soon(self._connect_and_read, dial)
 
-    def _hang_up(self, connection: ClientConnection) -> None:
+    def _disconnect(self, connection: ClientConnection) -> None:
         stream = self._streams.pop(connection)
         # A closing client first sends what is left; see `CLOSE_SECONDS`.
         if not (self._core.is_closed and connection.is_full):

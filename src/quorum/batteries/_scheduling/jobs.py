@@ -208,10 +208,10 @@ async def _stop(scheduler: Scheduler) -> None:
     Nested blocks end one by one, and none knows whether the others will. So their jobs go on, but
     leave new runs to other workers if there are any.
     """
-    since = scheduler.shutdown[0] if scheduler.is_shutting_down else trio.current_time()
+    shutdown_at = scheduler.shutdown[0] if scheduler.is_shutting_down else trio.current_time()
     for each in _in_same_process(scheduler):
-        each.shutdown = since, inf
-    await scheduler.stop(since)
+        each.shutdown = shutdown_at, inf
+    await scheduler.stop(shutdown_at)
 
 
 @contextmanager

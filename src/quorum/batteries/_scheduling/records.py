@@ -57,7 +57,7 @@ class JobRecord:
             return True
         return schedule != self.status.schedule and schedule == list(self.workers.values())[-1]
 
-    def settled_until(self, now: datetime) -> datetime | None:
+    def last_handled_due_time(self, now: datetime) -> datetime | None:
         """Return the end of the last settled period that has begun by now."""
         latest = now + timedelta(seconds=2 * TOLERANCE_SECONDS)  # clocks that agree differ so much
         return max((last for first, last in self.settled if first <= latest), default=None)

@@ -112,7 +112,7 @@ class Scheduler:
 
     async def _store_next_due(self, record: JobRecord, now: datetime) -> None:
         schedule, stored = self._timetable.text, record.status.next_due
-        after = record.settled_until(now) or now
+        after = record.last_handled_due_time(now) or now
         if schedule != record.status.schedule and stored and stored > now:
             after = max(after, now)  # the past times of a changed schedule were not missed
         due = self._timetable.first_after(after)
@@ -150,7 +150,7 @@ class Scheduler:
         timetable, worker, lease = self._timetable, self.worker, self._settings.lease
         due = stored = record.status.next_due or now
         if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
-            due = timetable.last_until(now)
+            due = timetable.last_at_or_before(now)
         clock, requested_at, next_due = (
             await worker.clock(),
             trio.current_time(),
@@ -261,11 +261,11 @@ class Scheduler:
 
     async def _complete(self, run: RunStatus, started_at: float, error: str) -> None:
         """Record the end of a run, even if cancelled: otherwise the run would be repeated."""
-        ended = run.began + timedelta(seconds=trio.current_time() - started_at)
-        while not await self._send(RELEASE_SECONDS, Schedules.complete, run.token, ended, error):
+        ended_at = run.began + timedelta(seconds=trio.current_time() - started_at)
+        while not await self._send(RELEASE_SECONDS, Schedules.complete, run.token, ended_at, error):
             await trio.sleep(RETRY_SECONDS)
             with suppress(Indeterminate, Unavailable):
-                await self._schedules.do(Schedules.complete, self.name, run.token, ended, error)
+                await self._schedules.do(Schedules.complete, self.name, run.token, ended_at, error)
                 return
 
     async def _send(self, seconds: float, command: Callable[..., None], *arguments: object) -> bool:

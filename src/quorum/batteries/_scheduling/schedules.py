@@ -222,9 +222,9 @@ def _consume_due_time(record: JobRecord, claim: Claim, now: datetime) -> datetim
     if record.is_requested:
         record.is_requested = False
         return record.requested_due or now
-    ends = [last for _, last in record.settled if last < claim.due]
+    period_ends = [last for _, last in record.settled if last < claim.due]
     has_skipped = claim.due != record.status.next_due
-    record.settle(ends[-1] if ends and not has_skipped else claim.due, claim.due)
+    record.settle(period_ends[-1] if period_ends and not has_skipped else claim.due, claim.due)
     schedule = record.workers[claim.worker]
     record.status = evolve(record.status, schedule=schedule, next_due=claim.next_due)
     record.planned_at = now

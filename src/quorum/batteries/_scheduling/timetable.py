@@ -36,7 +36,7 @@ class Timetable(ABC):
     def first_after(self, time: datetime) -> datetime:
         """Return the first due time after `time`."""
 
-    def last_until(self, time: datetime) -> datetime:
+    def last_at_or_before(self, time: datetime) -> datetime:
         """Return the last due time that is not after `time`."""
         window = timedelta(seconds=1)
         while (due := self.first_after(time - window)) > time:
@@ -51,7 +51,7 @@ class Timetable(ABC):
         With other rules for the time zone, its 04:00 may be our 03:00. It stands for the nearest of
         our own times, or else the job would run again an hour later.
         """
-        before, after = self.last_until(due), self.first_after(due)
+        before, after = self.last_at_or_before(due), self.first_after(due)
         return self.first_after(after) if after - due < due - before else after
 
     def local(self, due: datetime) -> datetime:

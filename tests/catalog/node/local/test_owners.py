@@ -100,7 +100,7 @@ async def test_a_killed_owner_is_replaced_and_leaves_no_state(agent, eventually,
 
 async def test_an_owner_that_returns_replaces_a_later_one_that_was_killed(agent, autojump_clock):
     """Both have lost their connections, and only the older one still runs."""
-    await trio.sleep(owners.RETURN_SECONDS)
+    await trio.sleep(owners.REREGISTER_SECONDS)
     await agent.call(Registrar.register, NEW, owner="2")
     with trio.move_on_after(1):
         await agent.call(Registrar.hold, "web", "2")
@@ -123,7 +123,7 @@ async def test_after_a_restart_the_latest_owner_has_some_time_to_return(
             for owner in returning:
                 await agent.call(Registrar.register, services[owner], owner=owner)
                 assert [NEW.port] == await ports(agent)
-            await trio.sleep(owners.RETURN_SECONDS + 1)
+            await trio.sleep(owners.REREGISTER_SECONDS + 1)
             assert [left.port] == await ports(agent)
 
 

@@ -11,7 +11,11 @@ def due_times(schedule, start, count):
     timetable, time, found = timetable_of(schedule, "Europe/Berlin"), start, []
     for _ in range(count):
         time = timetable.first_after(time)
-        assert time == timetable.last_until(time) == timetable.last_until(time + timedelta(0, 59))
+        assert (
+            time
+            == timetable.last_at_or_before(time)
+            == timetable.last_at_or_before(time + timedelta(0, 59))
+        )
         found.append(f"{timetable.local(time):%d %H:%M%z}")
     return found
 

@@ -32,21 +32,21 @@ class Queries:
 
     rows: Table[str, PreparedQuery] = Factory(Table)
 
-    def _needs_to_read(self, id: str) -> list[Need]:
+    def _permissions_to_read(self, id: str) -> list[Need]:
         query = self.rows.get(id)
         return [Need("query", READ, query.name)] if query and query.name else []
 
-    def _needs_to_explain(self, name: str) -> list[Need]:
+    def _permissions_to_explain(self, name: str) -> list[Need]:
         query = self._resolve(name)
-        return [] if query is None else self._needs_to_read(query.id)
+        return [] if query is None else self._permissions_to_read(query.id)
 
-    def _needs_to_delete(self, id: str) -> list[Need]:
-        return _needs_to_change(self.rows[id]) if id in self.rows else [ANY_WRITE]
+    def _permissions_to_delete(self, id: str) -> list[Need]:
+        return _permissions_to_change(self.rows[id]) if id in self.rows else [ANY_WRITE]
 
-    def _needs_to_set(self, query: PreparedQuery) -> list[Need]:
+    def _permissions_to_set(self, query: PreparedQuery) -> list[Need]:
         # Without any permission, anonymous callers could fill the registry with queries.
-        own = _needs_to_change(query) or [Need("service", READ, query.service.service)]
-        return own + _needs_to_change(self.rows.get(query.id))
+        own = _permissions_to_change(query) or [Need("service", READ, query.service.service)]
+        return own + _permissions_to_change(self.rows.get(query.id))
 
     @needs()
     def all(self) -> Reply[tuple[PreparedQuery, ...]]:
@@ -55,12 +55,12 @@ class Queries:
         found = (one for one in rows if one.name or one.is_template or reader.may_read("acl"))
         return reply(tuple(found), index_of(TOPIC)).visible_to(reader)
 
-    @needs(_needs_to_read)
+    @needs(_permissions_to_read)
     def get(self, id: str) -> Reply[PreparedQuery | None]:
         """Return the query with this ID."""
         return reply(self.rows.get(id), index_of(TOPIC))
 
-    @needs(_needs_to_explain)
+    @needs(_permissions_to_explain)
     def explain(self, name: str) -> Reply[PreparedQuery | None]:
         """Return the query that a name selects, with its template filled in."""
         return reply(self._resolve(name), index_of(TOPIC))
@@ -85,7 +85,7 @@ class Queries:
         result = QueryResult(query, nearest_first(found.value, near), near)
         return reply(result, max(found.index, index_of(TOPIC)))
 
-    @needs(_needs_to_set)
+    @needs(_permissions_to_set)
     @quorum.command
     def set(self, query: PreparedQuery) -> int:
         """Store a query, or replace the one with the same ID. Return the index."""
@@ -102,7 +102,7 @@ class Queries:
             note_change(TOPIC)
         return now().index
 
-    @needs(_needs_to_delete)
+    @needs(_permissions_to_delete)
     @quorum.command
     def delete(self, id: str) -> int:
         """Delete a query; an unknown one is not an error. Return the index."""
@@ -130,7 +130,7 @@ class Queries:
             return None  # with this name the template gives an invalid service, tag or node
 
 
-def _needs_to_change(query: PreparedQuery | None) -> list[Need]:
+def _permissions_to_change(query: PreparedQuery | None) -> list[Need]:
     has_name = query is not None and (query.name or query.is_template)
     return [Need("query", WRITE, query.name)] if query and has_name else []
 
