@@ -15,6 +15,7 @@ import re
 import shlex
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 from typing import Final
 
@@ -56,12 +57,14 @@ def measure(command: str, *, quick: bool) -> str:
     if done.returncode:
         raise SystemExit(f"{done.stdout}`{command}` failed, so its table was not replaced.")
     today = dt.datetime.now(tz=dt.UTC).date()
-    return (
-        f"<!-- python -m benchmarks {command} -->\n"
-        f"{done.stdout.strip()}\n\n"
-        f"*`python -m benchmarks {command}`, {today}, {machine()}.*\n"
-        "<!-- end -->"
-    )
+    source = f"*`python -m benchmarks {command}`, {today}, {machine()}.*"
+    lines = map(wrapped, [*done.stdout.strip().splitlines(), "", source])
+    return "\n".join([f"<!-- python -m benchmarks {command} -->", *lines, "<!-- end -->"])
+
+
+def wrapped(line: str) -> str:
+    """Wrap a line at the width of all our Markdown, unless it is a row of a table."""
+    return line if line.startswith("|") else textwrap.fill(line, 100, break_on_hyphens=False)
 
 
 if __name__ == "__main__":

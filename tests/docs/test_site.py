@@ -70,6 +70,19 @@ def test_a_reading_path_is_short(heading, words_max):
     assert words_on_path(heading) <= words_max
 
 
+def test_prose_is_wrapped_at_100_columns():
+    """Only code, tables, headings and a single link or word may be longer."""
+    too_long = [
+        f"{page.name}: {line}"
+        for page in {*PAGES, *ROOT.glob("*.md"), *ROOT.glob("apps/*/README.md")}
+        for line in BLOCK.sub("", page.read_text()).splitlines()
+        if len(line) > 100 and not line.lstrip().startswith(("|", "#", "<!--"))
+        if " " in re.sub(r"\[.*?\]\(.*?\)|`.*?`", "", line.lstrip(" -"))
+    ]
+
+    assert [] == too_long
+
+
 def is_run(page: Path, marker: str, language: str, code: str) -> bool:
     """Return whether a test takes all such blocks of a page, or this one by its marker's name."""
     kind, _, name = marker.partition(": ")

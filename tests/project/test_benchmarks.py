@@ -87,7 +87,8 @@ def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
 
     assert page.read_text().startswith("Before.\n<!-- python -m benchmarks failover -->\n")
     assert "old figures" not in page.read_text()
-    assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
+    assert machine() in page.read_text().replace("\n", " ")
+    assert page.read_text().endswith(f".*\n<!-- end -->\nBetween.\n{other}\n")
 
 
 def test_the_picture_shows_the_recorded_results(tmp_path):

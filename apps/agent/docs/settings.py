@@ -7,6 +7,7 @@ import enum
 import inspect
 import json
 import re
+import textwrap
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from pathlib import Path
@@ -107,7 +108,8 @@ def tables() -> Iterator[str]:
     yield f"\nAll types except `ttl` and `alias` also have:\n\n{HEADER}"
     yield from rows(Probe)
     for name, kind in CHECKS.items():
-        yield f'\n**`type = "{name}"`**: {" ".join(kind.__doc__.split())}\n\n{HEADER}'
+        text = f'**`type = "{name}"`**: {" ".join(kind.__doc__.split())}'
+        yield f"\n{textwrap.fill(text, 100, break_on_hyphens=False)}\n\n{HEADER}"
         yield from rows(kind)
     for name, defaults in TABLES.items():
         yield f"\n### `[{name}]`\n"
