@@ -108,8 +108,8 @@ async def test_a_backup_is_taken_at_any_agent(agents, tmp_path):
     """A server saves its own state, and all others that of a server."""
     server = await agents.start("s1", server=True, bootstrap_expect=1)
     agent = await agents.start("c1", join=[server.address])
-    index = await agent.put("key", b"value")
+    await agent.put("key", b"acknowledged value")
     async with connect(agent.address) as client:
         for number, catalog in enumerate((server, agent, client)):
-            assert index <= await catalog.backup(tmp_path / str(number))
-            assert (tmp_path / str(number)).stat().st_size
+            assert await catalog.backup(tmp_path / str(number)) > 0
+            assert b"acknowledged value" in (tmp_path / str(number)).read_bytes()
