@@ -153,7 +153,7 @@ def test_an_object_that_contains_itself_is_refused_with_both_paths():
 
 def test_sharing_that_a_restore_would_lose_is_refused_with_both_paths(monkeypatch):
     """The snapshot is read back, and its shared objects are compared."""
-    monkeypatch.setattr("quorum._objects.object_snapshot.share", lambda *_: None)
+    monkeypatch.setattr("quorum._objects.object_snapshot.restore_sharing", lambda *_: None)
     job = Job()
     with pytest.raises(ValueError, match=r"`queue\[0\]` and `by_name\['sweep'\]`"):
         restored(Jobs({"sweep": job}, queue=deque([job])))

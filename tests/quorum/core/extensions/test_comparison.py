@@ -83,7 +83,8 @@ def test_a_follower_requests_its_comparison_while_it_still_replays(make_group):
     group, members = make_group("abc"), Members(voters=("a", "b", "c"))
     for name in members.voters:
         mark = SnapshotMark(index=10, term=1, members=members)
-        group.add(name, members, Recovered(term=1, mark=mark))._state.comparison.code = 1
+        group.add(name, members, Recovered(term=1, mark=mark))
+        group.nodes[name]._state.comparison.code = 1
     group.stuck_machines.add("c")
     group.elect("a")
     group.nodes["c"]._state.comparison.is_required = True
