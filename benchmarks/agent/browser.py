@@ -18,7 +18,7 @@ from quorumkit import free_ports
 
 CHROMIUM: Final = shutil.which("chromium") or shutil.which("chromium-browser")
 NO_CHROMIUM: Final = "the web page is tested in Chromium, which is not on the PATH"
-PATIENCE_SECONDS: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 
 
 class PageAgent:
@@ -28,7 +28,7 @@ class PageAgent:
         port, http = free_ports(2)
         self.name, self.address = name, f"127.0.0.1:{port}"
         self.page = f"http://127.0.0.1:{http}/ui/"
-        self.api = httpx.Client(base_url=f"http://127.0.0.1:{http}/v1/", timeout=PATIENCE_SECONDS)
+        self.api = httpx.Client(base_url=f"http://127.0.0.1:{http}/v1/", timeout=TIMEOUT_SECONDS)
         self._file = directory / f"{name}.toml"
         self._file.write_text(
             f'name = "{name}"\nbind = "{self.address}"\nhttp = "127.0.0.1:{http}"\nui = true\n'
@@ -48,7 +48,7 @@ class PageAgent:
 
     def wait_leader(self) -> str:
         """Return the leader's name as soon as this agent knows it."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline and self.process.poll() is None:
             with suppress(httpx.HTTPError):
                 if leader := self.api.get("overview").raise_for_status().json()["leader"]:

@@ -70,9 +70,9 @@ async def test_an_old_method_can_be_called_bound_or_unbound(autojump_clock):
     async with quorum.testing.open_cluster(Counter) as cluster:
         replica = next(iter(cluster.replicas.values()))
         with deprecated("look", "read_stale"):
-            assert 0 == await replica.look(Counter.get)
+            assert 0 == await replica.look(Counter.get)  # type: ignore[attr-defined]
         with deprecated("look", "read_stale"):
-            assert 0 == await quorum.Replica.look(replica, Counter.get)
+            assert 0 == await quorum.Replica.look(replica, Counter.get)  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_the_core_accepts_its_old_names():
 
 def test_a_simulated_client_accepts_its_old_keyword():
     with deprecated("look", "question"):
-        object.__new__(quorum.testing.Client).read(look=len).close()
+        object.__new__(quorum.testing.Client).read(look=len).close()  # type: ignore[call-arg]
 
 
 def test_inspecting_a_class_does_not_warn(recwarn):

@@ -76,7 +76,7 @@ def test_prose_is_wrapped_at_100_columns():
         f"{page.name}: {line}"
         for page in {*PAGES, *ROOT.glob("*.md"), *ROOT.glob("apps/*/README.md")}
         for line in BLOCK.sub("", page.read_text()).splitlines()
-        if len(line) > 100 and not line.lstrip().startswith(("|", "#", "<!--"))
+        if len(line) > 100 and not line.startswith(("|", "  |", "    ", "#", "<!--"))
         if " " in re.sub(r"\[.*?\]\(.*?\)|`.*?`", "", line.lstrip(" -"))
     ]
 

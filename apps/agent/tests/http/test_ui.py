@@ -12,7 +12,7 @@ from apps.balancer.tests.conftest import wait_until
 from benchmarks.agent.browser import (
     CHROMIUM,
     NO_CHROMIUM,
-    TEST_TIMEOUT,
+    TIMEOUT_SECONDS,
     PageAgent,
     open_browser,
     open_servers,
@@ -21,7 +21,7 @@ from catalog import AgentConfig, Service, TtlCheck, blocking
 from examples.gpus import Gpus, Worker
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
-expect.set_options(timeout=TEST_TIMEOUT * 1000)
+expect.set_options(timeout=TIMEOUT_SECONDS * 1000)
 
 ACL = '[acl]\nenabled = true\ndefault_policy = "deny"\ninitial_management = "root"\n'
 
@@ -48,7 +48,7 @@ def visit(browser):
     def visit(agent, view, token="root", **options):
         page = browser.new_page(**options)
         pages.append(page)
-        page.set_default_timeout(TEST_TIMEOUT * 1000)
+        page.set_default_timeout(TIMEOUT_SECONDS * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda one: errors.append(one.text) if "Policy" in one.text else None)
         if token:

@@ -78,12 +78,12 @@ def test_a_skipped_digest_causes_no_tie_among_agreeing_servers(make_group):
     assert ["c"] == list(compare(group, 21, "---"))
 
 
-def test_a_follower_requests_its_comparison_while_it_still_replays(make_group):
+def test_a_follower_requests_its_comparison_while_it_still_replays(make_group, run):
     """The others take their digests meanwhile, which shortens the catch-up of a large state."""
     group, members = make_group("abc"), Members(voters=("a", "b", "c"))
     for name in members.voters:
         mark = SnapshotMark(index=10, term=1, members=members)
-        group.add(name, members, Recovered(term=1, mark=mark))
+        group.add(name, members, Recovered(term=1, mark=mark, entries=run(11, 1)))
         group.nodes[name]._state.comparison.code = 1
     group.stuck_machines.add("c")
     group.elect("a")
