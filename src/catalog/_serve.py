@@ -57,7 +57,7 @@ from quorumkit._settings import from_table
 from quorumkit._system import switch_threads_often
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._text_files import read_text_file
-from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
+from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 from rumor import RumorError
 
 JOIN_SECONDS: Final = 365 * 86400.0
@@ -108,11 +108,11 @@ def _export_environment(agent: Agent, config: AgentConfig) -> None:
     address = format_address(("127.0.0.1" if host in WILDCARDS else host, port))
     os.environ["QUORUM_SERVERS"] = address if port else agent.address
     if config.secret is not None:
-        os.environ[VARIABLE] = config.secret
+        os.environ[SECRET_VARIABLE] = config.secret
         os.environ.pop(FILE_VARIABLE, None)
     elif file := config.secret_file or os.environ.get(FILE_VARIABLE):
         os.environ[FILE_VARIABLE] = str(absolute_path(file))  # the application may change directory
-        os.environ.pop(VARIABLE, None)
+        os.environ.pop(SECRET_VARIABLE, None)
 
 
 def _load_registry(options: Namespace) -> BaseRegistry:

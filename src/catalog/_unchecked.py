@@ -26,7 +26,7 @@ def evolve_unchecked(original: T, /, **changes: object) -> T:
     kind: Any = original.__class__
     copy: T = object.__new__(kind)
     assign = object.__setattr__.__get__(copy)
-    for name in _names(kind):
+    for name in _field_names(kind):
         assign(name, changes[name] if name in changes else getattr(original, name))
     return copy
 
@@ -37,7 +37,7 @@ def validate(value: Any) -> None:
     if kind in _SCALARS:
         return
     parts: Iterable[Any]
-    if names := _names(kind):
+    if names := _field_names(kind):
         attrs.validate(value)
         parts = [getattr(value, name) for name in names]
     elif isinstance(value, _COLLECTIONS):
@@ -50,5 +50,5 @@ def validate(value: Any) -> None:
 
 
 @per_type
-def _names(kind: Any) -> tuple[str, ...]:
+def _field_names(kind: Any) -> tuple[str, ...]:
     return tuple(field.name for field in attrs.fields(kind)) if attrs.has(kind) else ()

@@ -166,7 +166,7 @@ class Indeterminate(ProposalError):
     outcome = IN_DOUBT
 
 
-CHOOSE_A_STATE = (
+ACCEPT_STATE_ADVICE = (
     "If no server with the right state is left, choose one with `quorum accept DIRECTORY`"
 )
 TWO_VOTERS = (
@@ -174,7 +174,7 @@ TWO_VOTERS = (
     "Add a third server"
 )
 
-END_A_TIE = (
+TIE_BREAK_ADVICE = (
     "No state has a majority, so none is replaced. Start the servers that are down. If that does "
     "not decide it, choose the state of one server with `quorum accept DIRECTORY`"
 )

@@ -42,7 +42,7 @@ from quorumkit._system import (
     suspend,
 )
 from quorumkit._tasks.nursery import background_tasks
-from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
+from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 
 __all__ = ["add_application", "load_object", "run_program"]
 
@@ -201,10 +201,10 @@ def _variables(server: Server, settings: Settings) -> dict[str, str]:
     host, port = parse_address(cast("TcpLinks", loop_of(server).links).address)
     if host in WILDCARDS:
         host = "127.0.0.1"  # `::` includes IPv4
-    variables = {k: v for k, v in os.environ.items() if k not in (VARIABLE, FILE_VARIABLE)}
+    variables = {k: v for k, v in os.environ.items() if k not in (SECRET_VARIABLE, FILE_VARIABLE)}
     variables[SERVERS_VARIABLE] = f"{server.id}={format_address((host, port))}"
     if settings.secret is not None:
-        variables[VARIABLE] = settings.secret
+        variables[SECRET_VARIABLE] = settings.secret
     elif settings.secret_file is not None:
         variables[FILE_VARIABLE] = str(absolute_path(settings.secret_file))
     elif (tls := settings.tls) is not None:

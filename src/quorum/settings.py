@@ -58,12 +58,12 @@ from quorumkit._net.addresses import (
 )
 from quorumkit._net.listeners import wildcard_host
 from quorumkit._settings import from_table, read
-from quorumkit._tls.secret import FILE_VARIABLE, VARIABLE
+from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 
 __all__ = ["Parts", "Settings", "load_settings"]
 
-ONLY_NAME: Final = "n1"
-ONLY_ADDRESS: Final = "127.0.0.1:0"
+STANDALONE_NAME: Final = "n1"
+STANDALONE_ADDRESS: Final = "127.0.0.1:0"
 """The name and the default address of a server that is a cluster by itself. Port 0 is any."""
 
 
@@ -95,13 +95,13 @@ def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
     return dict(value)
 
 
-def _directory(value: str | Path) -> Path:
+def _parse_directory(value: str | Path) -> Path:
     if value == "":  # as from an unset variable; `Path` would take the working directory
         raise ConfigError("directory is empty, must be the path of this server's own directory")
     return Path(value).expanduser()
 
 
-def _seeds(value: str | Iterable[str] | None) -> tuple[str, ...]:
+def _parse_seeds(value: str | Iterable[str] | None) -> tuple[str, ...]:
     if value is None or value == ():
         return ()
     if not (seeds := address_list(value)):  # as from an unset variable, which must found no cluster
@@ -111,7 +111,7 @@ def _seeds(value: str | Iterable[str] | None) -> tuple[str, ...]:
     return seeds
 
 
-def _insecure(value: str | int) -> bool:
+def _parse_insecure(value: str | int) -> bool:
     try:
         return to_bool(value or False)
     except ValueError:
@@ -131,7 +131,7 @@ class Settings:
     """The server's name, which is unique in its cluster."""
     cluster: str = field(validator=_check_text)
     """The cluster name. Servers from other clusters are rejected."""
-    directory: Path = field(converter=_directory)
+    directory: Path = field(converter=_parse_directory)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
     members: Mapping[NodeId, str] = field(factory=dict, converter=parse_members)
     """The initial members and their addresses (`host:port`).
@@ -152,9 +152,9 @@ class Settings:
     """The output of `quorum secret`, which is used instead of `tls`."""
     secret_file: str | Path | None = None
     """A file containing the secret."""
-    insecure: bool = field(default=False, converter=_insecure)
+    insecure: bool = field(default=False, converter=_parse_insecure)
     """Allow listening on a non-loopback address without a secret or `tls`."""
-    join: tuple[str, ...] = field(default=(), converter=_seeds)
+    join: tuple[str, ...] = field(default=(), converter=_parse_seeds)
     """Addresses (`host:port`) of servers in the cluster to join; may include this server."""
 
     @listen.default
@@ -312,7 +312,7 @@ def load_settings(
 def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
     """Return both forms of the secret from one source, so that either replaces the other one."""
     arguments = given.get("secret"), given.get("secret_file")
-    variables = os.environ.get(VARIABLE), os.environ.get(FILE_VARIABLE)
+    variables = os.environ.get(SECRET_VARIABLE), os.environ.get(FILE_VARIABLE)
     for secret, file in (arguments, variables):
         if secret is not None or file is not None:
             return {"secret": secret, "secret_file": file}
@@ -321,7 +321,10 @@ def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
 
 def _defaults_without_name(loaded: Mapping[str, Any]) -> dict[str, Any]:
     """Return the name of a server that was given none, and the defaults that go with it."""
-    directory, listen = _directory(loaded["directory"]), loaded.get("listen", ONLY_ADDRESS)
+    directory, listen = (
+        _parse_directory(loaded["directory"]),
+        loaded.get("listen", STANDALONE_ADDRESS),
+    )
     header = first_segment_header(RealDisk(), directory)
     members = parse_members(loaded.get("members", {}))
     listed = next((name for name, at in members.items() if at == loaded.get("listen")), None)
@@ -336,14 +339,14 @@ def _defaults_without_name(loaded: Mapping[str, Any]) -> dict[str, Any]:
     host, port = _parse_address(listen, "listen")
     is_unique = host not in WILDCARDS and port != 0
     if "join" not in loaded and is_local((host, port)):
-        return {"name": ONLY_NAME, "members": {ONLY_NAME: listen}}
+        return {"name": STANDALONE_NAME, "members": {STANDALONE_NAME: listen}}
     if not is_unique and "join" in loaded:
         raise ConfigError(
             f"name is missing, and {listen} does not tell this server from others: give it a name, "
             f"or listen on the address at which the others reach it"
         )
     if not is_unique and is_bootstrap_requested(directory):
-        return {"name": ONLY_NAME}
+        return {"name": STANDALONE_NAME}
     return {"name": listen}  # so it is the same member with an empty disk
 
 

@@ -46,7 +46,7 @@ RECORD_BYTES_MAX: Final = 1_024
 COMPACT_BYTES_MIN: Final = 128 * 1024
 """A file is rewritten if it is longer than this, and twice as long as after the last rewrite."""
 
-OWNER, MEMBER, REMOVED, NUMBERS, LEFT, COUNT = range(6)
+OWNER, MEMBER, REMOVED, INCARNATION_AND_CLOCK, LEFT, COUNT = range(6)
 Record: TypeAlias = tuple[Any, ...]
 
 
@@ -93,7 +93,7 @@ class Snapshot:
         records: list[Record] = [(OWNER, self.cluster, self.name)]
         records += [(MEMBER, name, *address) for name, address in self.members.items()]
         records += [(COUNT, *astuple(one)) for one in self.counts.values()]
-        records.append((NUMBERS, self.incarnation, self.clock))
+        records.append((INCARNATION_AND_CLOCK, self.incarnation, self.clock))
         return [*records, (LEFT,)] if self.has_left else records
 
 

@@ -163,4 +163,4 @@ def api_ready_before_its_vote_counts(patch):
 def api_idle_time_lost(patch):
     """Cluster time continues from the last entry, and an idle leader writes none."""
     patch.setattr(clock, "observe", lambda *_: None)
-    patch.setattr(clock, "stamp_if_idle", lambda _state: None)
+    patch.setattr(clock, "append_noop_if_idle", lambda _state: None)

@@ -103,4 +103,6 @@ def short_step_skips_timers(patch):
 )
 def reads_postpone_every_batch(patch):
     """Reads postpone the batch for deferred followers although it is needed."""
-    patch.setattr(thrift.Thrift, "_batch_is_useless", lambda _, state: bool(state.reads))
+    patch.setattr(
+        thrift.ThriftyRounds, "_can_skip_deferred_batch", lambda _, state: bool(state.reads)
+    )

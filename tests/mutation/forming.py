@@ -46,7 +46,7 @@ def called_after_the_join(patch):
 
     async def join_and_take_calls(membership, discover=None):
         await join(membership, discover)
-        membership._inbound_filter.expects_call = lambda: True
+        membership._inbound_filter.awaits_former_cluster = lambda: True
 
     patch.setattr(Membership, "join", join_and_take_calls)
 

@@ -33,7 +33,7 @@ from rumor._core import (
 )
 from rumor._core.awareness import Awareness
 from rumor._core.broadcasts import Backlog, Priority
-from rumor._core.event_ledger import EventLedger, Series
+from rumor._core.event_ledger import EventLedger, OriginProgress
 from rumor._core.members import LIVE, Members, supersedes
 from rumor._core.messages import Alive, Dead, Health, Incarnation, Name, Peer, UserEvent
 from rumor._core.schedule import Schedule
@@ -439,14 +439,14 @@ def last_events_not_missed(patch: pytest.MonkeyPatch) -> None:
 @caught_by(Chaos("Loss"))
 def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
     """Events that arrived behind a gap are reported as lost together with the gap."""
-    skip_to = Series.skip_to
+    skip_to = OriginProgress.skip_to
 
-    def mutated(series: Series, count: int) -> int:
+    def mutated(series: OriginProgress, count: int) -> int:
         lost = max(0, count - series.count)
         skip_to(series, count)
         return lost
 
-    patch.setattr(Series, "skip_to", mutated)
+    patch.setattr(OriginProgress, "skip_to", mutated)
 
 
 @caught_by(Chaos("Loss|Once|Delivery"))
@@ -634,13 +634,13 @@ def held_stream_is_inherited(patch: pytest.MonkeyPatch) -> None:
 @caught_by(HELD_STREAMS)
 def held_stream_has_keepalives(patch: pytest.MonkeyPatch) -> None:
     """TCP keepalives let a reject rule end the stream."""
-    hold = stream_transport._hold
+    hold = stream_transport._wait_for_close
 
     async def mutated(stream: Any) -> None:
         keep_alive(stream)
         await hold(stream)
 
-    patch.setattr(stream_transport, "_hold", mutated)
+    patch.setattr(stream_transport, "_wait_for_close", mutated)
 
 
 @caught_by(crash_test("a_slow_member_waits_longer_for_the_ack"))

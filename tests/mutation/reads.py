@@ -264,14 +264,14 @@ def silent_leader_awaited(patch):
 )
 def deferred_follower_forgotten(patch):
     """Sets no deadline for the followers that a thrifty round leaves out."""
-    begin = thrift.Thrift.begin_round
+    begin = thrift.ThriftyRounds.begin_round
 
     def mutated(self, state, *, to_all):
         notice = state.commit_notice_at
         begin(self, state, to_all=to_all)
         state.commit_notice_at = notice
 
-    patch.setattr(thrift.Thrift, "begin_round", mutated)
+    patch.setattr(thrift.ThriftyRounds, "begin_round", mutated)
 
 
 @caught_by(
@@ -282,7 +282,7 @@ def deferred_follower_forgotten(patch):
 def deferred_for_ever(patch):
     """Each new round postpones the batch for the deferred followers, without a limit."""
     patch.setattr(
-        thrift.Thrift, "deferred_until", property(lambda _: float("inf"), lambda *_: None)
+        thrift.ThriftyRounds, "deferred_until", property(lambda _: float("inf"), lambda *_: None)
     )
 
 

@@ -33,7 +33,7 @@ from catalog._registry.transactions import Transactions, _Attempt
 from catalog._servers.copies import CacheEntry
 from catalog._servers.options import Consistency
 from catalog._servers.servers import Results, Servers, nothing
-from quorum._machine.running import RUNNING
+from quorum._machine.running import RUNNING_COMMAND
 from quorum._objects import replicated_object
 from tests.mutation import api, datacenters
 from tests.mutation.framework import Mutation, caught_by
@@ -182,7 +182,7 @@ def entries_share_a_context(patch: pytest.MonkeyPatch) -> None:
     shared = Context()
 
     def mutated(running: Any) -> Context:
-        shared.run(RUNNING.set, running)
+        shared.run(RUNNING_COMMAND.set, running)
         return shared
 
     patch.setattr(replicated_object, "context_of", mutated)

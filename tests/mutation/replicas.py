@@ -63,7 +63,9 @@ def columns_accept_subclasses(patch):
 @caught_by(NamedTest(LAYOUTS + "test_an_argument_with_an_attribute_that_is_not_a_field_is_refused"))
 def every_record_is_proven(patch):
     """An argument loses an attribute that is no field."""
-    patch.setattr("quorum._values.layouts.Records.row", lambda it, value, _: it.form.plain(value))
+    patch.setattr(
+        "quorum._values.layouts.Records.row", lambda it, value, _: it.serializer.plain(value)
+    )
 
 
 @caught_by(NamedTest(LAYOUTS + "test_a_release_that_adds_a_field_keeps_the_columns_and_the_digest"))

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from quorum._core.extensions import clock
 from quorum._core.state import State
-from quorum._machine import session_snapshot as session_image
+from quorum._machine import session_snapshot
 from quorum._machine.session_requests import Request, parse
 from quorum._machine.sessions import Sessions, _Session
 from tests.mutation.framework import NamedTest, Seeds, caught_by
@@ -35,12 +35,12 @@ def repetition_applied(patch):
 )
 def results_left_out_of_snapshots(patch):
     """A server takes snapshots without what it remembers of its clients' commands."""
-    pack = session_image.pack
+    pack = session_snapshot.pack
 
     def mutated(image):
         return pack(evolve(image, rows=tuple(evolve(row, results=()) for row in image.rows)))
 
-    patch.setattr("quorum._machine.sessions.session_image.pack", mutated)
+    patch.setattr("quorum._machine.sessions.session_snapshot.pack", mutated)
 
 
 @caught_by(Seeds(REPEATED, {"steps": 800}))

@@ -134,7 +134,7 @@ def received_snapshots_kept(patch):
 )
 def disk_waited_for(patch):
     """The journal waits in the event loop until a write is durable, however long that takes."""
-    patch.setattr(journal_storage, "SHORT_SECONDS", 1e6)
+    patch.setattr(journal_storage, "FAST_WRITE_SECONDS", 1e6)
 
 
 @caught_by(

@@ -15,10 +15,10 @@ from rumor._errors import ConfigError, ProtocolError
 from rumor._snapshot import (
     COMPACT_BYTES_MIN,
     COUNT,
+    INCARNATION_AND_CLOCK,
     LEFT,
     MAGIC,
     MEMBER,
-    NUMBERS,
     OWNER,
     RECORD_BYTES_MAX,
     REMOVED,
@@ -34,19 +34,19 @@ BOB, CYD = ("10.0.0.2", 7946), ("10.0.0.3", 7946)
 HISTORY: list[Record] = [
     (OWNER, "c", "ada"),
     (MEMBER, "bob", *BOB),
-    (NUMBERS, 1, 7),
+    (INCARNATION_AND_CLOCK, 1, 7),
     (MEMBER, "cyd", *CYD),
     (REMOVED, "bob"),
-    (NUMBERS, 2, 9),
+    (INCARNATION_AND_CLOCK, 2, 9),
     (LEFT,),
-    (NUMBERS, 3, 9),
+    (INCARNATION_AND_CLOCK, 3, 9),
 ]
 
 names = st.sampled_from(["bob", "cyd", "dan"])
 records = st.one_of(
     st.tuples(st.just(MEMBER), names, st.just("10.0.0.9"), st.integers(1, 9)),
     st.tuples(st.just(REMOVED), names),
-    st.tuples(st.just(NUMBERS), st.integers(0, 9), st.integers(0, 9)),
+    st.tuples(st.just(INCARNATION_AND_CLOCK), st.integers(0, 9), st.integers(0, 9)),
     st.just((LEFT,)),
     st.tuples(st.just(COUNT), names, st.just(7), st.integers(0, 2), st.integers(0, 9)),
 )
@@ -128,8 +128,8 @@ def test_an_invalid_record_counts_as_damage(noise: bytes, fields: list[object]) 
         (MEMBER, "bob", "example.org", 1),
         (MEMBER, "", "10.0.0.1", 1),
         (MEMBER, "bob", "10.0.0.1", 0),
-        (NUMBERS, -1, 0),
-        (NUMBERS, True, 0),
+        (INCARNATION_AND_CLOCK, -1, 0),
+        (INCARNATION_AND_CLOCK, True, 0),
         (COUNT,),
         (COUNT, "bob", 7, -1, 0),
         (6,),
@@ -144,7 +144,7 @@ def test_records_are_checked(record: Record) -> None:
 def test_the_largest_record_is_within_the_limit() -> None:
     """A larger length counts as damage, whatever follows."""
     largest = (OWNER, "c" * 64, "n" * NAME_BYTES_MAX)
-    numbers = (NUMBERS, NATURAL_MAX, NATURAL_MAX)
+    numbers = (INCARNATION_AND_CLOCK, NATURAL_MAX, NATURAL_MAX)
     assert max(len(cbor2.dumps(list(r))) for r in (largest, numbers)) < RECORD_BYTES_MAX
 
     lying = MAGIC + pack(HISTORY) + (1 << 31).to_bytes(4, "big") + bytes(100)
@@ -168,7 +168,9 @@ def test_a_snapshot_file_is_created_appended_to_and_reopened(tmp_path: Path) -> 
 
     assert second.existed
     assert told(second.state) == after(HISTORY)
-    assert len(path.read_bytes()) == len(MAGIC + pack([HISTORY[0], (NUMBERS, 0, 0), *HISTORY[1:]]))
+    assert len(path.read_bytes()) == len(
+        MAGIC + pack([HISTORY[0], (INCARNATION_AND_CLOCK, 0, 0), *HISTORY[1:]])
+    )
     second.rewrite()
     assert told(open_file(path).state) == after(HISTORY)
     assert len(path.read_bytes()) < 150
@@ -179,7 +181,9 @@ def test_a_long_snapshot_file_is_compacted(tmp_path: Path) -> None:
     file = open_file(tmp_path / "ada")
     sizes = []
     for number in range(6_000):
-        file.append([(MEMBER, "bob", "10.0.0.2", 1 + number % 9), (NUMBERS, 1, number)])
+        file.append(
+            [(MEMBER, "bob", "10.0.0.2", 1 + number % 9), (INCARNATION_AND_CLOCK, 1, number)]
+        )
         sizes.append((tmp_path / "ada").stat().st_size)
 
     assert max(sizes) <= COMPACT_BYTES_MIN
@@ -304,6 +308,6 @@ def test_a_disk_that_fails_loses_nothing_once_it_works_again(tmp_path: Path) -> 
                     file.append([record])
                 except OSError:
                     failed += 1
-        file.append([(NUMBERS, 3, 9)])
+        file.append([(INCARNATION_AND_CLOCK, 3, 9)])
         assert told(open_file(path).state) == after(HISTORY)
     assert failed > 10

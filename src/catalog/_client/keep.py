@@ -20,7 +20,13 @@ import trio
 from attrs import evolve
 
 import quorum
-from catalog._client.renewal import PAUSE_SECONDS, PAUSED, RELEASE_SECONDS, holder_for, release_soon
+from catalog._client.renewal import (
+    PAUSE_SECONDS,
+    PAUSED_REASON,
+    RELEASE_SECONDS,
+    new_lease_holder,
+    release_soon,
+)
 from catalog._log import log_event
 from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog._servers.servers import Servers
@@ -47,8 +53,8 @@ RENEW_FRACTION: Final = 0.25
 SAFE_FRACTION: Final = 0.9
 """The part of the time to live for which a holder relies on a renewal. The rest allows for clocks
 that run at different speeds, and for the block to end."""
-REMOVED: Final = "it has expired, or a command has removed it"
-ENDED: Final = "its block or its connection has ended"
+REMOVED_REASON: Final = "it has expired, or a command has removed it"
+ENDED_REASON: Final = "its block or its connection has ended"
 
 
 class KeptRow(Generic[Row]):
@@ -72,7 +78,8 @@ class KeptRow(Generic[Row]):
         if self.seconds_left():
             return ""
         reason = (
-            self._loss_reason or f"it was not renewed in time: {self._renewal.problem or PAUSED}"
+            self._loss_reason
+            or f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
         )
         return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
 
@@ -99,7 +106,7 @@ class KeptRow(Generic[Row]):
         except Refused as refused:
             if refused.code != NOT_HELD:
                 raise
-            self._mark_lost(REMOVED)
+            self._mark_lost(REMOVED_REASON)
             raise RowLost(self.lost) from None
         self._row = row
 
@@ -115,7 +122,7 @@ class KeptRow(Generic[Row]):
                     self.check()
         finally:
             is_lost = self._holder.exclusive and bool(self.lost)
-            self._mark_lost(ENDED)
+            self._mark_lost(ENDED_REASON)
             self._block_ended.set()
             # An exclusive block in another thread may still run, and nobody else must get the row
             # before its time is over.
@@ -124,8 +131,8 @@ class KeptRow(Generic[Row]):
 
     def _start_lease(self, ttl: float, sent_at: float) -> None:
         renew = partial(self._change_hold, Holders.renew)
-        self._renewal = holder_for(
-            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_share=SAFE_FRACTION
+        self._renewal = new_lease_holder(
+            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
         )
         self._ttl, self._loss_reason = ttl, ""
 
@@ -155,12 +162,12 @@ class KeptRow(Generic[Row]):
                     if self._holder.exclusive:
                         nursery.start_soon(self._watch_hold)
                     await self._renewal.run()
-                self._mark_lost(REMOVED)
+                self._mark_lost(REMOVED_REASON)
                 if self._holder.exclusive:
                     return
                 await self._reacquire(random)
         finally:
-            self._mark_lost(ENDED)
+            self._mark_lost(ENDED_REASON)
 
     async def _watch_hold(self) -> None:
         """Learn as soon as a standby does that a restore or a command has removed the hold."""
@@ -169,7 +176,7 @@ class KeptRow(Generic[Row]):
                 await self._wait_for_release(quorum.caller_of(self._holder.id))
                 # The watch may be on a server that has not applied the acquisition yet.
                 if await self._servers().read(Holders.find, self._holder.id) is None:
-                    self._mark_lost(REMOVED)
+                    self._mark_lost(REMOVED_REASON)
                     return
             await trio.sleep(PAUSE_SECONDS[1])
 

@@ -35,7 +35,7 @@ from catalog._rpc.network import REGISTRY
 from catalog._rpc.offers import AgentCall, call_of
 from catalog._servers.copies import QueryCache
 from catalog._servers.options import ReadOptions
-from catalog._servers.route import LEARNED_ADDRESS, RemoteRoutes, Route, open_client
+from catalog._servers.route import LAN_ONLY_MESSAGE, RemoteRoutes, Route, open_client
 from catalog._servers.servers import Servers
 from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ProtocolError, ServersNeeded
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
@@ -50,7 +50,7 @@ WATCH_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 15.0
 """A program closes its connection to a server after this time without calls, because a cluster may
 have many more programs than its servers accept connections."""
-ONLY_FIRST_HOST: Final = (
+FIRST_HOST_HINT: Final = (
     "The other agents were not tried, because they would list a service without an address at "
     "their own: name this machine's agent first, or give the service an address"
 )
@@ -166,7 +166,7 @@ class RemoteAgent:
         except NoServers as error:
             if len(self._pin_candidates) == len(self._configured_addresses):
                 raise
-            raise NoServers(f"{error.reason}. {ONLY_FIRST_HOST}") from error
+            raise NoServers(f"{error.reason}. {FIRST_HOST_HINT}") from error
 
     def _stay_on_first_host(self) -> None:
         """Rule out agents on other hosts, which would list a service at their own address."""
@@ -191,7 +191,7 @@ class RemoteAgent:
         async def open_stream(address: str) -> trio.abc.Stream:
             target = parse_address(address)
             if datacenter and target not in self._all_addresses():
-                raise NoPath(LEARNED_ADDRESS)
+                raise NoPath(LAN_ONLY_MESSAGE)
             return await self._connections.open_stream(target, REGISTRY, datacenter)
 
         def addresses() -> list[str]:

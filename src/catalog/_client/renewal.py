@@ -21,12 +21,12 @@ PAUSE_SECONDS: Final = (0.05, 2.0)
 """The first and the longest pause between two attempts to get a lock or a row."""
 RELEASE_SECONDS: Final = 2.0
 """The time that the end of a block waits for a release. Otherwise the lease expires."""
-PAUSED: Final = "this process was paused or busy. A longer `ttl=` outlasts that"
+PAUSED_REASON: Final = "this process was paused or busy. A longer `ttl=` outlasts that"
 """The reason for a late renewal if no request has failed."""
 
 
-def holder_for(
-    name: str, renew: Renew, sent: float, ttl: float, renew_share: float, *, safe_share: float
+def new_lease_holder(
+    name: str, renew: Renew, sent: float, ttl: float, renew_share: float, *, safe_fraction: float
 ) -> LeaseHolder:
     """Return a holder that logs each failed renewal. The shares are fractions of `ttl`."""
 
@@ -38,7 +38,7 @@ def holder_for(
             log_event(INFO, "not_renewed", text, lease=name, error=str(error))
             raise
 
-    period, trusted_for, retry_after = renew_share * ttl, safe_share * ttl, RETRY_FRACTION * ttl
+    period, trusted_for, retry_after = renew_share * ttl, safe_fraction * ttl, RETRY_FRACTION * ttl
     return LeaseHolder(request, sent, period, trusted_for, retry_after, (CatalogError,))
 
 

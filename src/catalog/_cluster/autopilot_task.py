@@ -259,7 +259,8 @@ class Autopilot:
             statistics,
             # True even with `SERVERS_MAX` voters, because a learner may replace a lost one.
             promotes_learners=True,
-            lost=statistics.lost or (() if statistics.leader else self._lost_majority(members)),
+            lost=statistics.lost
+            or (() if statistics.leader else self._majority_without_data(members)),
             removed=statistics.removed or self._agents.is_foreign(self._agents.me),
         )
 
@@ -267,15 +268,15 @@ class Autopilot:
         """Return the diagnosis and the remedy if a majority is lost, or ""."""
         from quorum import health  # noqa: PLC0415 - a client agent does not load Raft
 
-        lost = self._lost_majority(self._members)
+        lost = self._majority_without_data(self._members)
         return health.describe_loss(lost) if lost else ""
 
-    def _lost_majority(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
+    def _majority_without_data(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are no majority."""
         empty = tuple(
             name
             for name in members.voters
-            if self._is_alive(name) and not self._servers[name].metadata.agreed
+            if self._is_alive(name) and not self._servers[name].metadata.in_raft
         )
         return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
 
@@ -415,7 +416,7 @@ class Autopilot:
             return GossipStatus.UNKNOWN
         if known.health is MemberHealth.LEFT:
             return GossipStatus.LEFT
-        ours = known.metadata.agreed and not self._agents.is_foreign(known)
+        ours = known.metadata.in_raft and not self._agents.is_foreign(known)
         return GossipStatus.ALIVE if known.alive and ours else GossipStatus.LOST
 
     def _is_alive(self, name: str) -> bool:

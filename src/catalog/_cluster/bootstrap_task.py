@@ -75,7 +75,7 @@ class BootstrapTask:
         while (pending := await self._advance()) is not None:
             self._log(pending.text, ERROR if pending.problem else INFO)
             waiting((pending.servers and self._join_error) or pending.text)
-            if await self._join(pending.servers, waiting):
+            if await self._request_admission(pending.servers, waiting):
                 continue
             with trio.move_on_after(JOIN_SECONDS if pending.servers else CALL_SECONDS):
                 await self._agents.wait_change()
@@ -94,7 +94,7 @@ class BootstrapTask:
                 config.bootstrap_expect,
                 servers,
                 cluster_id=self._agents.identity.id,
-                expects_call=self._network.expects_call,
+                awaits_former_cluster=self._network.awaits_former_cluster,
             )
             if state == data_dir.state:
                 return pending
@@ -104,7 +104,9 @@ class BootstrapTask:
                 text = "%(server)s: the initial voters %(voters)s %(step)s"
                 log_event(INFO, "founding", text, server=config.name, voters=names, step=step)
 
-    async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
+    async def _request_admission(
+        self, servers: tuple[str, ...], waiting: Callable[[str], None]
+    ) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
         me, ours = self._agents.me, self._agents.me.metadata
         for name in servers:
@@ -142,7 +144,7 @@ async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapStat
     """Bring an agent's metadata up to date with its cluster and its saved state."""
     agents.read()
     old, cluster_id = agents.me.metadata, state.cluster_id or agents.identity.id
-    new = evolve(old, cluster_id=cluster_id, digest=state.digest, agreed=state.agreed)
+    new = evolve(old, cluster_id=cluster_id, voters_digest=state.digest, in_raft=state.agreed)
     if new != old and agents.me.alive:
         try:
             await gossip.set_meta(new.to_meta())
@@ -158,7 +160,7 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
     """
     while True:
         for name, address in agents.servers.items():
-            if name != agents.me.name and agents.known[name].metadata.agreed:
+            if name != agents.me.name and agents.known[name].metadata.in_raft:
                 links.learn(name, format_address(address))
         await agents.wait_change()
 
@@ -189,7 +191,8 @@ async def contact_bootstrap_servers(
         gone = {
             name: parse_address(address)
             for name, address in addresses.items()
-            if name in silent or not (name in agents.servers and agents.known[name].metadata.agreed)
+            if name in silent
+            or not (name in agents.servers and agents.known[name].metadata.in_raft)
         }
         if gone:
             with (
@@ -206,7 +209,7 @@ def _bootstrap_mode_servers(state: BootstrapState, agents: KnownAgents) -> dict[
     known = [
         (name, format_address(one.address))
         for name, one in agents.present.items()
-        if one.metadata.expect == 1 and name != state.name
+        if one.metadata.bootstrap_expect == 1 and name != state.name
     ]
     return dict([*known, *saved][:SERVERS_MAX])
 
@@ -235,7 +238,7 @@ async def announce_recovery(agents: KnownAgents, connections: Connections) -> No
             continue
         # Call the old servers last: they never publish the new ID, so they would always fill the
         # list.
-        behind.sort(key=lambda one: one.metadata.agreed)
+        behind.sort(key=lambda one: one.metadata.in_raft)
         async with trio.open_nursery() as nursery:
             for one in behind[:ANNOUNCED_MAX]:
                 nursery.start_soon(call, one.address)

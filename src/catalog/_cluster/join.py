@@ -104,7 +104,7 @@ class InboundGossipFilter:
     """
 
     def __init__(self, gossip: rumor.Agent, agents: KnownAgents) -> None:
-        self.expects_call: Callable[[], bool] = lambda: False
+        self.awaits_former_cluster: Callable[[], bool] = lambda: False
         """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
         self._gossip, self._agents = gossip, agents
         self._first_contact_event = trio.Event()
@@ -112,7 +112,7 @@ class InboundGossipFilter:
 
     def _accepts_inbound(self) -> bool:
         self._first_contact_event.set()
-        return self.expects_call()
+        return self.awaits_former_cluster()
 
     async def run(self) -> None:
         """Ask the fellow members after each call, until the ID is known."""

@@ -58,8 +58,8 @@ async def repeat_while_leading(
                     seen = await server.wait_role_change(seen)
 
 
-def _term_as_leader(announced: Any) -> int | None:
-    return announced.term if announced.role is quorum.Role.LEADER else None
+def _term_as_leader(role_state: Any) -> int | None:
+    return role_state.term if role_state.role is quorum.Role.LEADER else None
 
 
 async def _repeat(

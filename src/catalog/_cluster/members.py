@@ -53,7 +53,7 @@ class KnownAgents:
         return [
             one.address
             for name, one in self.present.items()
-            if name in self.servers and one.metadata.agreed and name != self._gossip.name
+            if name in self.servers and one.metadata.in_raft and name != self._gossip.name
         ]
 
     @property
@@ -63,7 +63,7 @@ class KnownAgents:
 
     def is_foreign(self, agent: KnownAgent) -> bool:
         """Return true for a server with the data of another cluster."""
-        return agent.metadata.agreed and agent.metadata.cluster_id not in ("", self.identity.id)
+        return agent.metadata.in_raft and agent.metadata.cluster_id not in ("", self.identity.id)
 
     async def wait_change(self) -> None:
         """Wait until something changes from now on."""
@@ -127,7 +127,7 @@ class KnownAgents:
         forwarding = {
             one.address: one.name
             for one in self.present.values()
-            if one.alive and not one.metadata.agreed
+            if one.alive and not one.metadata.in_raft
         }
         self.servers = {
             one.name: one.address

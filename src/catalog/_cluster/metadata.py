@@ -40,16 +40,16 @@ class AgentMetadata:
     role: Role
     datacenter: str
     meta: Mapping[str, str] = field(factory=dict, hash=False)
-    expect: int = 0
+    bootstrap_expect: int = 0
     """The server's setting `bootstrap_expect`."""
     cluster_id: str = ""
     """Raft's ID of the agent's cluster; empty if unknown.
 
     A server publishes the ID of its own data.
     """
-    digest: str = ""
+    voters_digest: str = ""
     """The set of initial voters that the server proposes or has locked; empty: there is none."""
-    agreed: bool = False
+    in_raft: bool = False
     """True if the server takes part in Raft."""
     wan: str = ""
     """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
@@ -66,8 +66,8 @@ class AgentMetadata:
         ours |= {"id": self.node_id} if self.node_id else {}
         ours |= {"raft": self.cluster_id} if self.cluster_id else {}
         if self.role is Role.SERVER:
-            ours |= {"expect": str(self.expect), "vote": self.digest}
-            ours |= {"agreed": "1"} if self.agreed else {}
+            ours |= {"expect": str(self.bootstrap_expect), "vote": self.voters_digest}
+            ours |= {"agreed": "1"} if self.in_raft else {}
             ours |= {"wan": self.wan} if self.wan else {}
             ours |= {"kind": self.kind}
         ours |= {"acl": "1"} if self.access_control else {}
@@ -90,10 +90,10 @@ class AgentMetadata:
                     for key, text in meta.items()
                     if key.startswith(USER_PREFIX)
                 },
-                expect=int(meta.get("expect", "0")),
+                bootstrap_expect=int(meta.get("expect", "0")),
                 cluster_id=meta.get("raft", ""),
-                digest=meta.get("vote", ""),
-                agreed=meta.get("agreed") == "1",
+                voters_digest=meta.get("vote", ""),
+                in_raft=meta.get("agreed") == "1",
                 wan=meta.get("wan", ""),
                 node_id=meta.get("id", ""),
                 kind=meta.get("kind", REGISTRY),

@@ -50,8 +50,8 @@ class SocketNetwork:
     _gossip_started_at: float = 0.0
 
     @property
-    def expects_call(self) -> bool:
-        """See `Network.expects_call`. These calls come from `contact_bootstrap_servers`."""
+    def awaits_former_cluster(self) -> bool:
+        """See `Network.awaits_former_cluster`. Its calls come from `contact_bootstrap_servers`."""
         config = self.config
         if config.data_dir is None or not parse_address(config.bind)[1]:
             # It has no disk to lose, or its port is random, so no server could call it.

@@ -18,7 +18,13 @@ import trio
 
 from catalog._callers import Caller, needs
 from catalog._node.gossip_services.results import GOSSIP_QUERIES, union
-from catalog._node.gossip_services.view import EVERYTHING, FINGERPRINTS, SERVICES, GossipView, Topic
+from catalog._node.gossip_services.view import (
+    EVERYTHING,
+    FINGERPRINT_MODULUS,
+    SERVICES,
+    GossipView,
+    Topic,
+)
 from catalog._registry.access.authorizer import may_discover
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
@@ -43,7 +49,7 @@ INDEX_MAX: Final = 2**53
 CACHED_MAX: Final = 1024
 """Reads whose last result is kept, and lookups for which the servers' last answer is kept."""
 
-NOTHING: Final[Reply[Any]] = Reply(None, 0)
+EMPTY_REPLY: Final[Reply[Any]] = Reply(None, 0)
 """The servers' part of a read that needs none."""
 UNKNOWN: Final[Reply[Any]] = Reply(None, 0, partial=True)
 """The servers' part of a lookup that they have never answered."""
@@ -236,7 +242,7 @@ class Lookups:
     async def _read_raft_and_gossip(self, read: Read, options: ReadOptions) -> Reply[Any]:
         raft, after = await self._read_raft(read, options), options.after
         reply = self._result(read, raft)
-        if after and after < INDEX_MAX and (reply.index - after) % FINGERPRINTS == 0:
+        if after and after < INDEX_MAX and (reply.index - after) % FINGERPRINT_MODULUS == 0:
             with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
                 raft = await self._wait_raft(read, evolve_unchecked(options, after=raft.index))
             reply = self._result(
@@ -316,7 +322,7 @@ class Lookups:
         """Return the servers' part as it is now, or as far as it is known."""
         if self._is_local(read):
             await trio.lowlevel.checkpoint()
-            return NOTHING
+            return EMPTY_REPLY
         at_once, mode = evolve_unchecked(options, after=None), options.consistency
         if options.after is not None:
             at_once = evolve_unchecked(at_once, max_age=None)
@@ -406,7 +412,7 @@ def _with_min_index(reply: Reply[Any], after: int | None) -> Reply[Any]:
     """Raise the index to that which another agent gave the reader; its fingerprint stays."""
     if after is None or not reply.index < after < INDEX_MAX:
         return reply
-    index = after + (reply.index - after) % FINGERPRINTS
+    index = after + (reply.index - after) % FINGERPRINT_MODULUS
     if isinstance(reply.value, View):
         reply = evolve_unchecked(reply, value=evolve_unchecked(reply.value, index=index))
     return evolve_unchecked(reply, index=index)

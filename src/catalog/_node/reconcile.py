@@ -32,7 +32,7 @@ Operation: TypeAlias = tuple[Callable[..., int], *tuple[Any, ...]]
 
 SERVERS: Final = "consul"
 """The name of the service whose instances are the servers, and the ID of each instance."""
-RESTORED: Final = "restored"
+RESTORED_RECORD_KEY: Final = "restored"
 """The key of the gossip record by which a leader announces that it has restored a backup."""
 
 

@@ -17,7 +17,14 @@ import rumor
 from catalog._cluster.members import KnownAgents
 from catalog._log import log_event
 from catalog._members import MemberHealth
-from catalog._node.reconcile import RESTORED, SERVERS, MemberView, Operation, node_of, reconcile
+from catalog._node.reconcile import (
+    RESTORED_RECORD_KEY,
+    SERVERS,
+    MemberView,
+    Operation,
+    node_of,
+    reconcile,
+)
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import NodeView
 from catalog._servers.servers import Servers
@@ -52,7 +59,7 @@ class Reconciler:
         """Trust no health of a backup, and tell the agents: it lacks their latest registrations."""
         self._is_restored = True
         with suppress(rumor.AgentClosed):  # the intervals of the agents remain
-            await self._gossip.publish(RESTORED, str(self._raft.applied_index).encode())
+            await self._gossip.publish(RESTORED_RECORD_KEY, str(self._raft.applied_index).encode())
 
     async def reconcile(self) -> float:
         """Write what differs; return the seconds until the next comparison."""

@@ -181,13 +181,13 @@ class _ReplicaRoute(Route):
         self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
     ) -> None:
         super().__init__(nursery, quorum.connect, trio.lowlevel.checkpoint)
-        self._replica, self._outage = replica, outage
+        self._replica, self._describe_outage = replica, outage
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
         return self._replica
 
     def _fallback_error(self, error: Unavailable) -> CatalogError:  # noqa: ARG002 - see `Route`
-        return NoLeader(self._outage())
+        return NoLeader(self._describe_outage())
 
 
 async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> float:

@@ -49,6 +49,7 @@ class BaseRegistry(quorum.Guarded):
         return True
 
     def _checks_callers(self) -> bool:
+        """Return whether access control is on: the active ACL mode has the empty key."""
         return "" in self.tokens.modes
 
     def _is_operator(self, caller: str) -> bool:

@@ -67,11 +67,11 @@ def now() -> quorum.Moment:
     In a unit test or a query, this returns `quorum.NOW`. Reading its fields in a query raises
     `TypeError`.
     """
-    call = _call_unless_tested()
+    call = _current_call_or_none()
     return call.at if call is not None and call.is_command else quorum.NOW
 
 
-def _call_unless_tested() -> quorum.Call | None:
+def _current_call_or_none() -> quorum.Call | None:
     """Return the running call, or None if a unit test has called a command as a plain method."""
     try:
         return quorum.current_call()
@@ -99,7 +99,7 @@ def announce(event: str, *details: object) -> None:
     announcing part knowing about it. A part added by an upgrade reacts only once all servers have
     it.
     """
-    call, depth = _call_unless_tested(), _DEPTH.get()
+    call, depth = _current_call_or_none(), _DEPTH.get()
     if call is None:
         return
     if depth >= REACTION_DEPTH_MAX:

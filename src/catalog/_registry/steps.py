@@ -55,6 +55,7 @@ class _Step:
         return ()
 
     def _call(self) -> tuple[Callable[..., Any], object, dict[str, Any]]:
+        """Return the method that `CALLS` names, the part that has it, and its arguments."""
         path, name = self.CALLS.split(".")
         part = getattr(registry(), path)
         arguments = {one.name: getattr(self, one.name) for one in attrs.fields(type(self))}

@@ -73,7 +73,9 @@ class Timers:
         return names
 
 
-def end_due(timers: Timers, end: Callable[[str], object], describe: Callable[[str], str]) -> None:
+def expire_due_timers(
+    timers: Timers, end: Callable[[str], object], describe: Callable[[str], str]
+) -> None:
     """Call `end` for each deadline that has passed. One that fails does not delay the others.
 
     `end` must undo its writes if it raises, as a command does. `describe` names a deadline's

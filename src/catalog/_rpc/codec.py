@@ -25,7 +25,7 @@ FRAMING_BYTES: Final = 1024
 
 def encode_call(call: AgentCall) -> bytes:
     """Return the body of a call's frame; raise `ProtocolError` if it is too large."""
-    forms = _forms(call.offer.method)
+    forms = _serializers(call.offer.method)
     arguments = {name: forms[name].plain(value) for name, value in call.arguments.items()}
     return dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
 
@@ -34,7 +34,7 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
     """Return a call with valid arguments, or raise `ProtocolError`."""
     if (offer := offers.get(name)) is None:
         raise not_offered(name)
-    forms = _forms(offer.method)
+    forms = _serializers(offer.method)
     try:
         token, datacenter, plain = cbor2.loads(body, **options_for_values(len(body)))
         arguments = {key: forms[key].typed(value) for key, value in plain.items()}
@@ -46,7 +46,7 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
 
 def encode_result(offer: Offer, result: Any) -> bytes:
     """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
-    form = _forms(offer.method)["return"]
+    form = _serializers(offer.method)["return"]
     if not is_lookup(offer.method):
         return dumps(form.plain(result), RESULT_BYTES_MAX)
     parts = encode_instances(result.value.name, result.value.instances)
@@ -55,7 +55,7 @@ def encode_result(offer: Offer, result: Any) -> bytes:
 
 def decode_result(offer: Offer, body: bytes) -> Any:
     """Return a result, or raise `ProtocolError`."""
-    form = _forms(offer.method)["return"]
+    form = _serializers(offer.method)["return"]
     try:
         plain = cbor2.loads(body, **options_for_values(len(body)))
         if not is_lookup(offer.method):
@@ -78,7 +78,7 @@ def with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply
 
 
 @cache
-def _forms(method: Callable[..., Any]) -> dict[str, quorum.Form]:
+def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
     hints, names = get_type_hints(method), method.__dict__["offer"].signature.parameters
     return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
 

@@ -35,7 +35,7 @@ from catalog._rpc.channel import (
 )
 from catalog._rpc.deltas import ReceivedLookups
 from catalog._rpc.errors import ConnectionLost, Unreachable, error_of
-from catalog._rpc.handshake import CALLS, Handshake, Hello
+from catalog._rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._rpc.identity import ClusterIdentity
 from catalog._rpc.offers import AgentCall, Method, call_of
 from catalog.errors import CatalogError, NoServers
@@ -312,7 +312,7 @@ class Connections:
 
     async def _run_connection(self, address: Address) -> None:
         try:
-            stream, hello = await self._dial(address, CALLS, "")
+            stream, hello = await self._dial(address, RPC_PURPOSE, "")
         except CatalogError as error:
             self._attempts[address].error = error
             return

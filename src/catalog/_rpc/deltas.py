@@ -69,7 +69,7 @@ class SentLookups:
             spans = spans_between(old.parts, parts)
         new = _Slot(old.number, view.instances, parts)
         ended = self._slots_to_evict(key, new.size - (old.size if key in self._slots else 0))
-        frame = _form().plain(codec.with_instances(reply, ()))
+        frame = _serializer().plain(codec.with_instances(reply, ()))
         numbers = [self._slots[one].number for one in ended]
         fields = [frame, new.number, spans, new_items(spans, parts), numbers]
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
@@ -110,7 +110,7 @@ class ReceivedLookups:
         """Return the whole result. After a `ProtocolError` the connection must end."""
         try:
             plain, slot, spans, parts, ended = cbor2.loads(body, **options_for_values(len(body)))
-            reply: Reply[Any] = _form().typed(plain)
+            reply: Reply[Any] = _serializer().typed(plain)
             instances = self._slots.get(slot, ())
             if spans != [[0, len(instances)]]:
                 new = decode_instances(reply.value.name, parts) if parts else ()
@@ -123,5 +123,5 @@ class ReceivedLookups:
 
 
 @cache
-def _form() -> quorum.Form:
+def _serializer() -> quorum.Form:
     return quorum.Form(Reply[View])

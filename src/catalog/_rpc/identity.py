@@ -27,7 +27,7 @@ class ClusterIdentity:
     id: str = ""
     """Empty until a cluster is known."""
     on_change: Callable[[], None] = lambda: None
-    is_copy: Callable[[str], bool] = lambda _: False
+    is_restored_copy: Callable[[str], bool] = lambda _: False
     """Tells a server whether a recovered cluster runs beside its own, instead of replacing it."""
     _changed: trio.Event = field(factory=trio.Event, init=False)
 
@@ -59,7 +59,7 @@ class ClusterIdentity:
             self.replace(theirs)
 
     def _is_successor(self, theirs: str) -> bool:
-        return succeeds(theirs, self.id) and not self.is_copy(theirs)
+        return succeeds(theirs, self.id) and not self.is_restored_copy(theirs)
 
     def replace(self, cluster_id: str) -> None:
         """Take this ID in any case."""

@@ -33,7 +33,7 @@ def encode_instances(
     before, parts = _cache.get(service, ((), []))
     if instances is not before:
         known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
-        parts = [known.get(id(one)) or cbor2.dumps(_form().plain(one)) for one in instances]
+        parts = [known.get(id(one)) or cbor2.dumps(_serializer().plain(one)) for one in instances]
         _cache_put(service, instances, parts)
     return parts
 
@@ -49,7 +49,7 @@ def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
 
 
 def _decode(part: bytes) -> Instance:
-    instance: Instance = _form().typed(cbor2.loads(part, **options_for_values(len(part))))
+    instance: Instance = _serializer().typed(cbor2.loads(part, **options_for_values(len(part))))
     return instance
 
 
@@ -61,5 +61,5 @@ def _cache_put(service: str, instances: tuple[Instance, ...], parts: list[bytes]
 
 
 @cache
-def _form() -> quorum.Form:
+def _serializer() -> quorum.Form:
     return quorum.Form(Instance)

@@ -25,7 +25,7 @@ class Network(Protocol):
     serving: Serving
 
     @property
-    def expects_call(self) -> bool:
+    def awaits_former_cluster(self) -> bool:
         """True while a former cluster of this server calls it, or has not had the time to."""
 
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:

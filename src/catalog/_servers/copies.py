@@ -61,9 +61,9 @@ class CacheEntry:
         """Set when it has left the queue. Its readers send their own first reads only then."""
         self.answered = trio.Event()
         """Set by its first result, or by its end."""
-        self.rewinds = 0
+        self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
-        self.readers, self.ends_at, self.scope = 0, 0.0, trio.CancelScope()
+        self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
         self._error: Exception | None = None
         self._waiters = trio.lowlevel.ParkingLot()
 
@@ -84,7 +84,7 @@ class CacheEntry:
         try:
             with self.scope:
                 async for reply in self.source:
-                    self.rewinds += self.reply is not None and reply.index < self.reply.index
+                    self.index_resets += self.reply is not None and reply.index < self.reply.index
                     self.reply, self.connected = reply, True
                     self.current_at = self._replied_at = trio.current_time()
                     self.answered.set()
@@ -135,7 +135,7 @@ class QueryCache:
             yield entry
         finally:
             entry.readers -= 1
-            entry.ends_at = max(entry.ends_at, trio.current_time() + linger)
+            entry.expires_at = max(entry.expires_at, trio.current_time() + linger)
             if not entry.readers and self._entries.get(key) is entry:
                 self._idle_entries[key] = entry
                 if len(self._idle_entries) > UNUSED_MAX:
@@ -177,7 +177,7 @@ class QueryCache:
             for entry in self._entries.values():
                 entry.check_contact()
             for key, entry in list(self._idle_entries.items()):
-                if entry.ends_at <= trio.current_time() and (
+                if entry.expires_at <= trio.current_time() and (
                     entry.connected or entry.reply is None
                 ):
                     self._evict(key)

@@ -22,7 +22,7 @@ OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 
 DIAGNOSIS_SECONDS: Final = 1.0
 """The longest search for the reason why a call has failed."""
-LEARNED_ADDRESS: Final = "this address is used only within its own data centre"
+LAN_ONLY_MESSAGE: Final = "this address is used only within its own data centre"
 """Why a client does not dial what the servers of another data centre have told it."""
 UNUSED_ROUTES_MAX: Final = 64
 """Routes to data centres that were named, but never reached."""

@@ -56,7 +56,7 @@ REPEAT_SECONDS: Final = 15.0
 """How long an entry is cached after a blocking query, because its reader usually asks again."""
 CACHE_SECONDS: Final = 600.0
 """How long an entry is cached after a cached read."""
-FIRST_COPY_SECONDS: Final = 0.25
+CACHE_FILL_SECONDS: Final = 0.25
 """The first cached read waits up to this long for its cache entry, so that the second one hits."""
 FAILOVER_SECONDS: Final = 5.0
 """A blocking query gives its cache entry this long to find another server, then asks one itself."""
@@ -242,7 +242,7 @@ class Servers:
                     return await self._call_at(primary, call_kind, method, args, kwargs)
                 raise await _translate_error(error, route, writes=call_kind == "do") from error
             except (TypeError, ValueError) as error:
-                _raise_if_lacking(error)
+                _raise_if_unknown_method(error)
                 raise
         raise AssertionError("the attempts do not end")
 
@@ -315,10 +315,10 @@ class Results(AsyncIterator[T], Generic[T]):
                 await trio.sleep(RETRY_SECONDS)
             except PermissionDenied as error:
                 if (primary := _redirect_to_primary(error, self._servers)) is None:
-                    raise _denial(error) from error
+                    raise _translate_denial(error) from error
                 self._servers, self._watch = primary, None
             except TypeError as error:
-                _raise_if_lacking(error)
+                _raise_if_unknown_method(error)
                 raise
             else:
                 seen = quorum.lowlevel.SeenResult(result)
@@ -371,10 +371,12 @@ async def _follow(
 
 async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
     """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
-    rewinds = entry.rewinds
+    index_resets = entry.index_resets
 
     def has_changed() -> bool:
-        return entry.rewinds != rewinds or (entry.reply is not None and entry.reply.index > after)
+        return entry.index_resets != index_resets or (
+            entry.reply is not None and entry.reply.index > after
+        )
 
     while not has_changed():
         if entry.connected:
@@ -398,7 +400,7 @@ async def _cached_reply(
             if entry.reply is None:
                 raise
         else:
-            with trio.move_on_after(FIRST_COPY_SECONDS):
+            with trio.move_on_after(CACHE_FILL_SECONDS):
                 await entry.until(lambda: entry.reply is not None)
             return reply
     await trio.lowlevel.checkpoint()
@@ -426,16 +428,16 @@ async def _translate_error(error: Exception, route: Route, *, writes: bool) -> E
         return quorum.Indeterminate(error.reason) if in_doubt else NoServers(error.reason)
     if isinstance(error, Unavailable):
         return copy_of(error) if isinstance(error, Overloaded) else await route.explain(error)
-    return _denial(error)
+    return _translate_denial(error)
 
 
-def _raise_if_lacking(error: Exception) -> None:
+def _raise_if_unknown_method(error: Exception) -> None:
     """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
     if code_of(error) in (ErrorCode.UNKNOWN_METHOD, ErrorCode.NOT_UPGRADED):
         raise with_code(ProtocolError(str(error)), code_of(error)) from error
 
 
-def _denial(error: Exception) -> Exception:
+def _translate_denial(error: Exception) -> Exception:
     code, argument = code_and_argument(error)
     if code == ErrorCode.ACCESS_DISABLED:
         return AccessDisabled(DISABLED)

@@ -33,7 +33,7 @@ from quorumkit._net.addresses import Address, parse_address
 from quorumkit._tasks.outage import Outage
 from rumor import members_in_snapshot
 
-BRIDGE_SECONDS: Final = 60.0
+FLOOD_JOIN_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
 RETRY_JOIN_SECONDS: Final = 10.0
 """Pause between two attempts to join another data centre."""
@@ -148,19 +148,19 @@ class Pool:
             )
 
     async def _flood_join(self, agents: KnownAgents) -> None:
-        done = Steps()
+        attempted = PoolChanges()
         while True:
-            steps = bridge(agents.known.values(), self.view().seen)
-            if steps in (Steps(), done):  # failed changes are repeated later
-                with trio.move_on_after(BRIDGE_SECONDS) as pause:
+            changes = plan_pool_changes(agents.known.values(), self.view().seen)
+            if changes in (PoolChanges(), attempted):  # failed changes are repeated later
+                with trio.move_on_after(FLOOD_JOIN_SECONDS) as pause:
                     await agents.wait_change()
-                done = Steps() if pause.cancelled_caught else done
+                attempted = PoolChanges() if pause.cancelled_caught else attempted
                 continue
-            done = steps
+            attempted = changes
             try:
-                if steps.meet:
-                    await self.join(steps.meet)
-                for name in steps.dismiss:
+                if changes.to_join:
+                    await self.join(changes.to_join)
+                for name in changes.to_force_leave:
                     await self.force_leave(name)
             except (Unavailable, ValueError) as error:
                 text = "%(node)s: %(error)s"
@@ -192,18 +192,20 @@ class Pool:
 
 
 @frozen
-class Steps:
+class PoolChanges:
     """The changes that the WAN pool needs."""
 
-    meet: tuple[Address, ...] = ()
+    to_join: tuple[Address, ...] = ()
     """Addresses of servers of this data centre that are missing there."""
-    dismiss: tuple[str, ...] = ()
+    to_force_leave: tuple[str, ...] = ()
     """Names of servers that have left this data centre, and count as failed there."""
 
 
-def bridge(neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]) -> Steps:
+def plan_pool_changes(
+    neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]
+) -> PoolChanges:
     """Compare the servers of this data centre with the members of the WAN pool, by WAN name."""
-    meet, dismiss = [], []
+    to_join, to_force_leave = [], []
     for known in neighbours:
         if not known.server or not known.metadata.wan:
             continue
@@ -211,7 +213,7 @@ def bridge(neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]) -> S
         there = pool.get(name)
         if known.alive and (there is None or not there.alive):
             try:
-                meet.append(parse_address(known.metadata.wan))
+                to_join.append(parse_address(known.metadata.wan))
             except ValueError:
                 continue  # its address is invalid, so it stays out of the pool
         elif (
@@ -219,5 +221,5 @@ def bridge(neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]) -> S
             and there is not None
             and there.health is MemberHealth.FAILED
         ):
-            dismiss.append(name)
-    return Steps(tuple(meet), tuple(dismiss))
+            to_force_leave.append(name)
+    return PoolChanges(tuple(to_join), tuple(to_force_leave))

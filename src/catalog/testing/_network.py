@@ -139,7 +139,7 @@ class _RaftNetwork(quorum.lowlevel.MemoryNetwork):
 class Transports:
     """One node's end of the network; see `catalog._rpc.network.Network`."""
 
-    expects_call = False
+    awaits_former_cluster = False
     """A node of the model never loses its disk."""
 
     def __init__(

@@ -17,7 +17,7 @@ from outcome import Error
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from quorum._machine.state_machine import Failed, WithoutResult, error_of
-from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, GAP
+from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL
 from quorum._objects.commands import CommandMethod
 from quorum._objects.failures import as_original_type
 from quorum._trio.counters import CANCELLED, CallMeter
@@ -66,7 +66,7 @@ class QueuedCall(Generic[R]):
         self,
         batches: Batches,
         finish: Callable[[Any], R],
-        request: Any = GAP,
+        request: Any = OMITTED_CALL,
         command: CommandMethod | None = None,
     ) -> None:
         """`finish` decodes the answer into the caller's result, or raises `Postponed`.
@@ -134,7 +134,7 @@ class QueuedCall(Generic[R]):
             return
         self.is_done, self.batch = True, None
         self._batches.meter.record(seconds)
-        self._reply(Result(result))  # type: ignore[arg-type]  # it is a cheaper `outcome.Value`
+        self._reply(Result(result))
 
     async def _resume(self, postponed: Postponed, seconds: float) -> None:
         try:
@@ -201,11 +201,11 @@ class CallBatch:
         return trio.current_time() - self.started_at
 
     def requests(self) -> list[bytes]:
-        """Return the calls for the next attempt, with `GAP` in place of each finished call."""
-        return [GAP if call.is_done else call.request for call in self.calls]
+        """Return the calls for the next attempt, with `OMITTED_CALL` for each finished one."""
+        return [OMITTED_CALL if call.is_done else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:
-        """Complete each call with its answer. The answer for a `GAP` is None, and is skipped."""
+        """Complete each call with its answer. That of an `OMITTED_CALL` is None, and is skipped."""
         seconds = self.waited
         for call, answer in zip(self.calls, answers, strict=True):
             if type(answer) is bytes:

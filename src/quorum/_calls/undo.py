@@ -12,7 +12,7 @@ from logging import WARNING
 from typing import Final, Generic, TypeVar
 
 import trio
-from outcome import Error, Maybe, Value
+from outcome import Error, Value
 
 from quorum._log import log_event
 from quorum.errors import ClusterRecovered, Indeterminate, Stopped, Unavailable
@@ -86,7 +86,7 @@ class UndoableCall(Generic[T]):
         undo: Callable[[T], Awaitable[object]],
     ) -> None:
         self._calls, self._action, self._undo = calls, act, undo
-        self._result: Maybe[T] | None = None
+        self._result: Value[T] | Error | None = None
         self._is_abandoned = False
         self._result_ready, self._undone = trio.Event(), trio.Event()
 

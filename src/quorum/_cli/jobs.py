@@ -75,14 +75,10 @@ def _describe(name: str, job: JobStatus) -> str:
     if last := job.last_run:
         attempt = f" in attempt {last.attempt}" if last.attempt > 1 else ""
         error = f": {last.error}" if last.error else ""
-        last_run = f"{_time(last.due)}, {last.outcome} on {last.copy}{attempt}{error}"
-    return (
-        f"{name}\n"
-        f"  schedule  {job.schedule}\n"
-        f"  last run  {last_run}\n"
-        f"  next run  {_time(job.next_due) if job.next_due else 'none: no copy has this job'}\n"
-    )
+        last_run = f"{_format_time(last.due)}, {last.outcome} on {last.copy}{attempt}{error}"
+    next_run = _format_time(job.next_due) if job.next_due else "none: no copy has this job"
+    return f"{name}\n  schedule  {job.schedule}\n  last run  {last_run}\n  next run  {next_run}\n"
 
 
-def _time(time: datetime) -> str:
+def _format_time(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M:%S} UTC"

@@ -84,7 +84,7 @@ def plan_recovery(
             recovered = JournalFiles(layout, LogMetadata(), disk).check()
         except CorruptJournal as error:
             layout, is_truncated = (
-                evolve(layout, accepts_copy=True),
+                evolve(layout, accepts_hot_copy=True),
                 error.file.startswith("journal-"),
             )
             recovered = JournalFiles(layout, LogMetadata(), disk).check()

@@ -155,7 +155,7 @@ def on_request_vote(
 
 def _is_second_bootstrap(state: State, request: RequestVote) -> bool:
     """Return True if a server without a log wants to lead although a cluster exists already."""
-    return request.last_index == 0 and bool(state.known_cluster)
+    return request.last_index == 0 and bool(state.known_cluster_id)
 
 
 def _has_leader(state: State) -> bool:

@@ -15,11 +15,11 @@ from quorum._core.state import PendingRequest, State
 
 SEEN_FORWARDS_MAX = 10_000
 """The number of forwarded requests that a leader remembers one by one, in order to drop duplicates.
-Of the older ones it keeps the highest ID in each series, for as many series."""
+Of the older ones it keeps the highest ID in each block of IDs, for as many blocks."""
 
-SERIES_LENGTH = 1 << 32
+REQUEST_ID_BLOCK_SIZE = 1 << 32
 """A follower's request IDs count up from a random number at each start. So those with the same
-quotient by this length, a series, come from one process, and the lower one is the older one."""
+quotient by this size, a block, come from one process, and the lower one is the older one."""
 
 
 def forward(state: State, leader: NodeId, event: Proposed) -> None:
@@ -54,7 +54,7 @@ def _send(
 def check_duplicate(state: State, sender: NodeId, message: Forward) -> bool:
     """Remember a follower's request; return whether it may have arrived before."""
     context = message.context
-    evicted = state.evicted_forwards.get((sender, context // SERIES_LENGTH), -1)
+    evicted = state.evicted_forwards.get((sender, context // REQUEST_ID_BLOCK_SIZE), -1)
     if context <= evicted or (sender, context) in state.seen_forwards:
         return True
     state.seen_forwards[sender, context] = None
@@ -64,10 +64,11 @@ def check_duplicate(state: State, sender: NodeId, message: Forward) -> bool:
 
 
 def _evict_oldest_request(state: State) -> None:
+    """Forget the oldest request, but keep the highest evicted ID to detect duplicates."""
     sender, context = next(iter(state.seen_forwards))
     del state.seen_forwards[sender, context]
-    evicted, series = state.evicted_forwards, (sender, context // SERIES_LENGTH)
-    evicted[series] = max(context, evicted.pop(series, -1))
+    evicted, id_block = state.evicted_forwards, (sender, context // REQUEST_ID_BLOCK_SIZE)
+    evicted[id_block] = max(context, evicted.pop(id_block, -1))
     if len(evicted) > SEEN_FORWARDS_MAX:
         del evicted[next(iter(evicted))]
 
@@ -117,7 +118,7 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
         state.refuse(tag, Refusal.UNKNOWN)
     elif reply.first is None:
         state.refuse(tag, Refusal[reply.refusal], reply.detail)
-    elif reply.first <= state.applying:
+    elif reply.first <= state.applying_index:
         # The entry was applied before the answer came, so its result is gone.
         state.refuse(tag, Refusal.UNKNOWN)
     else:

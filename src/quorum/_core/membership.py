@@ -188,11 +188,11 @@ def track_catch_up(state: State, name: NodeId, peer: Progress) -> None:
     """
     if (
         peer.counts_for_quorum and name not in state.log.members.joining
-    ) or peer.match < peer.catch_up_goal:
+    ) or peer.match < peer.catch_up_index:
         return
-    if peer.catch_up_goal:
+    if peer.catch_up_index:
         peer.caught_up = state.now - peer.catch_up_started_at < state.config.election_timeout
-    peer.catch_up_goal, peer.catch_up_started_at = max(state.log.last_index, 1), state.now
+    peer.catch_up_index, peer.catch_up_started_at = max(state.log.last_index, 1), state.now
 
 
 def promote_learners(state: State) -> None:
@@ -228,7 +228,7 @@ def may_lead(state: State) -> bool:
     (thesis 4.2.2). It does not count its own vote.
     """
     log = state.log
-    if log.last_index == 0 and state.known_cluster:
+    if log.last_index == 0 and state.known_cluster_id:
         return False  # no second bootstrap: see `quorum._core.extensions.identity`
     if log.members.is_voter(state.id):
         return has_vote(log.members, state)

@@ -62,7 +62,7 @@ class Progress:
     inflight: deque[tuple[Index, int]] = field(factory=deque)
     """REPLICATE: the last index of each message that is not answered yet, and its bytes."""
     inflight_bytes: int = 0
-    catch_up_goal: Index = 0
+    catch_up_index: Index = 0
     """For a joining learner, our last index when its catch-up round began; 0 before the first."""
     catch_up_started_at: float = 0.0
     """The time at which that round began."""

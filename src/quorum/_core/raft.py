@@ -195,7 +195,7 @@ class Raft:
             searching=searching,
             commit=applied or log.mark.index,
             applied=applied,
-            applying=applied or log.mark.index,
+            applying_index=applied or log.mark.index,
         )
         comparison.start(state, code, divergence)
         state.comparison.agreed_before_start = agreed
@@ -302,7 +302,7 @@ class Raft:
             state.gate.persisted_up_to(event.ticket)
             election.on_own_vote_durable(state)
         elif type(event) is EntriesApplied:
-            if event.index > state.applying:
+            if event.index > state.applying_index:
                 raise self._index_ahead_error(event)
             if event.index > state.applied:
                 state.applied = event.index
@@ -330,7 +330,7 @@ class Raft:
                 transfer.on_transfer_requested(state, event)
             case Digested():
                 comparison.on_digested(state, event)
-            case Compacted() if event.mark.index > state.applying:
+            case Compacted() if event.mark.index > state.applying_index:
                 raise self._index_ahead_error(event)
             case Compacted():
                 snapshots.on_compacted(state, event)
@@ -365,7 +365,7 @@ class Raft:
     def _index_ahead_error(self, event: EntriesApplied | Compacted) -> ValueError:
         return ValueError(
             f"{event} is ahead of the entries that the state machine was given, which end at "
-            f"{self._state.applying}. {DISCARD_HINT}"
+            f"{self._state.applying_index}. {DISCARD_HINT}"
         )
 
     def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
@@ -487,7 +487,7 @@ class Raft:
             state.heartbeat_due = True
             check_quorum(state)
             if state.is_leader:
-                clock.stamp_if_idle(state)
+                clock.append_noop_if_idle(state)
                 comparison.exchange_if_due(state)
                 redundancy.review_if_due(state)
                 lease.update_length(state)
@@ -514,7 +514,7 @@ class Raft:
             self._flush_outbox()  # send first, so the disk write runs in parallel (thesis 10.2.1)
         if persist is not None:
             state.effects.append(persist)
-        if state.commit > state.applying and not state.needs_state:
+        if state.commit > state.applying_index and not state.needs_state:
             self._apply()
 
     def _finish_leader_step(self) -> None:
@@ -591,9 +591,9 @@ class Raft:
         """
         state = self._state
         ready = min(state.commit, state.gate.durable, state.applied + APPLY_AHEAD_MAX)
-        if ready > state.applying:
-            batch = state.slice_log(state.applying + 1, ready + 1)
-            state.applying = ready
+        if ready > state.applying_index:
+            batch = state.slice_log(state.applying_index + 1, ready + 1)
+            state.applying_index = ready
             state.unsnapshotted_bytes += sum(map(len, batch.payloads))
             state.effects.append(Apply(batch))
             snapshots.take_if_due(state)

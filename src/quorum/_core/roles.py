@@ -11,7 +11,7 @@ from __future__ import annotations
 from quorum._core import forwarding, lease, membership, reads
 from quorum._core.effects import Refusal, Role
 from quorum._core.extensions import clock
-from quorum._core.extensions.thrift import Thrift
+from quorum._core.extensions.thrift import ThriftyRounds
 from quorum._core.majority import reached
 from quorum._core.messages import Kind, NodeId, ServerId, Term
 from quorum._core.state import State
@@ -48,7 +48,7 @@ def _step_down(state: State) -> None:
     state.is_bootstrapping = False
     state.peers = {}
     state.lease_holders = {}
-    state.thrift = Thrift()
+    state.thrift = ThriftyRounds()
     state.seen_forwards.clear()
     state.evicted_forwards.clear()
     state.heartbeat_due = False

@@ -29,14 +29,14 @@ CATCH_UP_TIMEOUTS = 60
 
 def take_if_due(state: State) -> None:
     """Order a snapshot when the log since the last one is large enough, or on request."""
-    if state.snapshotting or state.applying == 0 or state.needs_state:
+    if state.snapshotting or state.applying_index == 0 or state.needs_state:
         return
     is_due = _is_due_by_bytes(state) or _is_due_by_entries(state)
     # On request the same state is saved again: its file may be damaged.
-    if state.snapshot_requested or (is_due and state.applying > state.log.mark.index):
+    if state.snapshot_requested or (is_due and state.applying_index > state.log.mark.index):
         state.snapshotting, state.snapshot_requested = True, False
         state.unsnapshotted_bytes = 0
-        state.effects.append(Snapshot(state.log.mark_at(state.applying)))
+        state.effects.append(Snapshot(state.log.mark_at(state.applying_index)))
 
 
 def _is_due_by_entries(state: State) -> bool:
@@ -48,7 +48,7 @@ def _is_due_by_entries(state: State) -> bool:
     if interval is None:
         return False
     offset = _stagger_offset(state, interval)
-    return (state.applying - offset) // interval > (state.log.mark.index - offset) // interval
+    return (state.applying_index - offset) // interval > (state.log.mark.index - offset) // interval
 
 
 def _is_due_by_bytes(state: State) -> bool:
@@ -56,7 +56,7 @@ def _is_due_by_bytes(state: State) -> bool:
 
     Each server has its own threshold, so that the servers are not all busy at the same time.
     """
-    entries = state.applying - state.log.mark.index
+    entries = state.applying_index - state.log.mark.index
     bytes_left = state.config.snapshot_bytes - state.unsnapshotted_bytes - ENTRY_BYTES * entries
     spread = state.config.snapshot_bytes // 2
     return bytes_left <= spread and bytes_left <= _stagger_offset(state, spread)
@@ -174,7 +174,7 @@ def _install(state: State, mark: SnapshotMark) -> None:
     """Discard the entire log, and reset the state machine using the snapshot's contents."""
     state.log.reset(mark)
     state.gate.truncated(1)  # nothing of the old log counts any more
-    state.commit = state.applying = mark.index
+    state.commit = state.applying_index = mark.index
     state.cached_entries, state.first_unsaved_index = None, None
     state.unsnapshotted_bytes = 0
     state.installed_snapshot = mark

@@ -17,7 +17,7 @@ from quorum._core.durability import DurabilityGate
 from quorum._core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum._core.events import Tag
 from quorum._core.extensions.backlog import Backlog
-from quorum._core.extensions.thrift import Thrift
+from quorum._core.extensions.thrift import ThriftyRounds
 from quorum._core.log import Log
 from quorum._core.majority import reached
 from quorum._core.messages import (
@@ -199,7 +199,7 @@ class State:
     """True if the drivers of this cluster report digests of their states."""
     identity: Identity = ANONYMOUS
     """The server ID and cluster ID that we send to peers."""
-    known_cluster: ClusterId = ""
+    known_cluster_id: ClusterId = ""
     """The ID of a cluster that contacted us before we belonged to one."""
     searching: bool = False
     """The driver is still looking for an existing cluster, so we must not bootstrap one."""
@@ -209,7 +209,7 @@ class State:
     """commitIndex"""
     applied: Index
     """lastApplied, as the driver reported it"""
-    applying: Index
+    applying_index: Index
     """The last entry that was handed to the driver with `Apply`: applied <= applying <= commit."""
     leader_commit: Index = 0
     """The highest commitIndex that a leader has sent us; our own may be behind it."""
@@ -249,7 +249,7 @@ class State:
     heartbeat_deadline: float = float("inf")
     commit_notice_at: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
-    thrift: Thrift = field(factory=Thrift)
+    thrift: ThriftyRounds = field(factory=ThriftyRounds)
     uncommitted_bytes: int = 0
     backlog: Backlog = field(factory=Backlog)
     clock_base: int = 0
@@ -272,8 +272,8 @@ class State:
     removed: bool = False
     """Another server has committed a configuration without us."""
     caught_up: bool = False
-    """True once the state machine has applied `catch_up_goal`."""
-    catch_up_goal: Index = 0
+    """True once the state machine has applied `catch_up_index`."""
+    catch_up_index: Index = 0
     """The index that must be applied to count as caught up; 0 if unknown."""
     apply_target: Index = 0
     """The cluster's commit index when the state machine last reached this goal."""
@@ -311,7 +311,7 @@ class State:
     seen_forwards: dict[tuple[NodeId, int], None] = field(factory=dict)
     """Leader: the requests that followers forwarded in this term, oldest first."""
     evicted_forwards: dict[tuple[NodeId, int], int] = field(factory=dict)
-    """Leader: the highest request ID that has left `seen_forwards`, by follower and series."""
+    """Leader: the highest request ID that has left `seen_forwards`, by follower and ID block."""
 
     # Snapshots
     snapshotting: bool = False

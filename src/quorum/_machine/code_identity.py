@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from quorum._machine.source_files import hash_files, is_library
 
-_HASH: Final = "__quorum_files__"
+_HASH_ATTRIBUTE: Final = "__quorum_files__"
 """The attribute in which a method or a module keeps the hash that its files had at the import."""
 
 _PROCESS_NONCE: Final = token_hex()
@@ -45,7 +45,9 @@ def is_stable(roots: Iterable[object]) -> bool:
 def record_source_hash(method: Callable[..., Any]) -> None:
     """Record the current hash of a method's files, to survive module reloads."""
     if is_application_code(method):
-        method.__dict__[_HASH] = _hash_of_module(method) or f"{_PROCESS_NONCE} {token_hex()}"
+        method.__dict__[_HASH_ATTRIBUTE] = (
+            _hash_of_module(method) or f"{_PROCESS_NONCE} {token_hex()}"
+        )
 
 
 def is_application_code(code: object) -> bool:
@@ -70,7 +72,9 @@ def _describe(root: Any) -> Iterator[str]:
         yield code.__qualname__
         methods = filter(callable, vars(code).values())
         recorded_hashes = [
-            vars(each)[_HASH] for each in methods if _HASH in getattr(each, "__dict__", ())
+            vars(each)[_HASH_ATTRIBUTE]
+            for each in methods
+            if _HASH_ATTRIBUTE in getattr(each, "__dict__", ())
         ]
         yield from recorded_hashes or [_hash_of_module(code) or f"{_PROCESS_NONCE} {id(code)}"]
 
@@ -81,9 +85,9 @@ def _hash_of_module(code: object) -> str | None:
     if (release := namespace.get("__release__")) is not None:
         return f"release {release}"
     spec = namespace.get("__spec__")  # a reload keeps the globals, but replaces this
-    if _HASH not in namespace or namespace[_HASH][0] is not spec:
-        namespace[_HASH] = spec, hash_files(namespace)
-    hashed: str | None = namespace[_HASH][1]
+    if _HASH_ATTRIBUTE not in namespace or namespace[_HASH_ATTRIBUTE][0] is not spec:
+        namespace[_HASH_ATTRIBUTE] = spec, hash_files(namespace)
+    hashed: str | None = namespace[_HASH_ATTRIBUTE][1]
     return hashed
 
 

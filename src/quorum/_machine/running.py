@@ -79,7 +79,7 @@ class RunningCommand:
     """Gets the topics that the command changes. None if no watch needs them."""
 
 
-RUNNING: ContextVar[RunningCommand | None] = ContextVar("running", default=None)
+RUNNING_COMMAND: ContextVar[RunningCommand | None] = ContextVar("running", default=None)
 
 IN_QUERY: ContextVar[bool] = ContextVar("in_query", default=False)
 """True while a query reads the object, which it must not change."""
@@ -91,7 +91,7 @@ _SERVERS: Final[list[Callable[[object], bool]]] = []
 def context_of(running: RunningCommand) -> Context:
     """Return the context of a command. It hides the process's variables, such as `decimal`'s."""
     context = Context()
-    context.run(RUNNING.set, running)
+    context.run(RUNNING_COMMAND.set, running)
     if (version := LIBRARY_VERSION.get()) != NEWEST_LIBRARY_VERSION:
         context.run(LIBRARY_VERSION.set, version)
     return context

@@ -17,7 +17,7 @@ from quorumkit._net.strict_cbor import STRICT
 PREFIX: Final = b"\xd8\x3e"
 """The CBOR tag 62, with which no call begins."""
 
-GAP: Final = b""
+OMITTED_CALL: Final = b""
 
 CALL_OVERHEAD_BYTES: Final = 8
 """The most bytes that a batch adds for each of its calls."""

@@ -34,7 +34,7 @@ import cbor2
 
 from quorum._machine.code_identity import record_source_hash
 from quorum._machine.local_errors import raise_if_local
-from quorum._machine.running import NOW, RUNNING, Moment, is_served
+from quorum._machine.running import NOW, RUNNING_COMMAND, Moment, is_served
 from quorum._objects.row_places import RowLocation, locate_rows
 from quorum._objects.transactions import in_transaction
 from quorum._values.cattrs_types import from_other_release
@@ -43,7 +43,7 @@ from quorum._values.columns import Columns
 from quorum._values.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
 from quorum._values.interruptible import dumps
 from quorum._values.layouts import NeedsRoundTrip
-from quorum._values.mismatches import TolerantForm
+from quorum._values.mismatches import TolerantSerializer
 from quorum._values.object_graph import (
     DEPTH_MAX,
     SCALARS,
@@ -90,12 +90,12 @@ _IN_COLUMNS: Final = b"\x1d"
 """Begins such an answer. A digest of the result's schema and the column follow, in one list."""
 
 _WITH_MISMATCHES: Final = b"\x1c"
-"""Begins an answer of a `TolerantForm`. It is invalid CBOR, so no other answer begins so."""
+"""Begins an answer of a `TolerantSerializer`. It is invalid CBOR, so no other answer begins so."""
 
 _NONE: Final = cbor2.dumps(None)
 """The most frequent result."""
 
-_MARK: Final = "__quorum_command__"
+_COMMAND_ATTRIBUTE: Final = "__quorum_command__"
 
 
 class NotUpgraded(ValueError):
@@ -169,15 +169,15 @@ class CommandMethod:
         return inspect.Signature([each for each in parameters if each.name != self.moment])
 
     @cached_property
-    def _forms(self) -> dict[str, Form]:
-        return {name: self._form(name) for name in self._signature.parameters}
+    def _serializers(self) -> dict[str, Form]:
+        return {name: self._serializer(name) for name in self._signature.parameters}
 
     @cached_property
     def _columns(self) -> dict[str, Columns]:
-        return {name: Columns(self._hints.get(name, Any)) for name in self._forms}
+        return {name: Columns(self._hints.get(name, Any)) for name in self._serializers}
 
     @cached_property
-    def _required(self) -> set[str]:
+    def _required_parameters(self) -> set[str]:
         parameters = self._signature.parameters.values()
         return {each.name for each in parameters if each.default is each.empty}
 
@@ -186,12 +186,12 @@ class CommandMethod:
         return Binder(self._signature)
 
     @cached_property
-    def _result_form(self) -> Form:
-        return self._form("return")
+    def _result_serializer(self) -> Form:
+        return self._serializer("return")
 
     @cached_property
     def _result_columns(self) -> Columns:
-        _ = self._result_form  # if the type is unsupported, this error names the method
+        _ = self._result_serializer  # if the type is unsupported, this error names the method
         return Columns(self._hints.get("return", Any))
 
     @cached_property
@@ -199,8 +199,8 @@ class CommandMethod:
         return blake2b(self.result_schema.shape, digest_size=8).digest()
 
     @cached_property
-    def _tolerant_result(self) -> TolerantForm:
-        return TolerantForm(self._hints.get("return", Any))
+    def _tolerant_result_serializer(self) -> TolerantSerializer:
+        return TolerantSerializer(self._hints.get("return", Any))
 
     @cached_property
     def _result_variables(self) -> set[Any]:
@@ -234,7 +234,7 @@ class CommandMethod:
         return any(any(node.former.values()) for node in self.result_schema.nodes)
 
     @cached_property
-    def _former_names(self) -> Translator:
+    def _former_names_translator(self) -> Translator:
         return Translator(self.result_schema, self.result_schema, Purpose.REPLY)
 
     @cached_property
@@ -252,7 +252,7 @@ class CommandMethod:
         signature = inspect.Signature([*self._signature.parameters.values(), marker])
         return Schema.of_arguments(signature, self._hints).encoded
 
-    def _form(self, name: str) -> Form:
+    def _serializer(self, name: str) -> Form:
         kind = self._hints.get(name, Any)
         try:
             return Form(kind)
@@ -261,7 +261,7 @@ class CommandMethod:
 
     def check(self) -> None:
         """Raise ConfigError if the type of an argument or of the result cannot be serialized."""
-        _ = self._forms, self._result_form
+        _ = self._serializers, self._result_serializer
 
     # The caller's side.
 
@@ -312,10 +312,10 @@ class CommandMethod:
 
     def _pack_with_round_trip(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Convert any arguments; raise TypeError if a decoded copy differs from them."""
-        forms, shared = self._forms, self._shared_paths(arguments)
+        serializers, shared = self._serializers, self._shared_paths(arguments)
         for name, value in arguments.items():
             try:
-                decoded = forms[name].arrives(value)
+                decoded = serializers[name].arrives(value)
             except Exception as error:
                 raise TypeError(
                     f"{self}: `{name}` cannot be serialized, {error!r:.200}; {TYPES_ADVICE}"
@@ -325,7 +325,7 @@ class CommandMethod:
                     f"{self}: `{name}{mismatch[0]:.80}` {mismatch[1]}: give what its annotation "
                     f"says, as docs/raft/types.md describes"
                 )
-        plain = {name: forms[name].plain(value) for name, value in arguments.items()}
+        plain = {name: serializers[name].plain(value) for name, value in arguments.items()}
         if shared:
             plain[_SHARED] = shared
         return plain
@@ -344,7 +344,7 @@ class CommandMethod:
             if data.startswith(_WITH_MISMATCHES):
                 return self._decode_mismatched(data)
             plain = loads_with_tuples(data)
-            return read_answer(plain, self._result_form.typed, lambda: self.result_schema)
+            return read_answer(plain, self._result_serializer.typed, lambda: self.result_schema)
         except Exception as error:
             raise AppliedWithoutResult(
                 f"the result of {self} does not match its return annotation, {error!r:.200}: "
@@ -373,17 +373,19 @@ class CommandMethod:
 
     def _typed_result(self, plain: Any, data: bytes = b"") -> Any:
         """Convert a result that was decoded from `data`; raise if that changes a value's type."""
-        form = self._result_form
+        serializer = self._result_serializer
         if type(plain) in self._result_columns.scalars:
             return plain
-        result = read_answer(plain, form.typed, lambda: self.result_schema)
-        if cbor2.dumps(reencoded := form.plain(result)) != data:
+        result = read_answer(plain, serializer.typed, lambda: self.result_schema)
+        if cbor2.dumps(reencoded := serializer.plain(result)) != data:
             check_same_types(plain, loads_with_tuples(dumps_with_tuples(reencoded)))
         return result
 
     def _decode_mismatched(self, data: bytes) -> Any:
         plain = loads_with_tuples(data.removeprefix(_WITH_MISMATCHES))
-        return read_answer(plain, self._tolerant_result.typed, lambda: self.result_schema)
+        return read_answer(
+            plain, self._tolerant_result_serializer.typed, lambda: self.result_schema
+        )
 
     # The state machine's side.
 
@@ -405,13 +407,15 @@ class CommandMethod:
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
-        forms = self._forms
-        if plain.keys() == forms.keys():
-            return {name: form.typed(plain[name]) for name, form in forms.items()}
-        if not plain.keys() >= self._required:
-            raise TypeError(f"it needs {sorted(self._required)}")
-        typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
-        for name in forms.keys() - typed.keys():
+        serializers = self._serializers
+        if plain.keys() == serializers.keys():
+            return {name: serializer.typed(plain[name]) for name, serializer in serializers.items()}
+        if not plain.keys() >= self._required_parameters:
+            raise TypeError(f"it needs {sorted(self._required_parameters)}")
+        typed = {
+            name: serializers[name].typed(each) for name, each in plain.items() if name != _SHARED
+        }
+        for name in serializers.keys() - typed.keys():
             # Copy it, because the command may store it and change it later.
             typed[name] = deepcopy(self._signature.parameters[name].default)
         if _SHARED in plain:
@@ -420,7 +424,7 @@ class CommandMethod:
 
     def plain_result(self, result: Any) -> Any:
         """Convert a result that `encode_result` has accepted."""
-        return self._result_form.plain(result)
+        return self._result_serializer.plain(result)
 
     def encode_result(self, result: Any) -> bytes:
         """Encode the result as its annotation says; raise TypeError if that would change it."""
@@ -430,7 +434,7 @@ class CommandMethod:
             return cbor2.dumps(self._result_columns.row(result, []))
         except NeedsRoundTrip:
             pass  # keep it out of the traceback of a TypeError
-        return self._encode_checked(result, self._result_form)
+        return self._encode_checked(result, self._result_serializer)
 
     def encode_answer(self, result: Any) -> bytes:
         """Like `encode_result`, but values that do not match their annotations are labelled."""
@@ -438,7 +442,9 @@ class CommandMethod:
             return self.encode_result(result)
         except TypeError:
             with suppress(TypeError):
-                return _WITH_MISMATCHES + self._encode_checked(result, self._tolerant_result)
+                return _WITH_MISMATCHES + self._encode_checked(
+                    result, self._tolerant_result_serializer
+                )
             raise
 
     def encode_query_answer(self, result: Any) -> bytes:
@@ -465,7 +471,9 @@ class CommandMethod:
         """Repeat each renamed field of an encoded result under its former names."""
         label = _WITH_MISMATCHES if answer.startswith(_WITH_MISMATCHES) else b""
         try:
-            plain = self._former_names.translate(loads_with_tuples(answer.removeprefix(label)))
+            plain = self._former_names_translator.translate(
+                loads_with_tuples(answer.removeprefix(label))
+            )
         except Untranslatable:  # during a rollout, a command's result is in the older schema
             return answer
         return label + cbor2.dumps(plain, encoders=TUPLE_ENCODERS)
@@ -473,14 +481,14 @@ class CommandMethod:
     def translated(self, result: Any, encoded: bytes, translate: Callable[[Any], Any]) -> bytes:
         """Encode a result again in another schema. `encoded` is the same result in our own."""
         if encoded.startswith(_WITH_MISMATCHES):
-            plain = translate(self._tolerant_result.plain(result))
+            plain = translate(self._tolerant_result_serializer.plain(result))
             return _WITH_MISMATCHES + dumps_with_tuples(plain)
         return dumps_with_tuples(translate(self.plain_result(result)))
 
-    def _encode_checked(self, result: Any, form: Form | TolerantForm) -> bytes:
+    def _encode_checked(self, result: Any, serializer: Form | TolerantSerializer) -> bytes:
         try:
-            data = dumps_with_tuples(form.plain(result))
-            decoded = form.typed(loads_with_tuples(data))
+            data = dumps_with_tuples(serializer.plain(result))
+            decoded = serializer.typed(loads_with_tuples(data))
             if not differ([result], [decoded], DEPTH_MAX):
                 return data
             mismatch = difference(result, decoded, DEPTH_MAX)
@@ -557,7 +565,7 @@ def command(
 def _wrap_command(method_info: CommandMethod) -> Callable[..., Any]:
     """Return the wrapper that replaces a command's method, and refuses direct calls."""
     # `wraps` copies this mark to our wrapper, and to those of outer decorators.
-    method_info.method.__dict__[_MARK] = method_info
+    method_info.method.__dict__[_COMMAND_ATTRIBUTE] = method_info
     record_source_hash(method_info.method)
     class_cell = None
     # A table's own writes are frequent, and change nothing if they fail.
@@ -565,7 +573,7 @@ def _wrap_command(method_info: CommandMethod) -> Callable[..., Any]:
 
     def guarded(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         nonlocal class_cell  # see `_share_class_cell`
-        running = RUNNING.get()
+        running = RUNNING_COMMAND.get()
         if running is None and is_served(self):
             raise TypeError(
                 f"{method_info} was called directly on an object that a server holds, so the other "
@@ -598,7 +606,7 @@ def _share_class_cell(wrapper: Any, method: Callable[..., Any]) -> Callable[...,
 
 def command_or_none(method: object) -> CommandMethod | None:
     """Return the `CommandMethod` of a method, or None if it is not marked."""
-    method_info = getattr(method, _MARK, None)
+    method_info = getattr(method, _COMMAND_ATTRIBUTE, None)
     return method_info if isinstance(method_info, CommandMethod) else None
 
 

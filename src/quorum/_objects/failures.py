@@ -138,12 +138,12 @@ def _survives_round_trip(value: Any) -> bool:
         return False
 
 
-def _refuse(*_: object) -> None:
+def _reject_set(*_: object) -> None:
     raise TypeError("the order of a set differs between servers")
 
 
 _SETS: Final = (set, frozenset, type(read_only(set, ())))
-_ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _refuse)}
+_ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _reject_set)}
 
 
 def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:

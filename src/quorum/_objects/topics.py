@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorum._machine.running import RUNNING
+from quorum._machine.running import RUNNING_COMMAND
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -53,7 +53,7 @@ def note_change(battery: object, *subtopic: Hashable) -> None:
 
 def note_changes(battery: object, subtopics: Iterable[tuple[Hashable, ...]]) -> None:
     """Like `note_change` for each piece, but faster."""
-    running = RUNNING.get()
+    running = RUNNING_COMMAND.get()
     if running is not None and running.changed is not None:
         owner = id(battery)
         for subtopic in subtopics:
@@ -62,7 +62,7 @@ def note_changes(battery: object, subtopics: Iterable[tuple[Hashable, ...]]) -> 
 
 def note_topic_change(topic: Topic) -> None:
     """Report that the running command changes a topic."""
-    running = RUNNING.get()
+    running = RUNNING_COMMAND.get()
     if running is not None and running.changed is not None:
         running.changed.add(topic)
 

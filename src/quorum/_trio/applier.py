@@ -39,7 +39,7 @@ from quorum._machine.state_machine import (
 from quorum._trio.digest_taker import DigestTaker
 from quorum._trio.futures import PendingTasks, Waiter
 from quorum._trio.inbox import Inbox
-from quorum._trio.machine_host import CHECKPOINT, SHORT_SECONDS, MachineHost
+from quorum._trio.machine_host import BLOCKING_SECONDS_MAX, CHECKPOINT, MachineHost
 from quorum._trio.recorder import Recorder
 from quorum._trio.snapshot_taker import SnapshotTaker
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
@@ -162,7 +162,7 @@ class Applier:
             results = self._apply_entries(entries)
         else:
             job = self._host.thread.start(partial(self._apply_on_host, entries))
-            if not job.ends_within(SHORT_SECONDS):
+            if not job.ends_within(BLOCKING_SECONDS_MAX):
                 self._enqueue(_RunningApply(entries, job))
                 return ()
             results = job.result_now()
@@ -214,7 +214,7 @@ class Applier:
         if mark.index:
             await self._restore(mark)
 
-    async def replay_run(self, entries: Entries) -> None:
+    async def replay_entries(self, entries: Entries) -> None:
         """Apply again entries that were applied before the restart.
 
         The server is not running yet.
@@ -326,8 +326,8 @@ class Applier:
             self._has_effects.set()
 
     async def _apply_slices(self, entries: Entries) -> None:
-        for run in _slices(entries):
-            await self._apply_with_digests(run)
+        for batch in _slices(entries):
+            await self._apply_with_digests(batch)
             self._inbox.put(EntriesApplied(self.index))
             await trio.lowlevel.checkpoint()
 
@@ -411,34 +411,34 @@ class Applier:
                 f"entry {index}; the server stops: correct the machine, then restart"
             ) from error
 
-    def _apply_commands(self, run: Entries) -> Sequence[Any]:
+    def _apply_commands(self, batch: Entries) -> Sequence[Any]:
         started_at = perf_counter()  # not trio's clock: it stands still in simulations
         trio_started_at = self._clock.current_time()
         try:
             # This may run in a caller's task, whose context variables must not reach the machine.
-            results = Context().run(self._machine.apply, run)
+            results = Context().run(self._machine.apply, batch)
         except MachineFailed:
             raise
         except Exception as error:
             raise MachineFailed(
-                f"the state machine raised {error!r} while applying entries {run.first} to "
-                f"{run.last}; its state can no longer be trusted, the server stops: free memory "
+                f"the state machine raised {error!r} while applying entries {batch.first} to "
+                f"{batch.last}; its state can no longer be trusted, the server stops: free memory "
                 f"or disk space, or correct the machine. After a restart it applies them again"
             ) from error
         count = len(results) if hasattr(results, "__len__") else "no list of"
-        if count != len(run.terms):
+        if count != len(batch.terms):
             raise MachineFailed(
-                f"the state machine returned {count} results for {len(run)} commands, "
-                f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
-                f"restart it"
+                f"the state machine returned {count} results for {len(batch)} commands, "
+                f"entries {batch.first} to {batch.last}; the server stops: correct the machine, "
+                f"then restart it"
             )
         self._apply_seconds += self._clock.current_time() - trio_started_at
         seconds = perf_counter() - started_at
         if seconds > SLOW_SECONDS and not self._is_threaded:
-            self._warn_of_slow_apply(run, seconds)
+            self._warn_of_slow_apply(batch, seconds)
         return results
 
-    def _warn_of_slow_apply(self, run: Entries, seconds: float) -> None:
+    def _warn_of_slow_apply(self, batch: Entries, seconds: float) -> None:
         """Stay silent during a catch-up, whose runs are long even if each command is quick."""
         now = self._clock.current_time()
         if now < self._next_warning_at or not self._is_caught_up():
@@ -452,8 +452,8 @@ class Applier:
             "included: do slow work before a command is proposed, or give the machine a "
             "thread (see StateMachine.in_thread)",
             seconds=seconds,
-            first=run.first,
-            last=run.last,
+            first=batch.first,
+            last=batch.last,
         )
 
     async def _resume_version(self, mark: SnapshotMark) -> None:

@@ -271,7 +271,7 @@ class DigestTaker:
                 nursery.start_soon(finish, partial(hash_of, cancellable(_chunks(data))))
             elif not self._interval_entries and self._machine.is_large():
                 hashed = await self._offloader.read_machine(lambda it: hash_of(read(it)), machine)
-                nursery.start_soon(finish, partial(_join, hashed))
+                nursery.start_soon(finish, partial(_concatenate_chunks, hashed))
             elif isinstance(data := read(machine), bytes):
                 self._report(digest, hash_of(data))
                 self._inline_costs.append(thread_time() - cpu_started_at)
@@ -360,5 +360,5 @@ def _chunks(data: SnapshotData) -> Iterable[bytes]:
     return (data,) if isinstance(data, bytes) else data
 
 
-def _join(data: SnapshotData) -> bytes:
+def _concatenate_chunks(data: SnapshotData) -> bytes:
     return data if isinstance(data, bytes) else b"".join(cancellable(data))

@@ -38,18 +38,18 @@ async def handle_divergence(loop: Loop) -> None:
     """Handle each finding, until cancelled."""
     recorded = loop.core.statistics().divergence
     while True:
-        loop.verdict = trio.Event()
+        loop.divergence_changed = trio.Event()
         divergence = loop.core.statistics().divergence
         if divergence != recorded:
-            await _record(loop, recorded := divergence)
+            await _save_divergence(loop, recorded := divergence)
         async with background_tasks() as nursery:
             if divergence is not None:
                 nursery.start_soon(_allow_repair, loop, divergence)
                 nursery.start_soon(_await_operator, loop, divergence)
-            await loop.verdict.wait()
+            await loop.divergence_changed.wait()
 
 
-async def _record(loop: Loop, divergence: Divergence | None) -> None:
+async def _save_divergence(loop: Loop, divergence: Divergence | None) -> None:
     if loop.recorder is not None:
         await loop.recorder.save()
     else:  # a machine on bytes records nothing else

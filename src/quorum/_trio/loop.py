@@ -126,18 +126,18 @@ class Loop:
         self.pending.silent_voters = lambda: core.statistics().silent
         self.storage = storage
         self._connect_machine(check, code)
-        self.announced: Announce = Announce(Role.FOLLOWER, statistics.term, None)
+        self.role_state: Announce = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
-        self.announcement: trio.Event = trio.Event()
+        self.role_changed: trio.Event = trio.Event()
         """An event that is set, and then replaced, at each new announcement."""
-        self.verdict: trio.Event = trio.Event()
+        self.divergence_changed: trio.Event = trio.Event()
         """Set when this server has diverged, and when that ends (see `divergence`)."""
         self.failure: Exception | None = None
         """The error that stopped the server, if any."""
         self.state_discarded: trio.Event = trio.Event()
         self.failure_without_state: MachineFailed | None = None
         """See `request_leader_snapshot`."""
-        self.led_term: Term = 0
+        self.last_led_term: Term = 0
         """The last term in which this server has led since it started."""
         self.is_closed: bool = False
         self._scopes: list[trio.CancelScope] = []
@@ -256,11 +256,11 @@ class Loop:
         """Stop the loop, and fail all pending and future requests."""
         self.is_closed, self._is_idle = True, False
         self.shield(is_on=False)
-        self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
+        self.role_state = Announce(Role.FOLLOWER, self.role_state.term, None)
         self.pending.close(error)
         self.applier.close(error)
         self.snapshots.close(error)
-        self.announcement.set()
+        self.role_changed.set()
         self.lease_reads.close()
 
     @asynccontextmanager
@@ -431,7 +431,7 @@ class Loop:
                 self._writer.trim(effect)
             case Report(event, text, warning):
                 if event in DIVERGENCE_EVENTS:
-                    self._note_verdict()
+                    self._on_divergence_changed()
                 elif event == SCHEMAS_CHANGED and self.recorder is not None:
                     self.recorder.code.on_member_schemas(self.core.member_schemas)
                 level = WARNING if warning else INFO
@@ -439,8 +439,8 @@ class Loop:
             case _ as never:
                 assert_never(never)
 
-    def _note_verdict(self) -> None:
-        self.verdict.set()
+    def _on_divergence_changed(self) -> None:
+        self.divergence_changed.set()
         if self.recorder is not None:
             self.recorder.divergence = self.core.statistics().divergence
             self.recorder.write()
@@ -454,7 +454,7 @@ class Loop:
         return events
 
     def _on_role_change(self, new: Announce) -> None:
-        old = self.announced
+        old = self.role_state
         if old.leader is not None and (old.leader, old.term) != (new.leader, new.term):
             # The leader that appended the pending commands is gone, so their outcome is in doubt.
             self.pending.doubt(trio.current_time())
@@ -467,13 +467,13 @@ class Loop:
         if new.role is not Role.LEADER:
             self._sender.cancel()
         else:
-            self.led_term = new.term
+            self.last_led_term = new.term
         if new.leader not in (None, self._last_leader):
             self._last_leader = new.leader
             self.counters.leader_changes += 1
-        self.announced = new
-        self.announcement.set()
-        self.announcement = trio.Event()
+        self.role_state = new
+        self.role_changed.set()
+        self.role_changed = trio.Event()
         text = "%(server)s is %(role)s, term %(term)d"
         if new.leader != self.id:
             text += ", the leader is %(leader)s" if new.leader else ", no leader is known"

@@ -55,7 +55,7 @@ CHECKPOINT: Final = b"quorum.checkpoint/1\n"
 ON_DISK_SNAPSHOT_BYTES: Final = 16 << 20
 """The default `Config.snapshot_bytes` for on-disk state machines, whose checkpoints are cheap."""
 
-SHORT_SECONDS: Final = 0.005
+BLOCKING_SECONDS_MAX: Final = 0.005
 """How long the event loop blocks for a call in the state machine's thread before awaiting it.
 
 Blocking saves a wake-up of the loop, and the thread need not compete for the GIL.
@@ -186,13 +186,13 @@ class MachineHost:
     async def call(self, function: Callable[[], T], *, is_awaited: bool = True) -> T:
         """Call a function where the state machine runs, after all calls that were made before.
 
-        With `is_awaited`, the event loop blocks for up to `SHORT_SECONDS` to get the result sooner.
+        With `is_awaited`, the event loop blocks for up to `BLOCKING_SECONDS_MAX`, to cut latency.
         Pass False if no caller waits for it, so that a follower's replies are not delayed.
         """
         if self.thread is None:
             return function()
         job = self.thread.start(function)
-        if is_awaited and job.ends_within(SHORT_SECONDS):
+        if is_awaited and job.ends_within(BLOCKING_SECONDS_MAX):
             return job.result_now()
         return await job.result()
 
@@ -243,7 +243,9 @@ class MachineHost:
                 if not callable(export):
                     return _ExportedSnapshot(export)
                 path = directory / f"export-{next(self._export_ids)}"
-                return _ExportedSnapshot(await trio.to_thread.run_sync(_copy, export, path))
+                return _ExportedSnapshot(
+                    await trio.to_thread.run_sync(_write_temporary_file, export, path)
+                )
 
         with _translate_export_errors(directory):
             index, export = await self.call(begin)
@@ -266,7 +268,7 @@ def _translate_export_errors(directory: Path) -> Iterator[None]:
         ) from error
 
 
-def _copy(write: Callable[[Path], None], path: Path) -> BinaryIO:
+def _write_temporary_file(write: Callable[[Path], None], path: Path) -> BinaryIO:
     """Return a copy that is open but deleted, so closing it frees its space."""
     try:
         write(path)

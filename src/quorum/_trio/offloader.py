@@ -26,7 +26,7 @@ class Offloader:
 
     def __init__(self, *, fork: bool) -> None:
         self._fork = fork
-        self._has_reported_limit = False
+        self._has_logged_memory_limit = False
 
     async def run(self, read: Callable[[], bytes]) -> SnapshotData:
         """Return the result of `read`, whole or in chunks. Apply nothing until this returns.
@@ -75,8 +75,8 @@ class Offloader:
             return False
         # Earlier children count in full, because they may have only begun to grow.
         missing = missing_bytes(children=len(running_children) + 1)
-        if missing and not self._has_reported_limit:
-            self._has_reported_limit = True
+        if missing and not self._has_logged_memory_limit:
+            self._has_logged_memory_limit = True
             log_event(
                 WARNING,
                 "fork_skipped",

@@ -114,20 +114,20 @@ class Recorder:
         self._snapshot_checksums.append(self._digests.position())
         self._state_digest, self._last_change_index, self._term = None, 0, mark.term
 
-    async def begin(self, led_term: Term = 0) -> None:
+    async def begin(self, last_led_term: Term = 0) -> None:
         """Replace the old record, and start recording. Call this once the state is trusted."""
         self.is_recording = True
         if not self._snapshot_checksums:
             self._snapshot_checksums.append(Digest(0, b""))
         if self.needs_digest:
             self._take_digest()
-        await self.save(led_term)
+        await self.save(last_led_term)
 
-    async def save(self, led_term: Term = 0) -> None:
+    async def save(self, last_led_term: Term = 0) -> None:
         """Write the whole record durably."""
         if not self.is_recording:
             return
-        code, progress = self.code, self._pack_progress(led_term)
+        code, progress = self.code, self._pack_progress(last_led_term)
         record = pack_record(
             progress,
             self._server_id,
@@ -140,7 +140,7 @@ class Recorder:
             await self._storage.save_applied(record)
         except OSError as error:
             self._warn(error)
-        self.write(led_term=led_term)  # entries may have been applied meanwhile
+        self.write(last_led_term=last_led_term)  # entries may have been applied meanwhile
 
     def applied(self, entries: Entries, *, is_awaited: bool) -> None:
         """Record a run of entries. Call this before their callers, if any, get the results."""
@@ -214,22 +214,24 @@ class Recorder:
         self._snapshot_checksums.append(self._digests.position())
         self.write()
 
-    def write(self, *, led_term: Term = 0) -> None:
+    def write(self, *, last_led_term: Term = 0) -> None:
         """Overwrite the progress in the record; see `AppliedRecord` for the arguments."""
         if self.is_recording:
             try:
-                self._storage.note_applied(self._pack_progress(led_term))
+                self._storage.note_applied(self._pack_progress(last_led_term))
             except OSError as error:
                 self._warn(error)
 
-    def _pack_progress(self, led_term: Term) -> bytes:
+    def _pack_progress(self, last_led_term: Term) -> bytes:
         states = () if self._state_digest is None else (self._state_digest,)
         digests = (*self._snapshot_checksums, *states, self._digests.position())
         is_diverged, agreed = (
             bool(self.divergence and self.divergence.is_decided),
             self._core.last_agreed(),
         )
-        return pack_progress(digests, self._term, led_term, is_diverged=is_diverged, agreed=agreed)
+        return pack_progress(
+            digests, self._term, last_led_term, is_diverged=is_diverged, agreed=agreed
+        )
 
     def _take_digest(self) -> None:
         """Take a digest now if that is quick. Otherwise overdraw the budget, to stop trying."""

@@ -135,7 +135,7 @@ async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, stored: 
     log = Log(stored.mark, entries, stored.base_term)
     if entries.first <= index + 1 <= entries.last:
         await applier.resume(evolve(stored.mark, index=index))
-        await applier.replay_run(entries.slice(index + 1, entries.last + 1))
+        await applier.replay_entries(entries.slice(index + 1, entries.last + 1))
         return
     await applier.resume(evolve(log.mark_at(entries.last), index=index))
     log_event(

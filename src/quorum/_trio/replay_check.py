@@ -90,7 +90,7 @@ async def _replay_if_trusted(
         text = "%(server)s starts because an operator has accepted its replay, although %(problem)s"
         log_event(WARNING, "replay_accepted", text, server=loop.id, problem=problem)
     await _replay_through(loop, recovered, applied_index_of(record, recovered))
-    await loop.recorder.begin(record.led_term if record else 0)
+    await loop.recorder.begin(record.last_led_term if record else 0)
 
 
 async def stop_without_leader(loop: Loop) -> None:
@@ -100,7 +100,7 @@ async def stop_without_leader(loop: Loop) -> None:
         await loop.state_discarded.wait()
         loop.state_discarded, last_leader_contact = trio.Event(), trio.current_time()
         while not loop.applier.has_state:
-            if loop.announced.leader is not None:
+            if loop.role_state.leader is not None:
                 last_leader_contact = trio.current_time()
             elif (
                 trio.current_time() - last_leader_contact > timeout
@@ -145,7 +145,7 @@ async def _replay_and_compare(loop: Loop, recovered: Recovered, record: AppliedR
 
 
 async def _replay_through(loop: Loop, recovered: Recovered, index: Index) -> None:
-    await loop.applier.replay_run(recovered.entries.slice(loop.applier.index + 1, index + 1))
+    await loop.applier.replay_entries(recovered.entries.slice(loop.applier.index + 1, index + 1))
 
 
 async def _comparable_state(loop: Loop, recorded: Digest) -> bytes:
@@ -163,7 +163,7 @@ def _has_unverified_commands(
     if record.has_triggers:  # the edit may have removed them
         code = evolve(code, has_triggers=True)
     return any(
-        (entry.index <= applied or entry.term != record.led_term) and code.runs_in(entry)
+        (entry.index <= applied or entry.term != record.last_led_term) and code.runs_in(entry)
         for entry in recovered.entries.slice(verified_index + 1, recovered.entries.last + 1)
     )
 

@@ -51,7 +51,7 @@ TRANSFER_TIMEOUTS = 2
 
 OTHER_CHANGE_TIMEOUTS = 10
 """Election timeouts for which adding, removing or replacing a member waits for other changes."""
-_OTHER_CHANGE = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
+_CONCURRENT_CHANGE_REASONS = Refusal.CHANGE_PENDING.value, Refusal.CONFLICT.value
 
 
 @renamed_attributes(look="read_stale")
@@ -84,7 +84,7 @@ class Server:
         `Config.command_bytes_max`.
         """
         result = await self._pending.propose(command).wait()
-        self._withhold_if_diverged()
+        self._raise_if_diverged()
         return result_or_raise(result)
 
     def submit(self, command: bytes) -> Waiter:
@@ -104,10 +104,10 @@ class Server:
             return []
         waiter = self._pending.propose_many(commands)
         results: list[Any] = await waiter.wait()
-        self._withhold_if_diverged()
+        self._raise_if_diverged()
         return results
 
-    def _withhold_if_diverged(self) -> None:
+    def _raise_if_diverged(self) -> None:
         if self._loop.core.is_diverged:
             raise Indeterminate("the state of this server differs, so its result may be wrong")
 
@@ -234,7 +234,10 @@ class Server:
             try:
                 return await self.change_members(target, expected=statistics.members_index)
             except ChangeRefused as error:
-                if error.reason not in _OTHER_CHANGE or trio.current_time() >= deadline:
+                if (
+                    error.reason not in _CONCURRENT_CHANGE_REASONS
+                    or trio.current_time() >= deadline
+                ):
                     raise
             await trio.sleep(config.heartbeat)
 
@@ -296,7 +299,7 @@ class Server:
         async with background_tasks() as nursery:
             nursery.start_soon(self._raise_when_stalled)
             if not keep_tail:
-                self._loop.snapshots.drop_through = self.applied_index
+                self._loop.snapshots.compact_through_index = self.applied_index
             index: Index = await self._loop.snapshots.request().wait()
         # The core learns of the snapshot in the next turn of the loop.
         while self.statistics().snapshot_index < index:
@@ -354,22 +357,22 @@ class Server:
     @property
     def role(self) -> Role:
         """Follower, candidate or leader."""
-        return self._loop.announced.role
+        return self._loop.role_state.role
 
     @property
     def is_leader(self) -> bool:
         """Whether this server believes it is the leader. Only `read_barrier` confirms it."""
-        return self._loop.announced.role is Role.LEADER
+        return self._loop.role_state.role is Role.LEADER
 
     @property
     def leader(self) -> NodeId | None:
         """The current leader, as far as this server knows."""
-        return self._loop.announced.leader
+        return self._loop.role_state.leader
 
     @property
     def term(self) -> Term:
         """The newest term that this server has announced."""
-        return self._loop.announced.term
+        return self._loop.role_state.term
 
     @property
     def library_version(self) -> int:
@@ -424,10 +427,10 @@ class Server:
         """
         await trio.lowlevel.checkpoint()
         self._pending.raise_if_closed()
-        while self._loop.announced is after:
-            await self._loop.announcement.wait()
+        while self._loop.role_state is after:
+            await self._loop.role_changed.wait()
             self._pending.raise_if_closed()
-        return self._loop.announced
+        return self._loop.role_state
 
 
 def _stopped_statistics(statistics: Statistics) -> Statistics:

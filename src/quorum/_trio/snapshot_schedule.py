@@ -20,7 +20,7 @@ from quorum._core.messages import Index
 from quorum._trio.inbox import Inbox
 
 REPLAY_SECONDS_MIN: Final = 1.0
-REPLAY_SNAPSHOTS: Final = 2
+SNAPSHOT_COST_FACTOR: Final = 2
 """A snapshot is due when applying the entries since the last one has taken both this many seconds,
 and this many times as long as a snapshot.
 
@@ -119,6 +119,6 @@ class SnapshotSchedule:
             self._due = trio.Event()
 
     def _is_due(self) -> bool:
-        limit = max(REPLAY_SECONDS_MIN, REPLAY_SNAPSHOTS * self._snapshot_seconds)
+        limit = max(REPLAY_SECONDS_MIN, SNAPSHOT_COST_FACTOR * self._snapshot_seconds)
         is_in_progress = self._is_requested or self._started_at is not None
         return self._replay_seconds >= limit and not is_in_progress

@@ -97,7 +97,7 @@ class SnapshotTaker:
         self._next_waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
         self._request_event = trio.Event()
-        self.drop_through: Index | None = None
+        self.compact_through_index: Index | None = None
         """If set, snapshots keep no tail of the log, until one of them covers this index."""
         self.disk_work: DiskWork | None = None
         """The disk's current work for the present snapshot, if there is any.
@@ -151,6 +151,7 @@ class SnapshotTaker:
         nursery.start_soon(self._save, mark, data)
 
     def _sync(self, mark: SnapshotMark) -> None:
+        """Make an on-disk state machine durable up to this snapshot, and record its size."""
         self.disk_work = DiskWork(CHECKPOINT_BYTES)
         self._host.sync(mark.index)
         self._bytes_on_disk = self._host.bytes_on_disk()
@@ -220,10 +221,10 @@ class SnapshotTaker:
         self._backoff_seconds, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
-        keep_tail = self.drop_through is None and not self._storage.is_full
+        keep_tail = self.compact_through_index is None and not self._storage.is_full
         self._inbox.put(Compacted(mark, keep_tail, self.schedule.choose_tail(mark.index, size)))
-        if mark.index >= (self.drop_through or 0):
-            self.drop_through = None
+        if mark.index >= (self.compact_through_index or 0):
+            self.compact_through_index = None
         while self._current_waiters:
             self._current_waiters.pop().settle(mark.index)
 

@@ -120,7 +120,7 @@ def _log_expiry(server: NodeId, level: int, warning: str) -> None:
     log_event(level, "certificate_expires", "%(warning)s", server=server, warning=warning)
 
 
-async def _prepare(  # noqa: PLR0917 - the arguments of `open_server`
+async def _load_and_build_loop(  # noqa: PLR0917 - the arguments of `open_server`
     id: NodeId,
     host: MachineHost,
     storage: Storage,
@@ -224,7 +224,9 @@ async def open_server(
         check_usable(machine)
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))
-        loop = await _prepare(id, host, storage, links, config, random or Random(), check)
+        loop = await _load_and_build_loop(
+            id, host, storage, links, config, random or Random(), check
+        )
         loop.pending.timeout, stored_mark = timeout, loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:

@@ -181,7 +181,7 @@ class ActiveSchema:
         return plain if self.is_own or key not in self else self._writers[key].translate(plain)
 
     @cached_property
-    def keeps_columns(self) -> bool:
+    def is_column_compatible(self) -> bool:
         """True if this release at most adds fields to the state, so that it needs no rows."""
         if not self.changes(STATE):
             return True
@@ -190,7 +190,7 @@ class ActiveSchema:
         return changes <= {"field", "default"} and lacking <= {"default"}
 
     def write_column(self, column: Column) -> Column:
-        """Like `write`, for the column of the state. It needs `keeps_columns`."""
+        """Like `write`, for the column of the state. It needs `is_column_compatible`."""
         return self._writers[STATE].translate_column(column) if self.changes(STATE) else column
 
     def write_result(self, command: str, plain: Any) -> Any:

@@ -70,22 +70,22 @@ def _split(values: list[Any], node: Node) -> Column:
 
     match node.kind:
         case "record" if are_all(Mapping) and set(map(tuple, values)) == {tuple(node.fields)}:
-            fields = {name: _rows(map(itemgetter(name), values)) for name in node.fields}
+            fields = {name: _plain_column(map(itemgetter(name), values)) for name in node.fields}
             return ["records", fields]
         case "list" if are_all(list, tuple):
-            return ["lists", _rows(map(len, values)), _items(values)]
+            return ["lists", _plain_column(map(len, values)), _item_columns(values)]
         case "dict" if are_all(Mapping):
-            items = _items(one.values() for one in values)
-            return ["dicts", _rows(map(len, values)), _items(values), items]
+            items = _item_columns(one.values() for one in values)
+            return ["dicts", _plain_column(map(len, values)), _item_columns(values), items]
         case "Decimal" if are_all(Decimal):
             return decimal_column(values)
         case _:
-            return _rows(values)
+            return _plain_column(values)
 
 
-def _rows(values: Iterable[Any]) -> Column:
+def _plain_column(values: Iterable[Any]) -> Column:
     return ["rows", list(values)]
 
 
-def _items(containers: Iterable[Iterable[Any]]) -> list[Column]:
-    return list(map(_rows, blocks(chain.from_iterable(containers))))
+def _item_columns(containers: Iterable[Iterable[Any]]) -> list[Column]:
+    return list(map(_plain_column, blocks(chain.from_iterable(containers))))

@@ -62,7 +62,7 @@ ATOMS: Final[dict[type, type[layouts.Atoms]]] = {
     UUID: layouts.Atoms,
     IPv4Address: layouts.Atoms,
 }
-"""The layouts of the classes without parts. `Columns._choose` has those of all other types."""
+"""The layouts of the classes without parts. `Columns._choose_layout` has all others."""
 
 _UNTYPED: Final = (*SCALARS, list[Any], dict[str, Any])
 """The types that are proven where the annotation is `Any`."""
@@ -72,14 +72,18 @@ class Columns:
     """Proves the values of one type, and converts them to and from columns."""
 
     def __init__(
-        self, kind: Any, form_of: Callable[[Any], Form | Hooks] = Form, *, for_rows: bool = False
+        self,
+        kind: Any,
+        serializer_for: Callable[[Any], Form | Hooks] = Form,
+        *,
+        for_rows: bool = False,
     ) -> None:
-        """`form_of` returns the conversions of the rows of a type.
+        """`serializer_for` returns the conversions of the rows of a type.
 
         With `for_rows`, a proof trusts a frozen dataclass or attrs class to have only its fields.
         Looking at its `__dict__` would make Python create one, at 64 bytes for each stored row.
         """
-        self._form_of, self._for_rows = cache(form_of), for_rows
+        self._serializer_for, self._for_rows = cache(serializer_for), for_rows
         self._layout_of = cache(self._new_layout)
         self._layout = self._new_layout(kind, 0)
         self.row, self.scalars = self._layout.row, self._layout.scalars
@@ -94,40 +98,44 @@ class Columns:
         return self._layout.unpack(column, 1)[0]
 
     def _new_layout(self, kind: Any, level: int) -> Layout:
-        form = self._form_of(kind)
-        rows = Layout(Hooks(form.plain, form.typed), DEPTH_MAX - level)
+        serializer = self._serializer_for(kind)
+        rows = Layout(Hooks(serializer.plain, serializer.typed), DEPTH_MAX - level)
         if level <= LEVELS_MAX and (get_origin(kind) or kind) not in CUSTOM_TYPES:
             with suppress(TypeError):  # a field has a type that only its class can convert
-                return self._choose(kind, rows, lambda part: self._layout_of(part, level + 1))
+                return self._choose_layout(
+                    kind, rows, lambda inner: self._layout_of(inner, level + 1)
+                )
         return rows
 
-    def _choose(self, kind: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
-        """Return the layout of a type. `part` returns that of a type inside it."""
+    def _choose_layout(self, kind: Any, rows: Layout, layout_of: Callable[[Any], Layout]) -> Layout:
+        """Return the layout of a type. `layout_of` returns that of a type inside it."""
         origin, members = get_origin(kind) or kind, members_of(kind)
         if members != (kind,):
-            return _union(members, rows, part)
+            return _union_layout(members, rows, layout_of)
         if kind in (Any, object) or isinstance(kind, TypeVar):
-            return _union(_UNTYPED, rows, part)
+            return _union_layout(_UNTYPED, rows, layout_of)
         if origin in ATOMS:
-            return ATOMS[origin](rows.form, rows.depth_max, origin)
+            return ATOMS[origin](rows.serializer, rows.depth_max, origin)
         if origin is Literal or isinstance(kind, EnumType):
-            return _choices(get_args(kind) or list(kind), rows)
+            return _choice_layout(get_args(kind) or list(kind), rows)
         if _is_record(origin):
-            return self._records(kind, rows, part)
-        return _container(origin, get_args(kind), rows, part)
+            return self._record_layout(kind, rows, layout_of)
+        return _container_layout(origin, get_args(kind), rows, layout_of)
 
-    def _records(self, annotation: Any, rows: Layout, part: Callable[[Any], Layout]) -> Layout:
+    def _record_layout(
+        self, annotation: Any, rows: Layout, layout_of: Callable[[Any], Layout]
+    ) -> Layout:
         kind = get_origin(annotation) or annotation
         type_arguments = dict(
             zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False)
         )
         hints = field_hints(kind)
         fields = {
-            one: part(substitute_type_vars(hints.get(one, Any), type_arguments))
+            one: layout_of(substitute_type_vars(hints.get(one, Any), type_arguments))
             for one in field_names(kind) or ()
         }
         inherits_hooks = issubclass(kind, (Collection, *CUSTOM_TYPES))
-        common = rows.form, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
+        common = rows.serializer, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
         if is_model(kind):
             return layouts.Models(*common, is_simple=True, may_have_extras=True)
         may_have_extras = bool(kind.__dictoffset__) and not (self._for_rows and is_frozen(kind))
@@ -138,23 +146,25 @@ class Columns:
         return layouts.Records(*common, is_simple, may_have_extras, column_maker(kind))
 
 
-def _union(members: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]) -> Layout:
+def _union_layout(
+    members: Sequence[Any], rows: Layout, layout_of: Callable[[Any], Layout]
+) -> Layout:
     others = [one for one in members if one is not NoneType]
     if len(members) == 1:  # an alias or a `NewType`
-        return part(members[0])
+        return layout_of(members[0])
     if len(others) == 1:
-        return layouts.Optionals(rows.form, rows.depth_max, part(others[0]))
+        return layouts.Optionals(rows.serializer, rows.depth_max, layout_of(others[0]))
     classes = [get_origin(one) or one for one in members]
     by_class = {
-        kind: (member, cache(partial(part, member)))
+        kind: (member, cache(partial(layout_of, member)))
         for kind, member in zip(classes, members, strict=True)
         if classes.count(kind) == 1
     }
     tag = partial(tagged, {} if members is _UNTYPED else wrappers_of(members), tags_of(members))
-    return layouts.Unions(rows.form, rows.depth_max, by_class, tag)
+    return layouts.Unions(rows.serializer, rows.depth_max, by_class, tag)
 
 
-def _choices(members: Sequence[Any], rows: Layout) -> Layout:
+def _choice_layout(members: Sequence[Any], rows: Layout) -> Layout:
     """Return the layout for members of one class that are stored as texts or numbers."""
     values = [one.value if isinstance(one, Enum) else one for one in members]
     if len(set(map(type, members))) != 1 or not {str, int}.issuperset(map(type, values)):
@@ -165,24 +175,26 @@ def _choices(members: Sequence[Any], rows: Layout) -> Layout:
         raise_if_local(error)
         return rows
     # A member of a `StrEnum` is its own row, but CBOR encodes its value much faster.
-    plain = {one: cbor2.loads(cbor2.dumps(rows.form.plain(one)), immutable=True) for one in members}
-    return layouts.Choices(rows.form, rows.depth_max, type(members[0]), plain)
+    plain = {
+        one: cbor2.loads(cbor2.dumps(rows.serializer.plain(one)), immutable=True) for one in members
+    }
+    return layouts.Choices(rows.serializer, rows.depth_max, type(members[0]), plain)
 
 
-def _container(
-    origin: Any, arguments: Sequence[Any], rows: Layout, part: Callable[[Any], Layout]
+def _container_layout(
+    origin: Any, arguments: Sequence[Any], rows: Layout, layout_of: Callable[[Any], Layout]
 ) -> Layout:
-    common = rows.form, rows.depth_max
+    common = rows.serializer, rows.depth_max
     if not arguments:
         return rows
     if origin is list or (origin is tuple and arguments[-1] is ...):
-        return layouts.Lists(*common, origin, part(arguments[0]))
+        return layouts.Lists(*common, origin, layout_of(arguments[0]))
     if origin is tuple:
-        return layouts.Tuples(*common, list(map(part, arguments)))
+        return layouts.Tuples(*common, list(map(layout_of, arguments)))
     if origin in (set, frozenset):
-        return layouts.Sets(*common, origin, part(arguments[0]))
+        return layouts.Sets(*common, origin, layout_of(arguments[0]))
     if origin in (dict, Mapping):
-        return layouts.Dicts(*common, dict, *map(part, arguments))
+        return layouts.Dicts(*common, dict, *map(layout_of, arguments))
     return rows
 
 

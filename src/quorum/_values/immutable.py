@@ -13,7 +13,7 @@ from operator import is_
 from threading import Lock
 from typing import Any, Final, Self
 
-from quorum._machine.running import RUNNING
+from quorum._machine.running import RUNNING_COMMAND
 from quorum._values.mutability import (
     IMMUTABLE_TYPES,
     defensive_copy,
@@ -44,7 +44,7 @@ class Immutable:
 
     def __deepcopy__(self, _memo: object) -> Self:
         # A command always gets the same object, so that old logs replay unchanged.
-        if RUNNING.get() is not None or is_shareable(self):
+        if RUNNING_COMMAND.get() is not None or is_shareable(self):
             return self
         record = copy(self)
         for name in field_names(type(self)) or ():

@@ -59,7 +59,7 @@ class NeedsRoundTrip(Exception):
 class Layout:
     """Stores values as rows, and proves nothing. Subclasses fall back to this."""
 
-    form: Hooks
+    serializer: Hooks
     depth_max: int
     """The levels of nesting that a value may have."""
 
@@ -86,7 +86,7 @@ class Layout:
             with suppress(NeedsRoundTrip):
                 return ["rows", list(map(self.row, values, repeat([])))]
         is_lossless = verify and fits and self._has_no_hidden_state(values)
-        column = self._split(values, verify=is_lossless) if fits else self._rows(values)
+        column = self._to_column(values, verify=is_lossless) if fits else self._plain_column(values)
         if verify and not is_lossless:
             copies = self.unpack(cbor2.load(Interruptible(dumps(column))), len(values))
             if differ(values, copies, self.depth_max):
@@ -95,14 +95,14 @@ class Layout:
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         """Return the values of any kind of column."""
-        return list(map(self.form.typed, read_plain(column, size)))
+        return list(map(self.serializer.typed, read_plain(column, size)))
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:  # noqa: ARG002 - a default
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:  # noqa: ARG002 - a default
         """Return the column of values that fit. With `verify`, their parts are verified."""
-        return self._rows(values)
+        return self._plain_column(values)
 
-    def _rows(self, values: list[Any]) -> Column:
-        return ["rows", list(map(self.form.plain, values))]
+    def _plain_column(self, values: list[Any]) -> Column:
+        return ["rows", list(map(self.serializer.plain, values))]
 
     def _has_no_hidden_state(self, _values: list[Any], /) -> bool:
         """Return whether values that fit come back unchanged if their parts do."""
@@ -129,7 +129,7 @@ class Atoms(Layout):
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not self.kind:
             raise NeedsRoundTrip
-        return self.form.plain(value)
+        return self.serializer.plain(value)
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -143,12 +143,12 @@ class Scalars(Atoms):
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)
 
-    def _split(self, values: list[Any], **_: bool) -> Column:
+    def _to_column(self, values: list[Any], **_: bool) -> Column:
         return scalar_column(values)
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         values = read_plain(column, size)
-        return values if self.fits(values) else list(map(self.form.typed, values))
+        return values if self.fits(values) else list(map(self.serializer.typed, values))
 
 
 @frozen
@@ -172,7 +172,7 @@ class Floats(Scalars):
             return value
         raise NeedsRoundTrip
 
-    def _split(self, values: list[Any], **_: bool) -> Column:
+    def _to_column(self, values: list[Any], **_: bool) -> Column:
         return ["rows", values]
 
 
@@ -187,7 +187,7 @@ class Decimals(Atoms):
             and not any(map(Decimal.is_signed, filterfalse(None, values)))
         )
 
-    def _split(self, values: list[Any], **_: bool) -> Column:
+    def _to_column(self, values: list[Any], **_: bool) -> Column:
         return decimal_column(values)
 
     def unpack(self, column: Column, size: int) -> list[Any]:
@@ -202,7 +202,7 @@ class Times(Atoms):
         if type(value) is datetime and not value.fold:
             zone = value.tzinfo  # pydantic has a class of its own for UTC
             if zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None):
-                return self.form.plain(value)
+                return self.serializer.plain(value)
         raise NeedsRoundTrip
 
     def fits(self, values: list[Any]) -> bool:
@@ -213,7 +213,7 @@ class Times(Atoms):
             and _are_timestamps([min(values).timestamp(), max(values).timestamp()])
         )
 
-    def _split(self, values: list[Any], **_: bool) -> Column:
+    def _to_column(self, values: list[Any], **_: bool) -> Column:
         return ["rows", list(map(datetime.timestamp, values))]
 
     def unpack(self, column: Column, size: int) -> list[Any]:
@@ -242,14 +242,14 @@ class Choices(Layout):
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values) and self.members.keys() >= set(values)
 
-    def _split(self, values: list[Any], **_: bool) -> Column:
-        return repeated_column(values, self.form.plain)
+    def _to_column(self, values: list[Any], **_: bool) -> Column:
+        return repeated_column(values, self.serializer.plain)
 
     def unpack(self, column: Column, size: int) -> list[Any]:
         if column[0] != "repeated":
             return super().unpack(column, size)
         _, distinct, numbers = column
-        return read_plain(["repeated", list(map(self.form.typed, distinct)), numbers], size)
+        return read_plain(["repeated", list(map(self.serializer.typed, distinct)), numbers], size)
 
 
 # Unions.
@@ -287,7 +287,7 @@ class Optionals(Layout):
         present = [one for one in values if one is not None]
         return not present or self.inner.fits(present)
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         flags, present = split_optional(values)
         return ["optional", flags, self.inner.pack(present, verify=verify)]
 
@@ -314,7 +314,7 @@ class Lists(Layout):
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         return ["lists", _lengths(values), _pack_items(self.items, values, verify=verify)]
 
     def unpack(self, column: Column, size: int) -> list[Any]:
@@ -357,7 +357,7 @@ class Dicts(Layout):
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         keys = _pack_items(self.keys, values, verify=verify)
         items = _pack_items(self.items, map(self.kind.values, values), verify=verify)
         return ["dicts", _lengths(values), keys, items]
@@ -386,7 +386,7 @@ class Tuples(Layout):
     def fits(self, values: list[Any]) -> bool:
         return _are_all(tuple, values) and set(map(len, values)) == {len(self.parts)}
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         columns = [
             part.pack(list(map(itemgetter(position), values)), verify=verify)
             for position, part in enumerate(self.parts)
@@ -449,7 +449,7 @@ class _Fields(Layout):
     _parts: Sequence[tuple[str, frozenset[type], Callable[..., Any]]] = field(init=False)
 
     @_parts.default
-    def _parts_of_fields(self) -> Any:
+    def _field_encoders(self) -> Any:
         return [(name, layout.scalars, layout.row) for name, layout in self.fields.items()]
 
     def row(self, value: Any, seen: list[int]) -> Any:
@@ -464,7 +464,7 @@ class _Fields(Layout):
             part: Any = getattr(value, name, ...)
             is_plain = (kind := type(part)) in scalars and (kind is not str or part.isascii())
             row[name] = part if is_plain else row_of(part, seen)  # most fields need no call
-        return self.form.plain(value) if self.inherits_hooks else row
+        return self.serializer.plain(value) if self.inherits_hooks else row
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)
@@ -479,7 +479,7 @@ class Records(_Fields):
 
     make: Make
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         columns = {
             name: layout.pack(list(map(attrgetter(name), values)), verify=verify)
             for name, layout in self.fields.items()
@@ -506,7 +506,7 @@ class Models(_Fields):
             row if self.inherits_hooks else with_fields_set(row, value, required_fields(self.kind))
         )
 
-    def _split(self, values: list[Any], *, verify: bool) -> Column:
+    def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         contents = list(map(vars, values))  # a model's attributes are slow to read
         columns = {
             name: layout.pack(list(map(itemgetter(name), contents)), verify=verify)

@@ -53,7 +53,7 @@ _BUILT_IN: Final = (
 )
 
 
-class TolerantForm:
+class TolerantSerializer:
     """Like a `Form`, but any part of a value may have another supported type."""
 
     def __init__(self, annotation: Any) -> None:
@@ -88,15 +88,15 @@ class TolerantForm:
         return {each.__name__: each for each in known_classes}
 
     def _new_hooks(self, kind: Any) -> Hooks:
-        members, form = members_of(kind), Form(kind)
+        members, serializer = members_of(kind), Form(kind)
         classes = [get_origin(each) or each for each in members]
         by_parts = self._hooks_by_parts(members[0]) if len(members) == 1 else None
-        hooks = by_parts or Hooks(form.plain, form.typed)
+        hooks = by_parts or Hooks(serializer.plain, serializer.typed)
         if len(members) > 1:
             hooks = union_hooks(kind, self.hooks_of)
 
         def plain(value: Any) -> Any:
-            if form.is_plain(value):
+            if serializer.is_plain(value):
                 return value
             if _is_numpy_scalar(value):
                 return {MISMATCH: [_NUMPY + type(value).__name__, value.item()]}
@@ -106,7 +106,7 @@ class TolerantForm:
             if converted := _convert_if_lossless(hooks, value):
                 return converted[0]
             if own is kind or not self.can_name(own):
-                return form.plain(value)  # the caller's comparison then names its place
+                return serializer.plain(value)  # the caller's comparison then names its place
             return {MISMATCH: [own.__name__, self.hooks_of(own).plain(value)]}
 
         def typed(data: Any) -> Any:

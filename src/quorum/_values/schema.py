@@ -168,11 +168,11 @@ class _Builder:
         if origin in (Annotated, Final):
             return self.type(arguments[0] if arguments else Any)
         if origin in (Union, UnionType, Sequence):
-            return self._union(members_of(kind))
+            return self._union_type(members_of(kind))
         if origin in CUSTOM_TYPES:
             return self.type(CUSTOM_TYPES[origin].stored_as)
         if field_names(origin) is not None or is_typeddict(origin):
-            return self._record(kind)
+            return self._record_type(kind)
         if (resolved := resolve_alias(kind)) is not kind:
             if kind not in self._records:
                 self._records[kind] = self.add(Node("any"))  # in case it refers to itself
@@ -190,24 +190,24 @@ class _Builder:
                 return Field(self.type(kind), one)
         return Field(self.type(kind), UNKNOWN_DEFAULT)
 
-    def _union(self, members: Sequence[Any]) -> Type:
+    def _union_type(self, members: Sequence[Any]) -> Type:
         tags, wrappers = tags_of(members), wrappers_of(members)
         positions: Type = ()
         for one in members:
             if one in wrappers:
-                positions += self._wrapper(one, wrappers[one])
+                positions += self._wrapper_type(one, wrappers[one])
             else:
-                positions += self._record(one, tags[one]) if one in tags else self.type(one)
+                positions += self._record_type(one, tags[one]) if one in tags else self.type(one)
         return positions
 
-    def _wrapper(self, kind: Any, tag: str) -> Type:
+    def _wrapper_type(self, kind: Any, tag: str) -> Type:
         """Describe a wrapped member of a union, as a record with one field."""
         if (kind, tag) not in self._records:
             (position,) = self._records[kind, tag] = self.add(Node("record"))
             self.nodes[position] = Node("record", fields={tag: self.field(kind, None)})
         return self._records[kind, tag]
 
-    def _record(self, kind: Any, tag: str = "") -> Type:
+    def _record_type(self, kind: Any, tag: str = "") -> Type:
         """Describe a class. Its tag in a union is one more required field."""
         if (kind, tag) in self._records:
             return self._records[kind, tag]
@@ -226,13 +226,13 @@ class _Builder:
 
     def _node(self, origin: Any, arguments: tuple[Any, ...]) -> Node:
         if origin is Literal:
-            return _choice("choice", arguments)
+            return _choice_node("choice", arguments)
         if origin is None:
             return Node(NoneType.__name__)
         if origin in (Any, object) or isinstance(origin, TypeVar) or not isinstance(origin, type):
             return Node("any")
         if issubclass(origin, Enum):
-            node = _choice("flags" if issubclass(origin, Flag) else "choice", list(origin))
+            node = _choice_node("flags" if issubclass(origin, Flag) else "choice", list(origin))
             return node._replace(names=[each.name for each in origin])
         if issubclass(origin, Mapping):
             return Node("dict", [self.type(each) for each in (*arguments, Any, Any)[:2]])
@@ -246,7 +246,7 @@ class _Builder:
         return Node(origin.__name__)
 
 
-def _choice(kind: str, members: Sequence[Any]) -> Node:
+def _choice_node(kind: str, members: Sequence[Any]) -> Node:
     values = (each.value if isinstance(each, Enum) else each for each in members)
     return Node(kind, values=[cbor2.dumps(each, default=_as_text) for each in values])
 

@@ -109,7 +109,7 @@ def field_of(table: object) -> tuple[str, Any]:
 def check_attribute(table: object, attribute: str) -> bool:
     """Raise AttributeError if no row can have an attribute. Return False if that is not known."""
     kinds = _row_classes(field_of(table)[1])
-    if kinds and not any(_has_any_hook(kind, attribute) for kind in kinds):
+    if kinds and not any(_may_have_attribute(kind, attribute) for kind in kinds):
         names = " or ".join(repr(kind.__name__) for kind in kinds)
         raise AttributeError(f"{names} has no attribute {attribute!r:.100}")
     return bool(kinds)
@@ -122,7 +122,7 @@ def _row_classes(annotation: Any) -> list[Any]:
     return [get_origin(row) or row for row in rows if row is not NoneType]
 
 
-def _has_any_hook(kind: Any, attribute: str) -> bool:
+def _may_have_attribute(kind: Any, attribute: str) -> bool:
     if kind in (Any, object, Literal) or isinstance(kind, TypeVar):
         return True
     if attribute in (field_names(kind) or ()) or hasattr(kind, attribute):

@@ -16,14 +16,14 @@ class UntypedTuple(tuple[Any, ...]):
     __slots__ = ()
 
 
-def _write(encoder: cbor2.CBOREncoder, value: tuple[Any, ...]) -> None:
+def _encode_tuple(encoder: cbor2.CBOREncoder, value: tuple[Any, ...]) -> None:
     encoder.encode_semantic(TUPLE_TAG, list(value))
 
 
-TUPLE_ENCODERS: Final[dict[type, Any]] = {tuple: _write}
+TUPLE_ENCODERS: Final[dict[type, Any]] = {tuple: _encode_tuple}
 """The `encoders` of `cbor2.dumps` that mark every tuple."""
 
-_UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _write}
+_UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _encode_tuple}
 
 _MARK: Final = cbor2.dumps(cbor2.CBORTag(TUPLE_TAG, 0))[:-1]
 

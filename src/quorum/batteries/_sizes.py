@@ -20,7 +20,7 @@ import attrs
 import cbor2
 
 from quorum._machine.local_errors import raise_if_local
-from quorum._machine.running import RUNNING
+from quorum._machine.running import RUNNING_COMMAND
 from quorum._replica.replica import RESULT_BYTES_MAX
 from quorum._values.conversion import Form
 from quorum._values.custom_types import CUSTOM_TYPES
@@ -53,7 +53,7 @@ def size_in_result(item: Any) -> int:
     """
     if type(item) in SCALARS:
         return size_of(item)
-    if (running := RUNNING.get()) is None:  # a test calls the method itself
+    if (running := RUNNING_COMMAND.get()) is None:  # a test calls the method itself
         return max(size_of(item), _encoded_size(item))
     result = running.encode_result([item])
     return max(size_of(item), len(result) if isinstance(result, bytes) else 0)
@@ -61,7 +61,7 @@ def size_in_result(item: Any) -> int:
 
 def fits_into_result(item: Any) -> bool:
     """Return False for an argument that is too large to be returned by a later command."""
-    running = RUNNING.get()
+    running = RUNNING_COMMAND.get()
     is_small_call = running is None or running.call_bytes <= RESULT_BYTES_MAX
     return is_small_call or size_of(item) <= RESULT_BYTES_MAX
 
@@ -102,13 +102,13 @@ def _measure(value: Any) -> tuple[int, int]:
 def _encoded_size(value: Any) -> int:
     """Return the bytes of a value in this release, for example of a date, a URL or a secret."""
     try:
-        return len(cbor2.dumps(_form_of(type(value)).plain(value)))
+        return len(cbor2.dumps(_serializer_for(type(value)).plain(value)))
     except Exception as error:  # noqa: BLE001 - it can be in no command and in no result
         raise_if_local(error)
         return 0
 
 
-_form_of: Final[Callable[[Any], Form]] = cache(Form)
+_serializer_for: Final[Callable[[Any], Form]] = cache(Form)
 
 
 @cache

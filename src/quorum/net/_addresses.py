@@ -25,7 +25,7 @@ CONFIRMED_MAX = 16
 
 
 def candidates(
-    announced: Announcement, stored: Address | None, observed_host: str
+    announcement: Announcement, stored: Address | None, observed_host: str
 ) -> list[Address]:
     """Return the addresses that a server may have, the best one first.
 
@@ -33,10 +33,10 @@ def candidates(
     that listens on all addresses is looked for on the host `observed_host`, the other end of its
     connection.
     """
-    listen = announced.listen
+    listen = announcement.listen
     if listen is not None and listen[0] in WILDCARDS:
         listen = (observed_host, listen[1]) if observed_host else None
-    addresses = dict.fromkeys((announced.given, stored, listen))
+    addresses = dict.fromkeys((announcement.given, stored, listen))
     return [one for one in addresses if one and one[0] not in WILDCARDS and one[1]]
 
 

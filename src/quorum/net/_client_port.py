@@ -21,7 +21,7 @@ from quorum.errors import ProtocolError, QuorumError
 from quorum.net._connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
-    NO_TLS_HERE,
+    TLS_DISABLED_MESSAGE,
     Connection,
     Stream,
     read_magic,
@@ -185,4 +185,4 @@ async def _refuse_tls(raw: trio.abc.Stream) -> None:
     if isinstance(raw, trio.SocketStream) and await begins_with_tls(raw):
         await raw.receive_some()  # closing with unread data would reset the connection
         await signal_refusal(raw)
-        raise ProtocolError(NO_TLS_HERE)
+        raise ProtocolError(TLS_DISABLED_MESSAGE)

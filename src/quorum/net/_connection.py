@@ -37,7 +37,9 @@ from quorumkit._net.listeners import peer_host
 from quorumkit._net.streams import Bytes, TlsStream, encrypt_for, raw_stream, receive_next, send_now
 from quorumkit._tls.certificates import NO_REPLY, SECRET_HINT, TLS_HANDSHAKE, signal_refusal
 
-NO_TLS_HERE = "the caller uses TLS, this server does not: give it the secret, or certificates"
+TLS_DISABLED_MESSAGE = (
+    "the caller uses TLS, this server does not: give it the secret, or certificates"
+)
 
 HELLO_BYTES_MAX = 1024
 """Size of the largest handshake that is read."""
@@ -233,7 +235,7 @@ async def accept_handshake(
         start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
         if start.startswith(TLS_HANDSHAKE):
             await signal_refusal(stream)
-            raise ProtocolError(NO_TLS_HERE)
+            raise ProtocolError(TLS_DISABLED_MESSAGE)
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
     if check is not None:

@@ -33,7 +33,7 @@ class PeerProcess:
     """The server at the other end of one connection, as its handshake describes it."""
 
     server_id: ServerId
-    announced: Announcement
+    announcement: Announcement
     host: str = ""
     """The IP address of that end; empty if it is not known."""
     probed_addresses: list[Address] = field(factory=list)
@@ -58,7 +58,7 @@ class Peer:
     """True if it is to be dialed once, although there is nothing to send."""
     is_dialing: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
-    probes_left: int = 0
+    crash_probes_left: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
     outage: Outage = field(factory=Outage)
     ack_scope: trio.CancelScope | None = None
@@ -85,7 +85,7 @@ class Peer:
 
     def candidates(self, process: PeerProcess) -> list[Address]:
         """Return the addresses that a connected server may have, the best one first."""
-        return candidates(process.announced, self.address, process.host)
+        return candidates(process.announcement, self.address, process.host)
 
     def update_membership(self, member_id: ServerId, members_index: Index) -> None:
         """Note which data directory the configuration at this index names for the peer, if any."""
@@ -104,8 +104,8 @@ class Peer:
             if self._member_id:
                 is_member = process.server_id == self._member_id
             else:
-                is_member = self.address in candidates(process.announced, None, process.host)
-            return max(process.announced.members_index, self._members_index), is_member
+                is_member = self.address in candidates(process.announcement, None, process.host)
+            return max(process.announcement.members_index, self._members_index), is_member
 
         self.connections = sorted(self.processes, key=rank)
 
@@ -151,7 +151,7 @@ class Peer:
         self.connections.remove(connection)
         del self.processes[connection]
         if was_stable:
-            self.probes_left = CRASH_PROBES_MAX
+            self.crash_probes_left = CRASH_PROBES_MAX
             self.dialer.reset_backoff()
 
     def clear_outbox(self) -> None:

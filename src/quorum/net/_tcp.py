@@ -502,7 +502,7 @@ class TcpLinks(FindsCluster):
                 raise ConnectionError(f"no data has come for {seconds:g} s")
         finally:
             peer.closed(connection, was_stable=trio.current_time() - started_at > STABLE_SECONDS)
-            if peer.probes_left:
+            if peer.crash_probes_left:
                 self._dial_if_needed(peer)
             if not peer.addresses and not peer.connections:
                 self._peers.pop(name, None)
@@ -543,9 +543,9 @@ class TcpLinks(FindsCluster):
         One is needed to send queued frames, to announce this server's address, or to check whether
         the peer's process has stopped. That check must not wait for an outdated address.
         """
-        while not peer.connections and (peer.outbox or peer.probes_left or peer.needs_dial):
+        while not peer.connections and (peer.outbox or peer.crash_probes_left or peer.needs_dial):
             is_refused = peer.needs_dial = False
-            addresses = peer.addresses[:1] if peer.probes_left else peer.addresses
+            addresses = peer.addresses[:1] if peer.crash_probes_left else peer.addresses
             try:
                 stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
                 async with stream:
@@ -554,13 +554,13 @@ class TcpLinks(FindsCluster):
                 if not peer.connections:  # the peer may have called meanwhile
                     self._log_unreachable(peer, str(error))
                 is_refused = isinstance(error, DialError) and error.refused
-            if peer.probes_left and is_refused:
+            if peer.crash_probes_left and is_refused:
                 assert self._receiver is not None
                 self._receiver.stopped(peer.name)
-                peer.probes_left = 0
+                peer.crash_probes_left = 0
             peer.clear_outbox()  # the queued frames would be outdated by the next attempt
-            if peer.probes_left:
-                peer.probes_left -= 1
+            if peer.crash_probes_left:
+                peer.crash_probes_left -= 1
                 await trio.sleep(CRASH_PROBE_SECONDS)
             else:
                 pause = peer.dialer.pause()

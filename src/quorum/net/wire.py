@@ -236,13 +236,16 @@ def _encode(message: Message) -> bytes:
 def _pack_digests(message: Digests) -> bytes:
     counts = len(message.rows), len(message.schemas)
     fields = message.term, *counts, message.diverged, message.diverged_code
-    parts = [_DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields), *map(_pack_row, message.rows)]
+    parts = [
+        _DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields),
+        *map(_pack_server_digests, message.rows),
+    ]
     for name, schemas in message.schemas:
         parts += _SCHEMAS_ROW.pack(len(name.encode()), len(schemas)), name.encode(), schemas
     return b"".join(parts)
 
 
-def _pack_row(row: ServerDigests) -> bytes:
+def _pack_server_digests(row: ServerDigests) -> bytes:
     name, environment = row.server.encode(), row.environment.encode("ascii")
     digests = [_DIGEST.pack(*astuple(digest)) for digest in row.digests]
     sizes = len(name), len(environment), len(digests)
@@ -346,14 +349,14 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
 def _read_digests(data: bytes) -> Digests:
     source = BytesIO(data)
     _, _, term, row_count, schemas_count, diverged, code = _take_fields(source, _DIGESTS_BODY)
-    rows = tuple(_take_row(source) for _ in range(row_count))
+    rows = tuple(_take_server_digests(source) for _ in range(row_count))
     schemas = tuple(_take_schemas(source) for _ in range(schemas_count))
     if source.read(1):
         raise ValueError(f"it has more than the digests of {row_count} servers")
     return Digests(term, rows, _boolean(diverged), code, schemas)
 
 
-def _take_row(source: BytesIO) -> ServerDigests:
+def _take_server_digests(source: BytesIO) -> ServerDigests:
     name_length, text_length, count, code, wanted_index, is_chosen = _take_fields(
         source, _DIGESTS_ROW
     )

@@ -13,7 +13,7 @@ from attrs import define, field
 from quorum._core.effects import Refusal, Refuse
 from quorum._core.messages import Index, NodeId, Term
 from quorum.errors import (
-    CHOOSE_A_STATE,
+    ACCEPT_STATE_ADVICE,
     ChangeRefused,
     DiskStalled,
     Indeterminate,
@@ -267,7 +267,8 @@ def removed() -> ServerRemoved:
 def diverged_error() -> StateDiverged:
     """Return the error for a request to a server that has diverged from the majority."""
     return StateDiverged(
-        f"{Refusal.DIFFERS.value}: ask another server, and see this one's log. {CHOOSE_A_STATE}"
+        f"{Refusal.DIFFERS.value}: ask another server, and see this one's log. "
+        f"{ACCEPT_STATE_ADVICE}"
     )
 
 

@@ -52,19 +52,19 @@ from quorum.storage._worker_thread import Job, WorkerThread
 
 T = TypeVar("T")
 
-SHORT_SECONDS = 1e-3
+FAST_WRITE_SECONDS = 1e-3
 """If a write and its sync are expected to be faster than this, the event loop blocks for them.
 
 That is cheaper than a wake-up from the thread, which takes 100 to 400 µs on busy processors. The
 loop blocks for at most twice this time.
 """
 
-SHORT_ENTRIES = 32
+FAST_WRITE_ENTRIES_MAX = 32
 """The loop never blocks for a write of more entries, because it then has other work to do."""
 
-PROBE_WRITES = 64
-"""While writes seem slow (up to ten times `SHORT_SECONDS`), the loop still blocks for one write in
-this many.
+WRITES_PER_PROBE = 64
+"""While writes seem slow (up to ten times `FAST_WRITE_SECONDS`), the loop still blocks for one
+write in this many.
 
 That corrects the estimate. While the loop runs, the measured time includes the thread's wait for
 the GIL, so writes seem slower than they are.
@@ -206,7 +206,7 @@ class JournalStorage:
         """A write that `persist_nowait` began and did not wait for."""
         self._disk_full_count = 0
         """How often in a row `persist` has found the disk full."""
-        self._write_seconds, self._write_count = 2 * SHORT_SECONDS, 0
+        self._write_seconds, self._write_count = 2 * FAST_WRITE_SECONDS, 0
 
     @property
     def is_full(self) -> bool:
@@ -251,7 +251,7 @@ class JournalStorage:
             return True
         is_fast = self._is_fast_write(effect)
         job = self._thread.start(call)
-        if is_fast and job.ends_within(2 * SHORT_SECONDS):
+        if is_fast and job.ends_within(2 * FAST_WRITE_SECONDS):
             job.result_now()
             return True
         self._pending_write = job
@@ -369,15 +369,17 @@ class JournalStorage:
     def _is_fast_write(self, effect: Persist) -> bool:
         """Return whether the event loop should wait for this write."""
         if effect.reset is not None or (
-            effect.entries is not None and len(effect.entries.terms) > SHORT_ENTRIES
+            effect.entries is not None and len(effect.entries.terms) > FAST_WRITE_ENTRIES_MAX
         ):
             return False
-        bound = SHORT_SECONDS if self._write_count % PROBE_WRITES else 10 * SHORT_SECONDS
+        bound = (
+            FAST_WRITE_SECONDS if self._write_count % WRITES_PER_PROBE else 10 * FAST_WRITE_SECONDS
+        )
         return self._write_seconds < bound or not self._layout.sync
 
     def _persist(self, batch: Sequence[Persist]) -> None:
         seconds = self._files.persist(batch)
-        if self._write_count % PROBE_WRITES == 0:
+        if self._write_count % WRITES_PER_PROBE == 0:
             self._write_seconds = seconds
         else:
             self._write_seconds *= (

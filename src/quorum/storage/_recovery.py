@@ -79,7 +79,7 @@ class Recovery:
     records: int = 0
     dropped: int = 0
     """Bytes of a torn write at the end. It was never acknowledged and is not part of the state."""
-    may_be_copy: bool = False
+    may_be_hot_copy: bool = False
     """True if the only damage is that of a copy which read the last segment while it grew."""
 
 
@@ -89,23 +89,23 @@ def recover(
     node: NodeId,
     cluster: str,
     directory: str = "DIRECTORY",
-    accepts_copy: bool = False,
+    accepts_hot_copy: bool = False,
 ) -> Recovery:
     """Read a journal from its first existing segment to its last one.
 
     `directory` appears in the text of errors. Raise `WrongDirectory` if the journal belongs to
     another server, `UnsupportedFormat` if to another release, and `CorruptJournal` if it is
-    corrupt. With `accepts_copy`, keep the intact part of a journal that was copied as it grew.
+    corrupt. With `accepts_hot_copy`, keep the intact part of a journal that was copied as it grew.
     """
     recovery = Recovery(Replay())
     try:
         _recover(recovery, segments, node=node, cluster=cluster)
     except CorruptJournal as error:
-        if recovery.may_be_copy and accepts_copy:
+        if recovery.may_be_hot_copy and accepts_hot_copy:
             return recovery
         intact = recovery.replay.metadata.last if recovery.segments else None
         damage = error.file, error.offset, error.what
-        advice = advice_for_live_copy(directory, node) if recovery.may_be_copy else ""
+        advice = advice_for_live_copy(directory, node) if recovery.may_be_hot_copy else ""
         refusal = corrupt(*damage, intact=intact, directory=directory, advice=advice)
         raise refusal from error.__cause__
     return recovery
@@ -247,12 +247,12 @@ def _check_tail(last_segment: Segment, recovery: Recovery) -> None:
     """Check the bytes after the last record of the last segment."""
     stop = recovery.segments[-1].size
     if len(last_segment.data) < recovery.file_size:
-        recovery.may_be_copy = True
+        recovery.may_be_hot_copy = True
         what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
         raise corrupt(last_segment.name, len(last_segment.data), what)
     tail = classify_tail(last_segment.data, stop, recovery.chain_end)
     if tail is Tail.DAMAGED:
-        recovery.may_be_copy = is_unfinished(last_segment.data, stop)
+        recovery.may_be_hot_copy = is_unfinished(last_segment.data, stop)
         raise corrupt(last_segment.name, stop, tail.value)
     if tail is Tail.TORN:
         recovery.dropped = len(last_segment.data.rstrip(b"\0")) - stop

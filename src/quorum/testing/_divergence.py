@@ -8,7 +8,7 @@ from typing import Any
 import cbor2
 
 from quorum._core.messages import Entries, Index
-from quorum._machine import session_snapshot as session_image
+from quorum._machine import session_snapshot
 from quorum._machine.session_requests import MAGIC, Request, parse, without_envelope
 from quorum._objects.batch_format import split_calls
 from quorum._objects.replicated_object import RELEASE_ENTRIES
@@ -94,8 +94,8 @@ def _without_kinds(pieces: list[Any]) -> Any:
 
 
 def _without_sessions(snapshot: bytes) -> bytes:
-    sessions = snapshot.startswith(session_image.MAGIC)
-    return session_image.unpack(snapshot)[1] if sessions else snapshot
+    sessions = snapshot.startswith(session_snapshot.MAGIC)
+    return session_snapshot.unpack(snapshot)[1] if sessions else snapshot
 
 
 def _try_decode(data: bytes) -> Any:

@@ -78,7 +78,7 @@ def is_linearizable(operations: Sequence[TimedOperation], state: Values) -> bool
                 visited.add((done | entry.bit, after))  # unless the search succeeds from there
                 path.append((entry, state))
                 done, state = done | entry.bit, after
-                _lift(entry)
+                _unlink(entry)
                 entry = head.after
             else:
                 entry = entry.after
@@ -88,7 +88,7 @@ def is_linearizable(operations: Sequence[TimedOperation], state: Values) -> bool
                 return False
             entry, state = path.pop()
             done &= ~entry.bit
-            _unlift(entry)
+            _relink(entry)
             entry = entry.after
     return True
 
@@ -109,7 +109,7 @@ def _timeline(operations: Sequence[TimedOperation]) -> _Call:
     return head
 
 
-def _lift(call: _Call) -> None:
+def _unlink(call: _Call) -> None:
     """Take a call and its return out of the timeline."""
     for each in (call, call.match):
         assert each is not None
@@ -119,7 +119,7 @@ def _lift(call: _Call) -> None:
             each.after.before = each.before
 
 
-def _unlift(call: _Call) -> None:
+def _relink(call: _Call) -> None:
     """Put them back where they were."""
     for each in (call.match, call):
         assert each is not None

@@ -11,7 +11,7 @@ from inspect import signature
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 import trio
-from outcome import Error, Maybe, Value
+from outcome import Error, Outcome, Value
 
 from quorumkit._bridge.portal import Cancellable, Ended, Portal, Reply, Start, interrupted
 from quorumkit._tasks.leased import Leased
@@ -44,7 +44,7 @@ class Callers(ABC, Generic[W]):
         self.portal = portal
         self._make_error = make_error
         self._managers = managers
-        self._results: deque[tuple[W, Maybe[Any]]] = deque()
+        self._results: deque[tuple[W, Outcome[Any]]] = deque()
         self._delivery_pending = False
 
     @property
@@ -66,13 +66,13 @@ class Callers(ABC, Generic[W]):
         except Ended as error:
             raise self._make_error(error) from None
 
-    def _reply(self, waiting: W, result: Maybe[Any]) -> None:
+    def _reply(self, waiting: W, result: Outcome[Any]) -> None:
         self._results.append((waiting, result))
         if not self._delivery_pending:
             self._delivery_pending = True
             self.portal.call_soon(self._deliver)
 
-    def _end_call(self, reply: Reply[T], writes: bool, result: Maybe[Any]) -> None:  # noqa: FBT001 - for `partial`
+    def _end_call(self, reply: Reply[T], writes: bool, result: Outcome[Any]) -> None:  # noqa: FBT001 - for `partial`
         """Pass on the result of a `Startable`.
 
         If it fails after the portal's end, raise `Ended`.
@@ -82,7 +82,7 @@ class Callers(ABC, Generic[W]):
         else:
             reply(result)
 
-    def _take_results(self) -> Iterator[tuple[W, Maybe[Any]]]:
+    def _take_results(self) -> Iterator[tuple[W, Outcome[Any]]]:
         self._delivery_pending = False
         for _ in range(len(self._results)):
             try:
@@ -91,7 +91,7 @@ class Callers(ABC, Generic[W]):
                 return
             yield result
 
-    def _unwrap(self, result: Maybe[T]) -> T:
+    def _unwrap(self, result: Outcome[T]) -> T:
         try:
             return result.unwrap()
         except Ended as error:
@@ -112,7 +112,7 @@ async def _run(
     writes: bool,  # noqa: FBT001 - `start_soon` passes no keywords
     reply: Reply[T],
 ) -> None:
-    result: Maybe[T] = Error(interrupted(writes=writes))
+    result: Outcome[T] = Error(interrupted(writes=writes))
     try:
         with scope:
             try:
@@ -240,7 +240,7 @@ class NextItem(Generic[T]):
     def __init__(self, iterator: AsyncIterator[T]) -> None:
         self._iterator = iterator
         self._lock = trio.Lock()
-        self._fetched: deque[Maybe[T]] = deque()
+        self._fetched: deque[Outcome[T]] = deque()
 
     async def fetch(self) -> None:
         """Wait until there is something to take."""
@@ -251,7 +251,7 @@ class NextItem(Generic[T]):
                 except BaseException as error:  # noqa: BLE001 - raised where the caller takes it
                     self._fetched.append(_error_outcome(error))
 
-    def take(self) -> Maybe[T] | None:
+    def take(self) -> Outcome[T] | None:
         """Return what was fetched, or `None`. Any thread may call this."""
         try:
             return self._fetched.popleft()

@@ -14,7 +14,7 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
 from attrs import define
-from outcome import Error, Maybe
+from outcome import Error, Outcome
 
 from quorumkit._bridge.callers import (
     Callers,
@@ -80,7 +80,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         """Like `run`, for a `Startable`. Calls made in the same loop turn are batched."""
         if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
-        future: asyncio.Future[Maybe[T]] = self.loop.create_future()
+        future: asyncio.Future[Outcome[T]] = self.loop.create_future()
         self._submitted_calls.append((call, future))
         if not self._is_posted:
             # Set the flag before posting, because the trio thread may take the calls and clear it
@@ -115,7 +115,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             except Exception as error:  # noqa: BLE001 - raised where the caller waits
                 self._reply(future, Error(error))
 
-    def settle(self, future: asyncio.Future[Any], result: Maybe[Any], *, writes: bool) -> None:
+    def settle(self, future: asyncio.Future[Any], result: Outcome[Any], *, writes: bool) -> None:
         """Pass on the result of a submitted call, from the trio thread."""
         if type(result) is Error:
             self._end_call(partial(self._reply, future), writes, result)
@@ -130,9 +130,9 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         """Keep a trio context manager open for the duration of the `async with` block."""
         return AsyncioContext(self, manager)
 
-    def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
+    def _start(self, start: Start[T]) -> asyncio.Future[Outcome[T]]:
         loop = asyncio.get_running_loop()
-        result: asyncio.Future[Maybe[T]] = loop.create_future()
+        result: asyncio.Future[Outcome[T]] = loop.create_future()
         self._post(start, partial(self._reply if loop is self.loop else _reply_unbatched, result))
         self.portal.flush()
         return result
@@ -174,15 +174,15 @@ class _FutureReply:
     future: asyncio.Future[Any]
     writes: bool
 
-    def __call__(self, result: Maybe[Any]) -> None:
+    def __call__(self, result: Outcome[Any]) -> None:
         self.callers.settle(self.future, result, writes=self.writes)
 
 
-def _reply_unbatched(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
+def _reply_unbatched(future: asyncio.Future[Any], result: Outcome[Any]) -> None:
     _call_soon(future.get_loop(), partial(_set_result, future, result))
 
 
-def _set_result(future: asyncio.Future[Any], result: Maybe[Any]) -> None:
+def _set_result(future: asyncio.Future[Any], result: Outcome[Any]) -> None:
     if not future.done():
         future.set_result(result)
 

@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
-from outcome import Maybe
+from outcome import Outcome
 
 from quorumkit._bridge.callers import (
     Callers,
@@ -107,7 +107,7 @@ class ThreadCallers(Callers[Sleeper]):
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
     ) -> None:
         super().__init__(portal, make_error, managers)
-        self._chain = WakeChain(portal)
+        self._wake_chain = WakeChain(portal)
         self._sleeper_pool: deque[Sleeper] = deque(maxlen=SLEEPER_POOL_MAX)
 
     def check_thread(self) -> None:
@@ -125,14 +125,14 @@ class ThreadCallers(Callers[Sleeper]):
             sleeper = Sleeper(self._reply)
         sleeper.is_awake = get_ident() == main_thread().ident
         deadline = _deadline.at
-        result: Maybe[T] | None = None
+        result: Outcome[T] | None = None
         try:
             self._post(start, sleeper.reply)
-            self._chain.before_sleep()
+            self._wake_chain.before_sleep()
             was_woken = acquire(sleeper.asleep, deadline - monotonic())
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
-            self._chain.after_sleep(sleeper)
+            self._wake_chain.after_sleep(sleeper)
             if result is None and scope is not None:
                 self.portal.cancel(scope)
         if result is None:
@@ -186,7 +186,7 @@ class ThreadCallers(Callers[Sleeper]):
             _deadline.at = outer
 
     def _deliver(self) -> None:
-        self._chain.deliver(self._take_results())
+        self._wake_chain.deliver(self._take_results())
 
 
 class ThreadIterator(Iterator[T]):

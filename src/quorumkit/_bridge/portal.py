@@ -19,14 +19,14 @@ from threading import Event, Lock, Thread, get_ident
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 import trio
-from outcome import Error, Maybe
+from outcome import Error, Outcome
 
 from quorumkit._errors import InterruptedRequest
 from quorumkit._system import PerProcess, explain_failed_start, require_real_threads
 
 T = TypeVar("T")
 
-Reply: TypeAlias = Callable[[Maybe[T]], None]
+Reply: TypeAlias = Callable[[Outcome[T]], None]
 """Takes the result or the error of a call, in the trio thread."""
 Start: TypeAlias = Callable[[Reply[T]], object]
 """Starts a call in the trio thread without waiting. It raises, or calls the reply exactly once."""
@@ -213,15 +213,17 @@ class TrioThread:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._started: Future[Portal] | None = None
+        self._portal_future: Future[Portal] | None = None
         self._thread: Thread | None = None
         self._portal: Portal | None = None
         self._reference_count = 0
-        self._forks: dict[int, Event] = {}
+        self._fork_done_events: dict[int, Event] = {}
         """For each thread that is forking, the event at which the trio thread goes on."""
         atexit.register(self._exit_blocks)
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(before=self._pause_for_fork, after_in_parent=self._resume)
+            os.register_at_fork(
+                before=self._pause_for_fork, after_in_parent=self._resume_after_fork
+            )
 
     @contextmanager
     def open(self) -> Iterator[Future[Portal]]:
@@ -229,9 +231,9 @@ class TrioThread:
         require_real_threads()
         process = os.getpid()
         with self._lock:
-            if self._started is None or _has_ended(self._started):
-                self._started, self._reference_count = self._start(), 0
-            started = self._started
+            if self._portal_future is None or _has_ended(self._portal_future):
+                self._portal_future, self._reference_count = self._start(), 0
+            started = self._portal_future
             self._reference_count += 1
         try:
             yield started
@@ -243,10 +245,10 @@ class TrioThread:
 
     def _release(self, started: Future[Portal]) -> None:
         with self._lock:
-            if started is self._started:
+            if started is self._portal_future:
                 self._reference_count -= 1
                 if self._reference_count == 0:
-                    self._started = None
+                    self._portal_future = None
                     started.add_done_callback(_end_if_running)
 
     def _start(self) -> Future[Portal]:
@@ -288,12 +290,12 @@ class TrioThread:
             if portal.thread == get_ident():  # otherwise the loop has just ended
                 forked.wait(FORK_SECONDS_MAX)
 
-        self._forks[get_ident()] = forked
+        self._fork_done_events[get_ident()] = forked
         portal.call_soon(pause)
         paused.wait(FORK_SECONDS_MAX)
 
-    def _resume(self) -> None:
-        if forked := self._forks.pop(get_ident(), None):
+    def _resume_after_fork(self) -> None:
+        if forked := self._fork_done_events.pop(get_ident(), None):
             forked.set()
 
     def _exit_blocks(self) -> None:

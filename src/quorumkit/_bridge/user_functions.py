@@ -16,7 +16,7 @@ from inspect import isawaitable, iscoroutinefunction, unwrap
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
-from outcome import Error, Maybe, Value
+from outcome import Error, Outcome, Value
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ class UserLoop:
 
     async def _run(self, function: Callable[[], Any]) -> Any:
         token, done = trio.lowlevel.current_trio_token(), trio.Event()
-        tasks: list[asyncio.Task[Maybe[Any]]] = []
+        tasks: list[asyncio.Task[Outcome[Any]]] = []
 
         def report(_task: object) -> None:
             with suppress(trio.RunFinishedError):
@@ -80,7 +80,7 @@ class UserLoop:
         return tasks[0].result().unwrap()
 
 
-async def _outcome_of(function: Callable[[], Any]) -> Maybe[Any]:
+async def _outcome_of(function: Callable[[], Any]) -> Outcome[Any]:
     try:
         result = function()
         return Value(await result if isawaitable(result) else result)

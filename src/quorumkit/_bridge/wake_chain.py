@@ -12,7 +12,7 @@ from functools import partial
 from threading import Lock
 from typing import Any
 
-from outcome import Maybe
+from outcome import Outcome
 
 from quorumkit._bridge.portal import Portal, Reply
 
@@ -22,9 +22,9 @@ class Sleeper:
 
     __slots__ = ("asleep", "is_awake", "reply", "result")
 
-    def __init__(self, on_result: Callable[[Sleeper, Maybe[Any]], None]) -> None:
+    def __init__(self, on_result: Callable[[Sleeper, Outcome[Any]], None]) -> None:
         self.reply: Reply[Any] = partial(on_result, self)
-        self.result: Maybe[Any] | None = None
+        self.result: Outcome[Any] | None = None
         self.is_awake = False
         """True if the chain must not rely on this thread to wake the next one.
 
@@ -46,7 +46,7 @@ class WakeChain:
         self._portal = portal
         self._sleepers: deque[Sleeper] = deque()
 
-    def deliver(self, results: Iterable[tuple[Sleeper, Maybe[Any]]]) -> None:
+    def deliver(self, results: Iterable[tuple[Sleeper, Outcome[Any]]]) -> None:
         """Give threads their results, and wake the first; called in the trio thread."""
         for sleeper, result in results:
             sleeper.result = result

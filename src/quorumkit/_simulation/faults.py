@@ -79,7 +79,9 @@ class _Faults:
             run.note_fault("repairs", "the network is whole")
         if kind == "crashes" and victim not in self._down:
             self._down.append(victim)
-            outages.start_soon(self._outage, victim, self._interval * random.uniform(0.0, 5.0))
+            outages.start_soon(
+                self._crash_and_restart, victim, self._interval * random.uniform(0.0, 5.0)
+            )
         elif kind == "partitions":
             others = random.sample(self._names, random.randint(0, len(self._names) // 2))
             run.note_fault(kind, target.partition(sorted({victim, *others})))
@@ -88,7 +90,7 @@ class _Faults:
             target.lose(share)
             run.note_fault(kind, f"{share:.0%} of the messages are lost")
 
-    async def _outage(self, name: str, seconds: float) -> None:
+    async def _crash_and_restart(self, name: str, seconds: float) -> None:
         self._run.note_fault("crashes", f"{name} crashes")
         await self._target.crash(name)
         with trio.move_on_after(seconds):

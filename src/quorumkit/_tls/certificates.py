@@ -44,7 +44,7 @@ EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
 
-OTHER_SECRET = f"it has another secret: give both ends the same one ({SECRET_OPTIONS})"
+WRONG_SECRET_MESSAGE = f"it has another secret: give both ends the same one ({SECRET_OPTIONS})"
 SECRET_HINT = f"check that both ends have the same secret ({SECRET_OPTIONS})"
 NO_REPLY = (
     "it closed the connection without a reply, as a proxy does while its server is down; if the "
@@ -331,7 +331,7 @@ async def start_tls(
             # The end that finds another secret hangs up, so the other end can only guess.
             is_certain = isinstance(cause, ssl.SSLCertVerificationError)
             guess = f"it broke the TLS handshake off; if this lasts, {SECRET_HINT}"
-            raise failure(OTHER_SECRET if is_certain else guess) from error
+            raise failure(WRONG_SECRET_MESSAGE if is_certain else guess) from error
         if isinstance(cause, ssl.SSLCertVerificationError):
             what = f"its certificate is not accepted: {cause.verify_message}"
         elif not isinstance(cause, ssl.SSLError):

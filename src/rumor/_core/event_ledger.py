@@ -25,11 +25,11 @@ SERIES_MAX = 4_096
 OUT_OF_ORDER_MAX = 4_096
 """Events of one series that may overtake a missing one; then that one is given up."""
 
-SeriesKey: TypeAlias = tuple[Name, int]
+EventOrigin: TypeAlias = tuple[Name, int]
 
 
 @define
-class Series:
+class OriginProgress:
     """The progress of this member in the events of one process."""
 
     clock: int
@@ -67,8 +67,8 @@ class EventLedger:
     """The series of all processes that have sent user events; it begins with these counts."""
 
     def __init__(self, counts: Iterable[EventCount] = ()) -> None:
-        self._series: dict[SeriesKey, Series] = {}
-        self._last_evicted: tuple[int, SeriesKey] | None = (
+        self._series: dict[EventOrigin, OriginProgress] = {}
+        self._last_evicted: tuple[int, EventOrigin] | None = (
             None  # the latest series that was dropped
         )
         self._counts: tuple[EventCount, ...] | None = None
@@ -87,7 +87,7 @@ class EventLedger:
             self._counts = tuple([EventCount(*key, one.count, one.clock) for key, one in ordered])
         return self._counts
 
-    def get(self, key: SeriesKey) -> Series | None:
+    def get(self, key: EventOrigin) -> OriginProgress | None:
         """Return a series for reading, or ``None`` if it is unknown."""
         return self._series.get(key)
 
@@ -98,13 +98,13 @@ class EventLedger:
             return not self._is_evicted((name, series), clock)
         return number > current.count and number not in current.out_of_order
 
-    def open(self, key: SeriesKey, clock: int = 0) -> Series | None:
+    def open(self, key: EventOrigin, clock: int = 0) -> OriginProgress | None:
         """Return a series for a change, and add it if it is new; ``None`` if it is too old."""
         series = self._series.get(key)
         if series is None:
             if self._is_evicted(key, clock):
                 return None
-            series = self._series[key] = Series(clock)
+            series = self._series[key] = OriginProgress(clock)
             if len(self._series) > SERIES_MAX:
                 self._last_evicted = min((one.clock, other) for other, one in self._series.items())
                 del self._series[self._last_evicted[1]]
@@ -112,5 +112,5 @@ class EventLedger:
         self._counts = None
         return self._series.get(key)
 
-    def _is_evicted(self, key: SeriesKey, clock: int) -> bool:
+    def _is_evicted(self, key: EventOrigin, clock: int) -> bool:
         return self._last_evicted is not None and (clock, key) <= self._last_evicted

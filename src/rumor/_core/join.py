@@ -155,17 +155,17 @@ def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -
     """Go on with the join that a request belongs to."""
     if request.join is None:
         return
-    tag, name = request.join
+    tag, seed_id = request.join
     join = state.pending_joins.get(tag)
     if join is None:
         return
-    seed = join.seeds[name]
+    seed = join.seeds[seed_id]
     seed.requests_in_flight -= 1
     if has_answered:
         seed.has_answered = True
         state.fingerprint_due = True  # a member that joined at the same time may not know us yet
     else:
-        _dial_more_addresses(state, tag, join, name)
+        _dial_more_addresses(state, tag, join, seed_id)
     _complete_if_done(state, tag, join)
 
 
@@ -232,13 +232,13 @@ def _reconnects_in_flight(state: State, *, to_seeds: bool) -> int:
     )
 
 
-def _dial_more_addresses(state: State, tag: int, join: PendingJoin, name: int) -> None:
+def _dial_more_addresses(state: State, tag: int, join: PendingJoin, seed_id: int) -> None:
     """Try the next addresses of a seed, unless one has answered."""
-    seed = join.seeds[name]
+    seed = join.seeds[seed_id]
     while seed.untried_contacts and seed.requests_in_flight < seed.limit and not seed.has_answered:
         to, recipient = seed.untried_contacts.pop()
         seed.requests_in_flight += 1
-        send_request(state, to, recipient, first_request(state), join=(tag, name))
+        send_request(state, to, recipient, first_request(state), join=(tag, seed_id))
 
 
 def _reconnect_to(state: State, contact: Contact) -> None:

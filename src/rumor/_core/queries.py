@@ -53,7 +53,7 @@ def send_query(state: State, requested: QueryRequested) -> None:
     query = Query(
         state.clock + 1,
         mine.name,
-        state.series,
+        state.event_series_id,
         sequence,
         requested.name,
         requested.payload,

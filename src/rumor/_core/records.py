@@ -65,14 +65,14 @@ def publish(state: State, key: str, value: bytes | None) -> None:
 
 def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, lazy: bool) -> None:
     """Handle a change or a version that `source` has sent, by lazy push or by eager push."""
-    copy = state.records.sets.get(item.name)
-    if item.name == state.me or _has_version(copy, item):
+    record_set = state.records.sets.get(item.name)
+    if item.name == state.me or _has_version(record_set, item):
         return
     if isinstance(item, RecordChange):
-        copy = _record_set_for(state, item.name, item.run_id)
-        if copy is not None and copy.version >= _version_floor(state, copy):
-            _apply_change(state, copy, item)
-    if not _has_version(copy, item):
+        record_set = _record_set_for(state, item.name, item.run_id)
+        if record_set is not None and record_set.version >= _version_floor(state, record_set):
+            _apply_change(state, record_set, item)
+    if not _has_version(record_set, item):
         version = RecordVersion(item.name, item.run_id, item.version)
         _note_missing(state, version, source, LAZY_INTERVALS if lazy else 1.0)
 
@@ -80,27 +80,29 @@ def on_item(state: State, item: RecordChange | RecordVersion, source: Name, *, l
 def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, rebroadcast: bool) -> None:
     """Apply the deltas of an exchange; if `rebroadcast`, tell others of the new versions."""
     for delta in deltas:
-        copy = None if delta.name == state.me else _record_set_for(state, delta.name, delta.run_id)
-        if copy is None or delta.version < _version_floor(state, copy):
+        record_set = (
+            None if delta.name == state.me else _record_set_for(state, delta.name, delta.run_id)
+        )
+        if record_set is None or delta.version < _version_floor(state, record_set):
             continue
-        before = copy.version
-        _emit_changes(state, copy, before, copy.merge(delta) + copy.advance())
-        if rebroadcast and copy.version > before and len(deltas) <= FORWARDED_MAX:
-            _forward(state, copy, copy.stamp)
+        before = record_set.version
+        _emit_changes(state, record_set, before, record_set.merge(delta) + record_set.advance())
+        if rebroadcast and record_set.version > before and len(deltas) <= FORWARDED_MAX:
+            _forward(state, record_set, record_set.stamp)
 
 
 def on_member(state: State, current: Peer | None, peer: Peer) -> None:
     """Drop an exited process's records; request the records of a member that returns."""
     records, name = state.records, peer.name
-    copy = records.sets.get(name)
-    if copy is not None and (peer.health not in LIVE or peer.run_id != copy.run_id):
-        floor = max(copy.version, _version_floor(state, copy))
-        floors = {**records.version_floors.get(name, {}), copy.run_id: floor}
+    record_set = records.sets.get(name)
+    if record_set is not None and (peer.health not in LIVE or peer.run_id != record_set.run_id):
+        floor = max(record_set.version, _version_floor(state, record_set))
+        floors = {**records.version_floors.get(name, {}), record_set.run_id: floor}
         records.version_floors[name] = dict(list(floors.items())[-FLOORS_MAX:])
         del records.sets[name]
-        records.hash_sum -= _version_hash(copy, copy.version)
+        records.hash_sum -= _version_hash(record_set, record_set.version)
         records.version_announcements.remove(name)
-        state.effects += [RecordChanged(name, key, None) for key in copy.entries]
+        state.effects += [RecordChanged(name, key, None) for key in record_set.entries]
     has_returned = current is not None and current.health not in LIVE and peer.health in LIVE
     if has_returned and (records.sets or records.version_floors):
         _note_missing(state, RecordVersion(name, peer.run_id, 1), name, BATCH_INTERVALS)
@@ -111,7 +113,9 @@ def on_member(state: State, current: Peer | None, peer: Peer) -> None:
 
 def versions(state: State) -> tuple[RecordVersion, ...]:
     """Return the versions of all copies."""
-    return tuple([copy.stamp for copy in state.records.sets.values() if copy.version])
+    return tuple(
+        [record_set.stamp for record_set in state.records.sets.values() if record_set.version]
+    )
 
 
 def compare(
@@ -121,8 +125,8 @@ def compare(
     known = {(one.name, one.run_id): one for one in theirs}
     sets = state.records.sets
     bases = [
-        known.get((name, copy.run_id)) or RecordVersion(name, copy.run_id, 0)
-        for name, copy in sets.items()
+        known.get((name, record_set.run_id)) or RecordVersion(name, record_set.run_id, 0)
+        for name, record_set in sets.items()
     ]
     wanted = [
         _local_version(state, one)
@@ -137,10 +141,15 @@ def deltas_after(state: State, bases: Iterable[RecordVersion]) -> tuple[RecordDe
     deltas: list[RecordDelta] = []
     free_bytes = state.config.tuning.stream_bytes_max // STREAM_SHARE
     for base in bases:
-        copy = state.records.sets.get(base.name)
-        if free_bytes > 0 and copy and copy.run_id == base.run_id and copy.version > base.version:
-            deltas.append(copy.delta(base.version))
-            free_bytes -= copy.size
+        record_set = state.records.sets.get(base.name)
+        if (
+            free_bytes > 0
+            and record_set
+            and record_set.run_id == base.run_id
+            and record_set.version > base.version
+        ):
+            deltas.append(record_set.delta(base.version))
+            free_bytes -= record_set.size
     return tuple(deltas)
 
 
@@ -204,12 +213,12 @@ def _pack_datagrams(
     return datagrams[:DATAGRAMS_MAX]
 
 
-def _forward(state: State, copy: RecordSet, item: RecordChange | RecordVersion) -> None:
+def _forward(state: State, record_set: RecordSet, item: RecordChange | RecordVersion) -> None:
     records = state.records
     if not records.outbox:
         state.schedule.set((TimerKind.RECORD_BATCH, 0), max(state.now, records.next_batch_at))
     records.outbox[item.name, item.version % WINDOW] = item
-    records.version_announcements.put(copy.name, state.encode(copy.stamp))
+    records.version_announcements.put(record_set.name, state.encode(record_set.stamp))
 
 
 # --- copies -----------------------------------------------------------------------------------
@@ -224,16 +233,18 @@ def _record_set_for(state: State, name: Name, run_id: RunId) -> RecordSet | None
     return sets.get(name) or sets.setdefault(name, RecordSet(name, run_id))
 
 
-def _apply_change(state: State, copy: RecordSet, change: RecordChange) -> None:
-    before = copy.version
-    if copy.add(change):
-        _emit_changes(state, copy, before, copy.advance())
-        _forward(state, copy, change)
+def _apply_change(state: State, record_set: RecordSet, change: RecordChange) -> None:
+    before = record_set.version
+    if record_set.add(change):
+        _emit_changes(state, record_set, before, record_set.advance())
+        _forward(state, record_set, change)
 
 
-def _emit_changes(state: State, copy: RecordSet, before: int, changed: Changed) -> None:
-    state.records.hash_sum += _version_hash(copy, copy.version) - _version_hash(copy, before)
-    state.effects += [RecordChanged(copy.name, key, value) for key, value in changed]
+def _emit_changes(state: State, record_set: RecordSet, before: int, changed: Changed) -> None:
+    state.records.hash_sum += _version_hash(record_set, record_set.version) - _version_hash(
+        record_set, before
+    )
+    state.effects += [RecordChanged(record_set.name, key, value) for key, value in changed]
 
 
 def _note_missing(state: State, version: RecordVersion, source: Name, intervals: float) -> None:
@@ -248,21 +259,27 @@ def _note_missing(state: State, version: RecordVersion, source: Name, intervals:
             state.schedule.set((TimerKind.RECORD_REQUEST, 0), due)
 
 
-def _has_version(copy: RecordSet | None, item: RecordChange | RecordVersion) -> bool:
-    return copy is not None and copy.run_id == item.run_id and copy.version >= item.version
+def _has_version(record_set: RecordSet | None, item: RecordChange | RecordVersion) -> bool:
+    return (
+        record_set is not None
+        and record_set.run_id == item.run_id
+        and record_set.version >= item.version
+    )
 
 
 def _local_version(state: State, other: RecordVersion) -> RecordVersion:
     """Return the version that this member has of the same process."""
-    copy = state.records.sets.get(other.name)
-    version = copy.version if copy is not None and copy.run_id == other.run_id else 0
+    record_set = state.records.sets.get(other.name)
+    version = (
+        record_set.version if record_set is not None and record_set.run_id == other.run_id else 0
+    )
     return RecordVersion(other.name, other.run_id, version)
 
 
-def _version_floor(state: State, copy: RecordSet) -> int:
-    return state.records.version_floors.get(copy.name, {}).get(copy.run_id, 0)
+def _version_floor(state: State, record_set: RecordSet) -> int:
+    return state.records.version_floors.get(record_set.name, {}).get(record_set.run_id, 0)
 
 
-def _version_hash(copy: RecordSet, version: int) -> int:
-    text = f"{copy.name} {copy.run_id} {version}".encode()
+def _version_hash(record_set: RecordSet, version: int) -> int:
+    text = f"{record_set.name} {record_set.run_id} {version}".encode()
     return int.from_bytes(blake2b(text, digest_size=16).digest(), "big") if version else 0

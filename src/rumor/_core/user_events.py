@@ -26,7 +26,7 @@ from collections.abc import Iterable
 
 from rumor._core.broadcasts import Priority
 from rumor._core.effects import Completed, Deliver, EventsLost
-from rumor._core.event_ledger import OUT_OF_ORDER_MAX, SERIES_MAX, Series, SeriesKey
+from rumor._core.event_ledger import OUT_OF_ORDER_MAX, SERIES_MAX, EventOrigin, OriginProgress
 from rumor._core.messages import EventCount, UserEvent
 from rumor._core.state import COUNTER_JUMP_MAX, Gap, State, TimerKind
 
@@ -39,13 +39,15 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
     if is_overloaded(state):
         state.effects.append(Completed(tag, 0))
         return
-    own_series = state.event_ledger.get((state.me, state.series))
+    own_series = state.event_ledger.get((state.me, state.event_series_id))
     if (
         own_series is None
     ):  # there was no event yet, or none for so long that the series was dropped
-        state.series += 1
+        state.event_series_id += 1
     number = 1 if own_series is None else own_series.highest + 1
-    on_event(state, UserEvent(state.clock + 1, state.me, state.series, number, name, payload))
+    on_event(
+        state, UserEvent(state.clock + 1, state.me, state.event_series_id, number, name, payload)
+    )
     state.effects.append(Completed(tag, 1))
 
 
@@ -105,7 +107,7 @@ def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
     A process that sent events before it knew the cluster's clock gave its series an early one.
     Full ledgers would drop that series immediately, so it gets the current clock.
     """
-    own_series = state.me, state.series
+    own_series = state.me, state.event_series_id
     if (
         len(state.event_ledger) < SERIES_MAX <= len(counts)
         and state.event_ledger.get(own_series) is not None
@@ -155,10 +157,10 @@ def expire_gaps(state: State) -> bool:
     return any(gap.periods > 1 for gap in state.gaps.values())
 
 
-def _track_gap(state: State, key: SeriesKey, series: Series) -> None:
-    """Review a series in each period while events of it are missing."""
-    if series.count < series.highest:
-        state.gaps.setdefault(key, Gap(series.highest))
+def _track_gap(state: State, origin: EventOrigin, progress: OriginProgress) -> None:
+    """Schedule a repair in each period while some of an origin's user events are missing."""
+    if progress.count < progress.highest:
+        state.gaps.setdefault(origin, Gap(progress.highest))
         if (TimerKind.GAPS, 0) not in state.schedule:
             state.schedule.set((TimerKind.GAPS, 0), state.now + state.config.probe_interval)
 

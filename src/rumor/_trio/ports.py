@@ -153,13 +153,13 @@ async def open_sockets(
     raise AssertionError("the last attempt returns or raises")
 
 
-def _open_udp(host: str, number: int) -> socket.socket:
+def _open_udp(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     udp = open_socket(family, socket.SOCK_DGRAM)
     try:
         udp.setblocking(False)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-        udp.bind((host, number))
+        udp.bind((host, port))
     except BaseException:
         udp.close()
         raise
@@ -167,5 +167,5 @@ def _open_udp(host: str, number: int) -> socket.socket:
 
 
 def _address_of(udp: socket.socket) -> Address:
-    host, number, *_ = udp.getsockname()
-    return host, number
+    host, port, *_ = udp.getsockname()
+    return host, port

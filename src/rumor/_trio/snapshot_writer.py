@@ -18,7 +18,15 @@ from quorumkit._event_log import log_event
 from rumor._core.messages import Address, Health, Name, Peer
 from rumor._core.swim import Swim
 from rumor._errors import ConfigError
-from rumor._snapshot import COUNT, LEFT, MEMBER, NUMBERS, REMOVED, Record, SnapshotFile
+from rumor._snapshot import (
+    COUNT,
+    INCARNATION_AND_CLOCK,
+    LEFT,
+    MEMBER,
+    REMOVED,
+    Record,
+    SnapshotFile,
+)
 
 log = logging.getLogger("rumor")
 
@@ -100,7 +108,7 @@ class SnapshotWriter:
         if me.health is Health.LEFT:
             return records if state.has_left else [*records, (LEFT,)]
         if (me.incarnation, swim.clock) != (state.incarnation, state.clock):
-            records.append((NUMBERS, me.incarnation, swim.clock))
+            records.append((INCARNATION_AND_CLOCK, me.incarnation, swim.clock))
         return records
 
     def _event_count_records(self) -> list[Record]:

@@ -40,15 +40,15 @@ from rumor._keyring import NONCE_BYTES, TAG_BYTES, Keyring
 VERSION: Final = 2
 """The first byte of a sealed datagram."""
 
-RUN_BYTES: Final = 8
+RUN_ID_BYTES: Final = 8
 COUNTER_BYTES: Final = 8
-UNKNOWN_RUN_ID: Final = bytes(RUN_BYTES)
+UNKNOWN_RUN_ID: Final = bytes(RUN_ID_BYTES)
 """The proof if the sender does not know its recipient yet."""
 
 DATA: Final = b"\0"
 CHALLENGE: Final = b"\1"
 
-HEAD_BYTES: Final = 2 * RUN_BYTES + COUNTER_BYTES + 1
+HEAD_BYTES: Final = 2 * RUN_ID_BYTES + COUNTER_BYTES + 1
 OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + HEAD_BYTES + TAG_BYTES
 """Bytes that sealing adds to a datagram."""
 
@@ -66,7 +66,7 @@ SENT_MAX: Final = 512
 
 
 @frozen
-class Opened:
+class OpenedPacket:
     """The result of opening a packet: `data`, or a `packet` to send `to` an address, or none."""
 
     data: bytes | None = None
@@ -105,7 +105,7 @@ class Sealer:
         self._keyring = keyring
         self._cluster = cluster.encode()
         self._nonce = nonce
-        self._run_id = nonce()[:RUN_BYTES]
+        self._run_id = nonce()[:RUN_ID_BYTES]
         self._counter = 0
         self._peer_run_ids: dict[Address, bytes] = {}  # the run of the recipient at each address
         self._replay_windows: dict[bytes, Window] = {}  # by the run that sends
@@ -121,7 +121,7 @@ class Sealer:
             del self._resend_buffer[next(iter(self._resend_buffer))]
         return packet
 
-    def open(self, packet: bytes, source: Address) -> Opened:
+    def open(self, packet: bytes, source: Address) -> OpenedPacket:
         """Open a datagram.
 
         Raises :class:`~rumor.NotAuthentic` if no key of ours fits, and its subclass
@@ -133,8 +133,8 @@ class Sealer:
         plain = self._keyring.decrypt(nonce, sealed, self._associated_data(b"datagram"))
         if len(plain) < HEAD_BYTES:
             raise NotAuthentic("sealed, but not a datagram")
-        run_id, recipient_run_id = plain[:RUN_BYTES], plain[RUN_BYTES : 2 * RUN_BYTES]
-        counter = plain[2 * RUN_BYTES : HEAD_BYTES - 1]
+        run_id, recipient_run_id = plain[:RUN_ID_BYTES], plain[RUN_ID_BYTES : 2 * RUN_ID_BYTES]
+        counter = plain[2 * RUN_ID_BYTES : HEAD_BYTES - 1]
         kind, body = plain[HEAD_BYTES - 1 : HEAD_BYTES], plain[HEAD_BYTES:]
         if (
             recipient_run_id == self._run_id
@@ -145,20 +145,20 @@ class Sealer:
         if recipient_run_id != self._run_id:
             if kind != DATA:
                 raise Replayed("a challenge to another process")
-            return Opened(None, self._pack(run_id, CHALLENGE, counter), source)
+            return OpenedPacket(None, self._pack(run_id, CHALLENGE, counter), source)
         self._check_replay(run_id, int.from_bytes(counter, "big"))
         if kind == DATA:
             self._remember_run_id(source, run_id)
-            return Opened(body)
+            return OpenedPacket(body)
         return self._answer_challenge(run_id, body)
 
-    def _answer_challenge(self, run_id: bytes, counter: bytes) -> Opened:
+    def _answer_challenge(self, run_id: bytes, counter: bytes) -> OpenedPacket:
         """Send the datagram that was challenged again, with the proof."""
         to, data = self._resend_buffer.pop(int.from_bytes(counter, "big"), (None, b""))
         if to is None:
-            return Opened()
+            return OpenedPacket()
         self._remember_run_id(to, run_id)
-        return Opened(None, self.seal(data, to), to)
+        return OpenedPacket(None, self.seal(data, to), to)
 
     def _remember_run_id(self, address: Address, run_id: bytes) -> None:
         if self._peer_run_ids.get(address) != run_id:
@@ -174,7 +174,7 @@ class Sealer:
         none of the recorded ones is accepted, and each sender is challenged once.
         """
         self._replay_windows.clear()
-        self._run_id = self._nonce()[:RUN_BYTES]
+        self._run_id = self._nonce()[:RUN_ID_BYTES]
 
     def _check_replay(self, run_id: bytes, counter: int) -> None:
         """Accept each counter of a sender once."""

@@ -17,10 +17,10 @@ def known(state: BootstrapState, expect: int = 3, kind: str = "registry") -> Kno
     metadata = AgentMetadata(
         Role.SERVER,
         "dc1",
-        expect=expect,
+        bootstrap_expect=expect,
         cluster_id=state.cluster_id,
-        digest=state.digest,
-        agreed=state.agreed,
+        voters_digest=state.digest,
+        in_raft=state.agreed,
         kind=kind,
     )
     return KnownAgent(state.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
@@ -65,7 +65,7 @@ def test_a_single_server_bootstraps_at_once():
 def test_a_server_in_bootstrap_mode_joins_an_existing_cluster_that_it_finds():
     """Another empty server that appears meanwhile does not keep it from starting."""
     alone, other = fresh("a", "b")
-    state, waits = advance(alone, 1, [known(alone, 1)], expects_call=True)
+    state, waits = advance(alone, 1, [known(alone, 1)], awaits_former_cluster=True)
     assert waits is not None
     assert not state.agreed
     assert advance(state, 1, [known(state, 1), known(other, 1)])[0].agreed

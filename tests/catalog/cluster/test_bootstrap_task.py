@@ -32,7 +32,7 @@ async def test_a_server_in_bootstrap_mode_is_contacted_until_it_joins_raft(
     async def rejoin(members):
         calls.append(members)
 
-    metadata = SimpleNamespace(expect=1, agreed=agreed)
+    metadata = SimpleNamespace(bootstrap_expect=1, in_raft=agreed)
     initial_voter = SimpleNamespace(address=("a", 1), alive=alive, metadata=metadata)
     gossip: Any = SimpleNamespace(name="b", rejoin=rejoin)
     agents: Any = SimpleNamespace(

@@ -20,7 +20,7 @@ async def test_no_inbound_join_is_expected_without_a_disk_or_a_fixed_port(
     bind, directory = free_address() if has_port else "127.0.0.1:0", tmp_path if has_disk else None
     config = AgentConfig("a", server=True, bootstrap_expect=1, bind=bind, data_dir=directory)
     async with open_network(config, None) as network, network.open_gossip("a"):
-        assert not network.expects_call
+        assert not network.awaits_former_cluster
 
 
 async def test_an_inbound_raft_connection_extends_the_wait_before_bootstrap(tmp_path, eventually):
@@ -31,12 +31,12 @@ async def test_an_inbound_raft_connection_extends_the_wait_before_bootstrap(tmp_
     )
     async with open_network(config, None) as network, network.open_gossip("a"):
 
-        async def expects_call(expected: bool) -> bool:
-            return expected == network.expects_call
+        async def awaits_former_cluster(expected: bool) -> bool:
+            return expected == network.awaits_former_cluster
 
-        await eventually(lambda: expects_call(False))
+        await eventually(lambda: awaits_former_cluster(False))
         async with await trio.open_tcp_stream(*network.address) as stream:
             await stream.send_all(MAGIC)
-            await eventually(lambda: expects_call(True))
-            await eventually(lambda: expects_call(False))
+            await eventually(lambda: awaits_former_cluster(True))
+            await eventually(lambda: awaits_former_cluster(False))
             assert network.listener.held

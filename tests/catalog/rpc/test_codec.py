@@ -43,7 +43,7 @@ def test_requests_and_answers_round_trip():
 async def test_every_offered_method_has_types_that_can_be_sent(offers, autojump_clock):
     """Otherwise it would work only in the agent's own process."""
     for offer in offers.values():
-        assert {*offer.signature.parameters, "return"} == codec._forms(offer.method).keys()
+        assert {*offer.signature.parameters, "return"} == codec._serializers(offer.method).keys()
 
 
 async def test_only_the_listed_requests_are_not_idempotent(offers, autojump_clock):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._members import MemberHealth, Role
-from catalog._wan.pool import Steps, bridge
+from catalog._wan.pool import PoolChanges, plan_pool_changes
 from catalog._wan.view import WanMember
 
 ALIVE, SUSPECT = MemberHealth.ALIVE, MemberHealth.SUSPECT
@@ -26,28 +26,32 @@ def pool(**healths) -> dict[str, WanMember]:
 
 def test_missing_servers_are_joined_to_the_wan_pool():
     """Existing members, client agents and servers without `bind_wan` are skipped."""
-    meet = Steps(meet=(("10.0.0.1", 8302),))
+    to_join = PoolChanges(to_join=(("10.0.0.1", 8302),))
 
-    assert meet == bridge([neighbour()], {})
-    assert meet == bridge([neighbour()], pool(s=FAILED))
-    assert meet == bridge([neighbour()], pool(s=LEFT))
-    assert Steps() == bridge([neighbour()], pool(s=ALIVE))
-    assert Steps() == bridge([neighbour()], pool(s=SUSPECT))
-    assert Steps() == bridge([neighbour(role=Role.CLIENT)], {})
-    assert Steps() == bridge([neighbour(wan="")], {})
-    assert Steps() == bridge([neighbour(health=FAILED)], {})
+    assert to_join == plan_pool_changes([neighbour()], {})
+    assert to_join == plan_pool_changes([neighbour()], pool(s=FAILED))
+    assert to_join == plan_pool_changes([neighbour()], pool(s=LEFT))
+    assert PoolChanges() == plan_pool_changes([neighbour()], pool(s=ALIVE))
+    assert PoolChanges() == plan_pool_changes([neighbour()], pool(s=SUSPECT))
+    assert PoolChanges() == plan_pool_changes([neighbour(role=Role.CLIENT)], {})
+    assert PoolChanges() == plan_pool_changes([neighbour(wan="")], {})
+    assert PoolChanges() == plan_pool_changes([neighbour(health=FAILED)], {})
 
 
 def test_a_server_that_left_the_lan_is_removed_from_the_wan():
     """One that only failed may come back."""
-    assert Steps(dismiss=("s.a",)) == bridge([neighbour(health=LEFT)], pool(s=FAILED))
-    assert Steps() == bridge([neighbour(health=LEFT)], pool(s=LEFT))
-    assert Steps() == bridge([neighbour(health=LEFT)], {})
-    assert Steps() == bridge([neighbour(health=FAILED)], pool(s=FAILED))
+    assert PoolChanges(to_force_leave=("s.a",)) == plan_pool_changes(
+        [neighbour(health=LEFT)], pool(s=FAILED)
+    )
+    assert PoolChanges() == plan_pool_changes([neighbour(health=LEFT)], pool(s=LEFT))
+    assert PoolChanges() == plan_pool_changes([neighbour(health=LEFT)], {})
+    assert PoolChanges() == plan_pool_changes([neighbour(health=FAILED)], pool(s=FAILED))
 
 
 def test_an_invalid_address_affects_no_other_server():
     """The address comes from untrusted gossip."""
     strange = neighbour("t", wan="nonsense")
 
-    assert Steps(meet=(("10.0.0.1", 8302),)) == bridge([strange, neighbour()], {})
+    assert PoolChanges(to_join=(("10.0.0.1", 8302),)) == plan_pool_changes(
+        [strange, neighbour()], {}
+    )

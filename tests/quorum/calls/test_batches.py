@@ -21,7 +21,7 @@ from quorum._calls import batches
 from quorum._machine import sessions
 from quorum._machine.session_requests import command_request, open_request
 from quorum._machine.state_machine import Failed, WithoutResult, snapshot_bytes
-from quorum._objects.batch_format import GAP, PREFIX, join_calls
+from quorum._objects.batch_format import OMITTED_CALL, PREFIX, join_calls
 from quorum._objects.replicated_object import with_sessions
 from quorum._remote import protocol, service
 from quorum._remote.answers import Answers
@@ -238,7 +238,9 @@ def test_a_retried_batch_gets_the_cached_results_even_after_a_snapshot(monkeypat
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 5000)
     machine, restored = (with_sessions(Notes(), result_bytes_max=2500) for _ in range(2))
     calls = [encode(Notes.make, size) for size in (2000, 2001, 2002, 1)]
-    first, again = (command_request(1, 1, 1, join_calls(it)) for it in (calls, [GAP, *calls[1:]]))
+    first, again = (
+        command_request(1, 1, 1, join_calls(it)) for it in (calls, [OMITTED_CALL, *calls[1:]])
+    )
     _, results = apply(machine, 1, open_request(1), first)
     restored.restore(snapshot_bytes(machine))
     (kept,) = apply(restored, 3, again)

@@ -23,7 +23,7 @@ from quorum.storage import _journal_storage as journal_storage
 from quorum.storage import _segment_writer as segment_writer
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import segment_name
-from quorum.storage._journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalStorage
+from quorum.storage._journal_storage import FAST_WRITE_ENTRIES_MAX, WRITES_PER_PROBE, JournalStorage
 from quorum.storage._snapshot_file import snapshot_name
 from quorum.storage._worker_thread import WorkerThread
 from quorum.testing._storages import entries, write
@@ -350,13 +350,13 @@ async def test_the_event_loop_blocks_on_a_sync_only_if_the_disk_is_fast(
 
     disk = FaultyDisk(before)
     monkeypatch.setattr(segment_writer, "perf_counter", lambda: now)
-    monkeypatch.setattr(journal_storage, "SHORT_SECONDS", short)
+    monkeypatch.setattr(journal_storage, "FAST_WRITE_SECONDS", short)
     storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
     await storage.load()
     modes = []
     for seconds in (short / 2, 100 * short, short / 2):
         duration = seconds
-        for _ in range(3 * PROBE_WRITES):
+        for _ in range(3 * WRITES_PER_PROBE):
             at_once = storage.persist_nowait(write())
             if not at_once:
                 await storage.persist([write()])
@@ -383,7 +383,7 @@ async def test_a_stalled_disk_does_not_block_the_loop() -> None:
     disk, works = stallable()
     storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
     await storage.load()
-    for index in range(1, 2 * PROBE_WRITES):
+    for index in range(1, 2 * WRITES_PER_PROBE):
         order = write(entries(index, 1))
         if not storage.persist_nowait(order):
             await storage.persist([order])
@@ -454,13 +454,13 @@ async def test_a_large_write_goes_to_the_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds even on a fast disk, because the loop has other work meanwhile."""
-    monkeypatch.setattr(journal_storage, "SHORT_SECONDS", 100.0)
+    monkeypatch.setattr(journal_storage, "FAST_WRITE_SECONDS", 100.0)
     storage = JournalStorage(tmp_path, node="n1", cluster="test", sync=False)
     await storage.load()
-    large = write(entries(1, *[1] * (SHORT_ENTRIES + 1)))
+    large = write(entries(1, *[1] * (FAST_WRITE_ENTRIES_MAX + 1)))
     assert not storage.persist_nowait(large)
     await storage.persist([large])
-    assert storage.persist_nowait(write(entries(SHORT_ENTRIES + 2, 1)))
+    assert storage.persist_nowait(write(entries(FAST_WRITE_ENTRIES_MAX + 2, 1)))
     await storage.close()
 
 

@@ -277,7 +277,7 @@ async def test_a_server_that_stops_resolves_all_requests(autojump_clock, cluster
             await in_background(nursery, leader.propose_many, [b"x", b"y"]),
             await in_background(nursery, leader.read_barrier),
             await in_background(nursery, leader.wait_applied, 1000),
-            await in_background(nursery, leader.wait_role_change, leader._loop.announced),
+            await in_background(nursery, leader.wait_role_change, leader._loop.role_state),
         ]
         await cluster.stop(leader.id)
     assert not leader.is_leader

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor._core import event_ledger
-from rumor._core.event_ledger import EventLedger, Series
+from rumor._core.event_ledger import EventLedger, OriginProgress
 from rumor._core.messages import EventCount
 
 
 def test_only_missing_events_count_as_lost() -> None:
     """The delivered count then advances past the events that arrived out of order."""
-    series = Series(clock=0)
+    series = OriginProgress(clock=0)
     for number in (1, 3, 6, 8):
         series.add(number)
 
@@ -42,7 +42,7 @@ def test_each_event_is_delivered_or_reported_lost_exactly_once(
     steps: list[tuple[bool, int]],
 ) -> None:
     """This holds in any order of arrival."""
-    series, accounted = Series(clock=0), 0
+    series, accounted = OriginProgress(clock=0), 0
     for has_arrived, number in steps:
         if not has_arrived:
             accounted += series.skip_to(number)

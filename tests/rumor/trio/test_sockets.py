@@ -40,13 +40,13 @@ async def test_each_kind_of_send_error_causes_one_warning(monkeypatch, caplog):
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 async def test_crash_detection_streams_have_no_keepalives_and_close_on_fork(monkeypatch):
     """Rule 6 of crash detection, at both ends of both streams."""
-    sockets, hold = [], stream_transport._hold
+    sockets, hold = [], stream_transport._wait_for_close
 
     async def record(stream):
         sockets.append(stream.socket)
         await hold(stream)
 
-    monkeypatch.setattr(stream_transport, "_hold", record)
+    monkeypatch.setattr(stream_transport, "_wait_for_close", record)
     async with open_agent("ann") as ann, open_agent("bob", seeds=[ann.address]):
         while len(sockets) < 4:  # noqa: ASYNC110
             await trio.sleep(0.01)

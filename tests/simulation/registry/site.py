@@ -114,7 +114,7 @@ class SimulatedDataDirectory(DataDirectory):
 class Sockets:
     """The transports of an agent at one address; see `catalog._rpc.network`."""
 
-    expects_call = False
+    awaits_former_cluster = False
     """A sole initial voter starts at once."""
 
     def __init__(self, site: Site, address: Address, nursery: trio.Nursery, random: Random) -> None:

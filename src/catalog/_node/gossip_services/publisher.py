@@ -46,7 +46,7 @@ class RecordPublisher:
         self._local = local
         self._gossip = gossip
         self._view = view
-        self._review = TokenReview(local, may_register, self._mark_all_dirty)
+        self._token_review = TokenReview(local, may_register, self._mark_all_dirty)
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
         self._sizes: dict[str, int] = {}
@@ -67,7 +67,7 @@ class RecordPublisher:
                 f"the ID of service {service.name!r} is too large for gossip: use at most "
                 f"{ID_BYTES_MAX} bytes"
             )
-        self._review.permit(service.name, token)  # this call has just been authorized
+        self._token_review.permit(service.name, token)  # this call has just been authorized
         return evolve_unchecked(service, replication=GOSSIP)
 
     async def publish(self, key: str) -> int | None:
@@ -90,12 +90,12 @@ class RecordPublisher:
     async def run(self) -> None:
         """Publish the results of checks, and other changes without a caller, until cancelled."""
         with trio.move_on_after(FIRST_REVIEW_SECONDS):
-            await self._review.check(self._review.in_use())
+            await self._token_review.check(self._token_review.in_use())
         await self._flush()
         self._view.restoring = None
         self._restored.set()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._review.run)
+            nursery.start_soon(self._token_review.run)
             while True:
                 await self._wakeup.wait()
                 self._wakeup = trio.Event()
@@ -103,7 +103,7 @@ class RecordPublisher:
 
     def on_access_change(self) -> None:
         """Publish exactly the instances that are allowed after a change of access control."""
-        self._review.restart()
+        self._token_review.restart()
         self._mark_all_dirty()
 
     def note(self, key: str) -> None:
@@ -194,7 +194,7 @@ class RecordPublisher:
             return Published(None, states).encode() if states else None
         if (service := self._service(key)) is None:
             return None
-        is_denied = (service.name, known[key].token) in self._review.denied
+        is_denied = (service.name, known[key].token) in self._token_review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
         compact_service = _without_defaults(service, terminating=service.terminating)

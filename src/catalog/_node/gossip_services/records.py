@@ -28,8 +28,8 @@ class Published:
 
     def encode(self) -> bytes:
         """Return the record. Defaults are left out, so that a usual one fits into a packet."""
-        plain = _form().plain(self)
-        defaults = _form().plain(_DEFAULTS)
+        plain = _serializer().plain(self)
+        defaults = _serializer().plain(_DEFAULTS)
         service = plain["service"] and _non_default_fields(plain["service"], defaults["service"])
         checks = [_non_default_fields(one, defaults["checks"][0]) for one in plain["checks"]]
         return cbor2.dumps({"service": service, "checks": checks})
@@ -38,7 +38,7 @@ class Published:
     def decode(data: bytes) -> Published:
         """Return the value of a record; raise `ValueError` if it is invalid."""
         try:
-            value: Published = _form().typed(cbor2.loads(data))
+            value: Published = _serializer().typed(cbor2.loads(data))
             validate(value)
         except Exception as error:  # noqa: BLE001 - the bytes come from another machine
             raise ValueError(f"{error!r:.200}") from None
@@ -59,5 +59,5 @@ def _non_default_fields(fields: dict[str, Any], defaults: dict[str, Any]) -> dic
 
 
 @cache
-def _form() -> quorum.Form:
+def _serializer() -> quorum.Form:
     return quorum.Form(Published)

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 Topic: TypeAlias = tuple[str, str]
 """A kind of value and its name; an empty name stands for all values of this kind."""
 
-FINGERPRINTS: Final = 2**18
+FINGERPRINT_MODULUS: Final = 2**18
 """Two indexes stand for the same values if they differ by a multiple of this number."""
 TICK_NANOSECONDS: Final = 125_000_000
 """The unit of the time in an index. So indexes stay below 2**53, which JavaScript can count."""
@@ -88,7 +88,7 @@ class GossipView:
 
     def index(self, topic: Topic) -> int:
         """Return the index of a topic, even if it has never had a value."""
-        return self.indexes.get(topic, FINGERPRINTS)
+        return self.indexes.get(topic, FINGERPRINT_MODULUS)
 
     def check_allowed(self, name: str) -> None:
         """Raise `ValueError` unless a service of this name may use gossip replication."""
@@ -255,9 +255,9 @@ class GossipView:
         """Advance the indexes of topics, add to their fingerprints, and wake their readers."""
         now = time_ns() // TICK_NANOSECONDS
         for topic, change in changes.items():
-            ticks, fingerprint = divmod(self.index(topic), FINGERPRINTS)
-            fingerprint = (fingerprint + change) % FINGERPRINTS
-            self.indexes[topic] = max(ticks + 1, now) * FINGERPRINTS + fingerprint
+            ticks, fingerprint = divmod(self.index(topic), FINGERPRINT_MODULUS)
+            fingerprint = (fingerprint + change) % FINGERPRINT_MODULUS
+            self.indexes[topic] = max(ticks + 1, now) * FINGERPRINT_MODULUS + fingerprint
             for scope in self._waiters.get(topic, ()):
                 scope.cancel()
 

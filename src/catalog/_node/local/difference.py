@@ -62,6 +62,7 @@ def difference(
 
 
 def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool) -> bool:
+    """Compare a local registration with the catalog's, optionally with the check outputs."""
     if ours is None or theirs is None:
         return ours is not None or theirs is not None
     service = ours.service and ours.service.without_credentials()

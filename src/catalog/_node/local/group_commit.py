@@ -29,7 +29,7 @@ class GroupCommit:
         self._is_writing = False
         self._last_started = self._last_succeeded = 0
         """The numbers of the last write that started, and of the last one that succeeded."""
-        self._outage: tuple[int, Unavailable] | None = None
+        self._last_failure: tuple[int, Unavailable] | None = None
         """The number and the error of the last write that found the servers unavailable."""
         self._expected_callers = 0
         """The number of callers that the next write waits for."""
@@ -46,8 +46,8 @@ class GroupCommit:
         needed = self._last_started + 1
         self._arrived_callers += 1
         while self._last_succeeded < needed:
-            if self._outage is not None and self._outage[0] >= needed:
-                raise copy(self._outage[1])
+            if self._last_failure is not None and self._last_failure[0] >= needed:
+                raise copy(self._last_failure[1])
             if self._is_writing:
                 await self._waiters.park()
             elif (
@@ -67,7 +67,7 @@ class GroupCommit:
             await self._write()
             self._last_succeeded = self._last_started
         except Unavailable as error:
-            self._outage = self._last_started, error
+            self._last_failure = self._last_started, error
             raise
         finally:
             now = trio.current_time()

@@ -58,7 +58,7 @@ class Owners:
 
     @property
     def deadline(self) -> float:
-        """The time at which `vacate_orphans` is due."""
+        """The time at which `mark_orphans_critical` is due."""
         return next(iter(self._orphan_deadlines.values()), inf)
 
     async def wait_reconnected(self, service_id: str) -> None:
@@ -127,7 +127,7 @@ class Owners:
             self._orphan_deadlines[service_id] = trio.current_time() + ORPHAN_SECONDS
             self._on_deadlines_change()
 
-    def vacate_orphans(self, now: float) -> None:
+    def mark_orphans_critical(self, now: float) -> None:
         """Mark a service critical if its last owner exited without deregistering it."""
         for key in list(
             takewhile(lambda key: self._orphan_deadlines[key] <= now, self._orphan_deadlines)

@@ -198,14 +198,14 @@ def _verify_and_decode(data: bytes, kind: type[T]) -> T:
     if data != _add_checksum(body):
         raise ProtocolError("the checksum is wrong")
     try:
-        value: T = _form_of(kind).typed(cbor2.loads(body))
+        value: T = _serializer_for(kind).typed(cbor2.loads(body))
     except Exception as error:
         raise ProtocolError(f"its content cannot be read: {error!r:.200}") from error
     return value
 
 
 def _encode(value: object) -> bytes:
-    return cbor2.dumps(_form_of(type(value)).plain(value))
+    return cbor2.dumps(_serializer_for(type(value)).plain(value))
 
 
-_form_of: Callable[[type], quorum.Form] = cache(quorum.Form)
+_serializer_for: Callable[[type], quorum.Form] = cache(quorum.Form)

@@ -30,7 +30,7 @@ from catalog._node.local.registrations import NODE, Claim, LocalCheck, LocalStat
 from catalog._node.local.saver import Saver
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
-from catalog._node.reconcile import RESTORED, node_of
+from catalog._node.reconcile import RESTORED_RECORD_KEY, node_of
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Check, Status, TtlCheck
 from catalog._registry.services.limits import is_host_name
@@ -403,7 +403,7 @@ class Registrar:
     async def _follow_restores(self) -> None:
         async with self._gossip.subscribe() as events:
             async for event in events:
-                if getattr(event, "key", "") == RESTORED:
+                if getattr(event, "key", "") == RESTORED_RECORD_KEY:
                     self.anti_entropy.full_sync_soon()
 
     async def _run_expiry(self) -> None:
@@ -413,7 +413,7 @@ class Registrar:
             if trio.current_time() >= forget_at:
                 self.local.forget_results()
                 forget_at = inf
-            self._owners.vacate_orphans(trio.current_time())
+            self._owners.mark_orphans_critical(trio.current_time())
             await self._expire(trio.current_time())
             with trio.move_on_at(min(self._deadline, forget_at)) as self._next_expiry:
                 await trio.sleep_forever()

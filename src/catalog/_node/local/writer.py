@@ -118,14 +118,14 @@ class NodeWriter:
         for token in () if known and known.token and not known.accepted else tokens:
             with suppress(PermissionDenied):
                 return await self._write_as(token, key)
-        if self._is_out_of_use(key):
+        if self._is_critical_or_terminating(key):
             with suppress(PermissionDenied):
                 await self.servers().do(Services.deregister_service, self._local.node.name, key)
                 text = "service %(service)r is out of use and has no valid token, so it is removed"
                 log_event(INFO, "service_abandoned", text, service=key)
         return 0
 
-    def _is_out_of_use(self, key: str) -> bool:
+    def _is_critical_or_terminating(self, key: str) -> bool:
         registration = self._local.registrations.get(key)
         if registration is None or registration.service is None:
             return False

@@ -26,7 +26,7 @@ TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL | re.MULTILINE,
 )
 ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-3][0-7]{2}|u\w{4}|U\w{8}|.)")
-LETTERS: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
+SIMPLE_ESCAPES: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
 """The byte for which each letter stands after a backslash."""
 
 Value: TypeAlias = "str | tuple[Setting, ...]"
@@ -142,7 +142,7 @@ class _Reader:
 def _unescape(escape: re.Match[bytes]) -> bytes:
     code = escape[1]
     if len(code) == 1:
-        return bytes([LETTERS[code[0]]])
+        return bytes([SIMPLE_ESCAPES[code[0]]])
     if code.startswith((b"u", b"U")):
         return chr(int(code[1:], 16)).encode(errors="surrogatepass")
     return bytes([int(code[1:], 16) if code.startswith(b"x") else int(code, 8)])

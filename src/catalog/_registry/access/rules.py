@@ -26,7 +26,7 @@ NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", 
 UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
 """Resources with a single, cluster-wide access level."""
 
-WITHOUT_EFFECT: Final = frozenset({"intentions", "sentinel"})
+IGNORED_SETTINGS: Final = frozenset({"intentions", "sentinel"})
 """Settings of Consul's service mesh and enterprise edition: accepted, and never asked for."""
 
 RULES_BYTES_MAX: Final = 64 * 1024
@@ -104,7 +104,7 @@ def _policy(block: Setting, word: str) -> Setting:
     """Return the setting `policy` of the block about a name."""
     what = f"line {block.line}: {word} {block.name!r}"
     inner = () if isinstance(block.value, str) else block.value
-    settings = [one for one in inner if one.name.lower() not in WITHOUT_EFFECT]
+    settings = [one for one in inner if one.name.lower() not in IGNORED_SETTINGS]
     for one in settings:
         if one.name.lower() != "policy":
             raise RulesError(f"{what} has no setting {one.name!r}, only 'policy'")

@@ -181,6 +181,7 @@ class Keys(quorum.lowlevel.Expiring):
         )
 
     def _floor(self, name: str) -> Tombstone:
+        """Return the highest indexes of the reaped ("swept") or unrecovered ("lost") history."""
         return self.floors.get(name) or Tombstone()
 
     def _require_free(self, key: str, entry: KeyValue | None) -> None:

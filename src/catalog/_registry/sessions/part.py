@@ -18,7 +18,7 @@ from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services, unknown_check
 from catalog._registry.sessions.values import SessionRecord
-from catalog._registry.timers import Timers, end_due
+from catalog._registry.timers import Timers, expire_due_timers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
@@ -111,7 +111,9 @@ class Sessions(quorum.lowlevel.Expiring):
         return self.timers.earliest()
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        end_due(self.timers, self.destroy, lambda one: f"a session on {self.rows[one].node!r}")
+        expire_due_timers(
+            self.timers, self.destroy, lambda one: f"a session on {self.rows[one].node!r}"
+        )
 
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):

@@ -46,7 +46,7 @@ def start(state: State) -> None:
     state.clock_base, state.clock_origin = latest(state), state.now
 
 
-def stamp_if_idle(state: State) -> None:
+def append_noop_if_idle(state: State) -> None:
     """Append a no-op entry if the leader has appended nothing for a while."""
     interval = state.config.tuning.stamp_interval
     if interval is None or state.is_bootstrapping or state.is_transferring:

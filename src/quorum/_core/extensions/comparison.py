@@ -37,7 +37,7 @@ from quorum._core.events import Digested
 from quorum._core.extensions import repair, schemas
 from quorum._core.messages import DIGESTS_MAX, Digest, Digests, Index, Kind, NodeId, ServerDigests
 from quorum._core.state import Divergence, State, Transfer
-from quorum.errors import CHOOSE_A_STATE, END_A_TIE
+from quorum.errors import ACCEPT_STATE_ADVICE, TIE_BREAK_ADVICE
 
 OWN_DIGESTS_MAX: Final = 1024
 """The number of its own digests that a server keeps, because the digests of other servers for the
@@ -92,7 +92,7 @@ def exchange_if_due(state: State) -> None:
     }
     ours = _own_server_digests(state)
     rows = (*([] if state.diverged else [ours]), *comparison.peer_digests.values())
-    codes = [_diverged_code(state), *(peer.diverged_code for peer in state.peers.values())]
+    codes = [_code_id_if_diverged(state), *(peer.diverged_code for peer in state.peers.values())]
     comparison.diverged_code = max(codes)
     message = Digests(
         state.term, rows, diverged_code=max(codes), schemas=schemas.for_followers(state)
@@ -113,14 +113,14 @@ def exchange_if_due(state: State) -> None:
 def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     """Note the digests of a follower, or all that the leader knows, and compare ours with them."""
     comparison = state.comparison
-    rows = {row.server: row for row in message.rows if row.server != state.id}
+    rows = {report.server: report for report in message.rows if report.server != state.id}
     if sender == state.leader:
         comparison.peer_digests, comparison.diverged_code = rows, message.diverged_code
         answer = Digests(
             state.term,
             (_own_server_digests(state),),
             diverged=state.diverged or state.needs_state,
-            diverged_code=_diverged_code(state),
+            diverged_code=_code_id_if_diverged(state),
             schemas=schemas.on_leader_schemas(state, message.schemas),
         )
         state.send(sender, answer)
@@ -151,14 +151,16 @@ def on_state_accepted(state: State) -> None:
         )
 
 
-def _on_follower_digests(state: State, row: ServerDigests, *, is_diverged: bool) -> None:
+def _on_follower_digests(state: State, report: ServerDigests, *, is_diverged: bool) -> None:
+    """Store a follower's state digests, and start the comparison that it may ask for."""
     comparison = state.comparison
-    state.peers[row.server].is_diverged = is_diverged
+    state.peers[report.server].is_diverged = is_diverged
     if is_diverged:
-        comparison.peer_digests.pop(row.server, None)
-    elif comparison.peer_digests.get(row.server) != row:
-        comparison.peer_digests[row.server], comparison.next_exchange_at = row, state.now
-    _append_compare_entry(state, row.wanted)
+        comparison.peer_digests.pop(report.server, None)
+    elif comparison.peer_digests.get(report.server) != report:
+        comparison.peer_digests[report.server], comparison.next_exchange_at = report, state.now
+    requested_index = report.wanted
+    _append_compare_entry(state, requested_index)
 
 
 def _append_compare_entry(state: State, wanted_index: Index) -> None:
@@ -175,17 +177,20 @@ def _is_incomparable(state: State) -> bool:
     if not comparison.own_digests:
         return False
     ours = next(reversed(comparison.own_digests.values()))
-    rows = comparison.peer_digests.items()
-    votes = {name: row.digests[-1].format == ours.format for name, row in rows if row.digests}
+    reports = comparison.peer_digests.items()
+    votes = {
+        name: report.digests[-1].format == ours.format for name, report in reports if report.digests
+    }
     return majority.lost(state.log.members, votes)
 
 
 def _own_server_digests(state: State) -> ServerDigests:
+    """Return our newest state digests, and the index from which we need a comparison."""
     comparison, wanted_index = state.comparison, 0
     # A follower with a snapshot asks early, so that the others take their digests while it replays.
-    is_replaying = state.catch_up_goal > 0 and state.log.mark.index > 0 and not state.is_leader
+    is_replaying = state.catch_up_index > 0 and state.log.mark.index > 0 and not state.is_leader
     if comparison.is_required and (state.caught_up or is_replaying):
-        wanted_index = state.catch_up_goal + 1
+        wanted_index = state.catch_up_index + 1
     if state.diverged and comparison.repair_index:
         wanted_index = comparison.repair_index + 1
     digests = tuple(comparison.own_digests.values())[-DIGESTS_MAX:]
@@ -199,7 +204,7 @@ def _own_server_digests(state: State) -> ServerDigests:
     )
 
 
-def _diverged_code(state: State) -> int:
+def _code_id_if_diverged(state: State) -> int:
     return state.comparison.code if state.diverged else 0
 
 
@@ -207,8 +212,8 @@ def _digests_by_index(state: State) -> list[tuple[Index, dict[NodeId, Digest]]]:
     """Return the others' digests that match one of ours, from the last decided index on."""
     comparison = state.comparison
     by_index: dict[Index, dict[NodeId, Digest]] = {}
-    for name, row in comparison.peer_digests.items():
-        for digest in row.digests:
+    for name, report in comparison.peer_digests.items():
+        for digest in report.digests:
             ours = comparison.own_digests.get(digest.index)
             if ours and ours.format == digest.format and digest.index >= comparison.decided_index:
                 by_index.setdefault(digest.index, {})[name] = digest
@@ -252,16 +257,16 @@ def _correct_states(
     comparison, members = state.comparison, state.log.members
     if majority_state:
         return {majority_state}
-    rows = comparison.peer_digests | {state.id: _own_server_digests(state)}
-    if chosen_states := {each for name, each in states.items() if rows[name].is_chosen}:
+    reports = comparison.peer_digests | {state.id: _own_server_digests(state)}
+    if chosen_states := {each for name, each in states.items() if reports[name].is_chosen}:
         return chosen_states
-    for name, row in comparison.peer_digests.items():
-        is_comparable = not row.digests or row.digests[-1].format == encoding
+    for name, report in comparison.peer_digests.items():
+        is_comparable = not report.digests or report.digests[-1].format == encoding
         if members.is_voter(name) and is_comparable and name not in states:
             return set()  # the missing digest may make a majority
     if comparison.is_tied or state.leader not in states:
         return set()  # a tie does not end because one side has gone
-    trusted = [name for name in states if rows[name].code != comparison.diverged_code]
+    trusted = [name for name in states if reports[name].code != comparison.diverged_code]
     if not (comparison.diverged_code and any(map(members.is_voter, trusted))):
         trusted = list(states)
     return {states[name] for name in trusted}
@@ -282,20 +287,20 @@ def _record_tie(state: State, index: Index, others: list[NodeId]) -> None:
             *_suspect_range(state, index), tuple(others), is_decided=False
         )
         comparison.is_tied, comparison.is_accepted = True, False
-        text = f"reports that {comparison.divergence}. {END_A_TIE}"
+        text = f"reports that {comparison.divergence}. {TIE_BREAK_ADVICE}"
         state.effects.append(Report("state_tied", text))
 
 
 def _suspect_range(state: State, index: Index) -> tuple[Index, Index]:
     """Return the first and the last entry that a divergence at `index` puts in doubt."""
-    return min(state.comparison.last_agreed + 1, index), max(index, state.applying)
+    return min(state.comparison.last_agreed + 1, index), max(index, state.applying_index)
 
 
 def _record_agreement(state: State, index: Index, others: list[NodeId]) -> None:
     """Record that our state is right at this index, and that those of `others` are not."""
     comparison = state.comparison
     comparison.agreed_index = index
-    if 0 < state.catch_up_goal <= index:  # so the commands that we had missed are included
+    if 0 < state.catch_up_index <= index:  # so the commands that we had missed are included
         comparison.is_required = False
     if state.diverged or comparison.is_tied:
         _clear_divergence(state, index)
@@ -353,7 +358,7 @@ def _transfer_leadership(state: State) -> None:
         state.transfer = Transfer(max(successors)[1], NO_TAG, state.now + timeout, state.term)
     elif not voters:
         text = "finds no server with the right state, so none answers. Start one that has it"
-        state.warn("state_lost", f"{text}. {CHOOSE_A_STATE}")
+        state.warn("state_lost", f"{text}. {ACCEPT_STATE_ADVICE}")
 
 
 # Differences that leave the states equal are only logged.
@@ -386,10 +391,10 @@ def _compare_environments(state: State) -> None:
     """Warn once for each peer whose interpreter could give a command another result."""
     comparison = state.comparison
     ours = comparison.environment.splitlines()
-    for name, row in comparison.peer_digests.items():
-        theirs = row.environment.splitlines()
-        if ours and theirs and comparison.environments.get(name) != row.environment:
-            comparison.environments[name] = row.environment
+    for name, report in comparison.peer_digests.items():
+        theirs = report.environment.splitlines()
+        if ours and theirs and comparison.environments.get(name) != report.environment:
+            comparison.environments[name] = report.environment
             if ours != theirs:
                 only_ours = "; ".join(line for line in ours if line not in theirs)
                 only_theirs = "; ".join(line for line in theirs if line not in ours)

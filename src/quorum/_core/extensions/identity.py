@@ -106,14 +106,14 @@ def on_search_ended(state: State, event: SearchEnded) -> None:
 
 
 def _note_existing_cluster(state: State, sender: NodeId, cluster_id: ClusterId) -> None:
-    if state.log.last_index == 0 and state.log.members.voters and not state.known_cluster:
+    if state.log.last_index == 0 and state.log.members.voters and not state.known_cluster_id:
         text = (
             f"has an empty log, and {sender} belongs to the cluster with ID {cluster_id}. It does "
             f"not bootstrap another cluster, and waits until that cluster's leader sends it the log"
         )
         state.effects.append(Report("rejoining", text, warning=False))
         become_follower(state, state.term, None, "the cluster exists already")
-    state.known_cluster = cluster_id
+    state.known_cluster_id = cluster_id
 
 
 def update_cluster_id(state: State) -> None:

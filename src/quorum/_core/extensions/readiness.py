@@ -22,9 +22,9 @@ def update_caught_up(state: State) -> None:
     (§5.4.2). A restarted follower may have such an entry from before, so it must hear the leader.
     """
     knows_commit = state.is_leader or state.leader_commit >= state.commit
-    if state.catch_up_goal == 0 and knows_commit and state.log.term_at(state.commit) == state.term:
-        state.catch_up_goal = max(state.commit, state.leader_commit)
-    state.caught_up = 0 < state.catch_up_goal <= state.applied
+    if state.catch_up_index == 0 and knows_commit and state.log.term_at(state.commit) == state.term:
+        state.catch_up_index = max(state.commit, state.leader_commit)
+    state.caught_up = 0 < state.catch_up_index <= state.applied
     if state.caught_up and state.comparison.is_required:
         state.comparison.is_required = _may_have_diverged(state)
 
@@ -34,7 +34,7 @@ def _may_have_diverged(state: State) -> bool:
     log = state.log
     if log.members.voters == (state.id,):
         return False
-    return log.mark.index > 0 or Kind.COMMAND in log.slice(1, state.catch_up_goal + 1).kinds
+    return log.mark.index > 0 or Kind.COMMAND in log.slice(1, state.catch_up_index + 1).kinds
 
 
 def track_apply_lag(state: State) -> None:
@@ -57,7 +57,7 @@ def keeps_up(state: State) -> bool:
 
 def reset_catch_up(state: State) -> None:
     """Mark the state as incomplete while a snapshot is being received."""
-    state.caught_up, state.catch_up_goal = False, 0
+    state.caught_up, state.catch_up_index = False, 0
 
 
 def vote_counts(state: State) -> bool:

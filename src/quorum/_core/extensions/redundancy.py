@@ -11,7 +11,7 @@ from quorum._core.extensions import versions
 from quorum._core.messages import NodeId
 from quorum._core.progress import Mode, Progress
 from quorum._core.state import State
-from quorum.errors import END_A_TIE, TWO_VOTERS
+from quorum.errors import TIE_BREAK_ADVICE, TWO_VOTERS
 
 REVIEW_SECONDS = 10.0
 """The time that a member has to catch up. An ordinary restart takes less."""
@@ -62,7 +62,7 @@ def _lag_reason(state: State, peer: Progress) -> str:
     if state.now - peer.last_contact >= state.config.election_timeout:
         return "it does not answer. Check that it runs, and that its address can be reached"
     if state.comparison.is_tied and peer.match + 1 < state.log.first:
-        return f"it needs a snapshot, and gets none while the states differ. {END_A_TIE}"
+        return f"it needs a snapshot, and gets none while the states differ. {TIE_BREAK_ADVICE}"
     if peer.mode is Mode.SNAPSHOT or peer.next < state.log.first or peer.match < peer.snapshot:
         return "it needs a snapshot, which has not arrived yet. Each failed transfer is logged"
     return "it answers, but its network, its disk or its state machine is too slow"

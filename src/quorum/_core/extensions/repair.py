@@ -58,9 +58,12 @@ def restore_snapshot(state: State, mark: SnapshotMark) -> None:
     comes too early or is too old is ignored, and the leader sends another one.
     """
     log = state.log
-    if state.applying <= mark.index <= state.gate.durable and log.term_at(mark.index) == mark.term:
+    if (
+        state.applying_index <= mark.index <= state.gate.durable
+        and log.term_at(mark.index) == mark.term
+    ):
         log.compact(mark, 0)
-        state.commit, state.applying = max(state.commit, mark.index), mark.index
+        state.commit, state.applying_index = max(state.commit, mark.index), mark.index
         state.unsnapshotted_bytes = 0
         on_state_replaced(state, mark)
         state.effects += Trim(mark, log.first, log.base_term), Restore(mark)
@@ -70,7 +73,7 @@ def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
     """On the leader: send a snapshot of all entries committed before the follower first asked."""
     peer.state_needed_at = peer.state_needed_at or max(state.commit, state.term_start)
     if state.log.mark.index < peer.state_needed_at:
-        if state.applying >= peer.state_needed_at and not state.snapshotting:
+        if state.applying_index >= peer.state_needed_at and not state.snapshotting:
             state.snapshot_requested = True
     elif name in state.snapshot_recipients:
         # The follower asks until the snapshot has arrived, which is no reason to send another.

@@ -126,7 +126,7 @@ def statistics_of(state: State) -> Statistics:
         stalled=state.stalled,
         vote_counts=readiness.vote_counts(state),
         lost=readiness.lost_majority(state),
-        awaited_cluster="" if log.last_index else state.known_cluster,
+        awaited_cluster="" if log.last_index else state.known_cluster_id,
         searching=state.awaits_discovery,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,

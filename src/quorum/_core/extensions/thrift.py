@@ -3,8 +3,8 @@
 A commit (§5.3) and a read (thesis 6.4) need the replies of a majority only. When rounds follow each
 other quickly, the leader therefore defers the followers that it does not need. They receive what
 they missed in one message when no round has begun for `Config.commit_delay`, and at the latest
-after `DELAYS_MAX` times as long. Then the leader chooses again, so a follower that fails or slows
-down delays requests by about that time. While there are only reads, all confirmed promptly, the
+after `DEFERRAL_FACTOR_MAX` times as long. Then the leader chooses again, so a failed or slow
+follower delays requests by about that time. While there are only reads, all confirmed promptly, the
 deferred followers miss nothing, and receive only the usual heartbeats. The name is from "There Is
 More Consensus in Egalitarian Parliaments" (Moraru et al., SOSP 2013).
 
@@ -24,10 +24,10 @@ from quorum._core.log import Log
 from quorum._core.messages import Index, NodeId, ServerId
 from quorum._core.progress import Progress
 
-DELAYS_MAX = 4
+DEFERRAL_FACTOR_MAX = 4
 """The longest deferral, as a multiple of `Config.commit_delay`."""
 
-PROMPT_FRACTION = 0.1
+FAST_ROUND_FRACTION = 0.1
 """A round is prompt if it takes at most this fraction of `Config.commit_delay`. The chosen
 followers are then fast enough, so the leader does not look for faster ones."""
 
@@ -50,7 +50,7 @@ class Leader(Protocol):
 
 
 @define
-class Thrift:
+class ThriftyRounds:
     """Decides which followers a leader's rounds leave out, and until when."""
 
     deferred: tuple[NodeId, ...] = ()
@@ -73,14 +73,14 @@ class Thrift:
         if to_all:
             self.deferred = ()
         elif self.deferred:
-            if now + delay > self.deferred_until and self._batch_is_useless(state):
-                self.deferred_until = now + DELAYS_MAX * delay
+            if now + delay > self.deferred_until and self._can_skip_deferred_batch(state):
+                self.deferred_until = now + DEFERRAL_FACTOR_MAX * delay
             if now + delay <= self.deferred_until:
                 state.commit_notice_at = now + delay
         elif is_quick and self.quick_rounds >= after:
             self.deferred = _deferrable_followers(state)
             if self.deferred:
-                self.deferred_until = now + DELAYS_MAX * delay
+                self.deferred_until = now + DEFERRAL_FACTOR_MAX * delay
                 state.commit_notice_at = min(state.commit_notice_at, now + delay)
         self.round_started_at = now
 
@@ -91,9 +91,11 @@ class Thrift:
         if follower in self.deferred:
             state.commit_notice_at = state.now
 
-    def _batch_is_useless(self, state: Leader) -> bool:
+    def _can_skip_deferred_batch(self, state: Leader) -> bool:
         """Return whether reads are confirmed promptly, and no follower lacks an entry or commit."""
-        is_prompt = state.now - self.round_started_at <= PROMPT_FRACTION * state.config.commit_delay
+        is_prompt = (
+            state.now - self.round_started_at <= FAST_ROUND_FRACTION * state.config.commit_delay
+        )
         if len(state.reads) != 1 or not is_prompt:
             return False
         last = state.log.last_index
@@ -113,7 +115,7 @@ def _deferrable_followers(state: Leader) -> tuple[NodeId, ...]:
     voters = [
         name for name, peer in peers.items() if peer.counts_for_quorum and name in members.voters
     ]
-    recent_cutoff = state.now - DELAYS_MAX * state.config.commit_delay
+    recent_cutoff = state.now - DEFERRAL_FACTOR_MAX * state.config.commit_delay
     with_callers = [
         name
         for name, peer in peers.items()

@@ -24,7 +24,7 @@ from quorum.errors import ProtocolError, QuorumError, Unavailable
 from quorumkit._dialer.policy import IDLE_PAUSE_FACTOR, Dialer
 from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._tasks.outage import Outage
-from quorumkit._tls.certificates import OTHER_SECRET
+from quorumkit._tls.certificates import WRONG_SECRET_MESSAGE
 
 CONNECT_SECONDS: Final = 3.0
 """The limit for one connection and its handshake. Other servers are tried meanwhile."""
@@ -90,7 +90,7 @@ class ServerChoice:
         """
         errors = self._dial_errors
         if self._cluster.id:
-            return set(map(str, errors)) == {OTHER_SECRET}
+            return set(map(str, errors)) == {WRONG_SECRET_MESSAGE}
         return any(isinstance(error, ProtocolError) or str(error) == REFUSED for error in errors)
 
     def next_dial_at(self, *, is_idle: bool) -> float:

@@ -8,7 +8,7 @@ from math import inf
 from typing import Any
 
 from quorum._remote.core.choice import Dial
-from quorum._remote.core.client import ClientCore, HangUp, Transmit
+from quorum._remote.core.client import ClientCore, Disconnect, Transmit
 from quorum._remote.core.connection import ClientConnection
 from quorum._remote.core.requests import RemoteCall
 
@@ -39,7 +39,7 @@ class ClientDriver(ABC):
                     self._wake(effect)
                 elif type(effect) is Transmit:
                     self._transmit(*effect)
-                elif type(effect) is HangUp:
+                elif type(effect) is Disconnect:
                     self._disconnect(effect.connection)
                 elif type(effect) is Dial:
                     self._dial(effect)
@@ -61,7 +61,7 @@ class ClientDriver(ABC):
 
     @abstractmethod
     def _disconnect(self, connection: ClientConnection) -> None:
-        """See `HangUp`."""
+        """See `Disconnect`."""
 
     @abstractmethod
     def _dial(self, dial: Dial) -> None:

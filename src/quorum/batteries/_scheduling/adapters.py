@@ -13,7 +13,7 @@ from threading import Thread, get_ident
 from typing import Any, TypeAlias
 
 import trio
-from outcome import Maybe, capture
+from outcome import Outcome, capture
 
 from quorum.batteries._job_records import Run
 from quorum.batteries._lock import LeaseLost
@@ -107,7 +107,7 @@ def _in_thread(job: Callable[[Any], object], awaited_by: Sequence[Opening[Any]])
     def run_in_new_thread(argument: object) -> object:
         # Trio reuses its threads. A run would inherit what libraries keep for each thread, such as
         # the broken connection of Django that has made the previous run fail.
-        results: list[Maybe[object]] = []
+        results: list[Outcome[object]] = []
         in_context = partial(copy_context().run, run, argument)
         thread = Thread(target=lambda: results.append(capture(in_context)), name="quorum job")
         thread.start()

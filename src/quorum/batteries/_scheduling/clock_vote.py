@@ -114,15 +114,18 @@ class ClockVote:
             self._begin_vote(worker, clock - cluster_time, cluster_time)
 
     def _begin_vote(self, worker: str, offset: float, cluster_time: float) -> None:
+        """Open a new vote on the time, with this worker's clock offset as its first report."""
         self.number += 1
         self.began, self.reported = cluster_time, {worker: offset}
 
     def _is_complete(self, cluster_time: float) -> bool:
+        """Return whether the vote is over: sooner if most of the last voters have reported."""
         has_most_voters = 2 * len(self.reported) > len(self.counted)
         seconds = VOTE_SECONDS if has_most_voters else VOTE_SECONDS_MAX
         return bool(self.reported) and cluster_time >= self.began + seconds
 
     def _tally(self) -> None:
+        """Close the vote, and adopt the median of the machines' clock offsets."""
         by_machine = defaultdict(list)
         for worker, offset in self.reported.items():
             by_machine[machine_of(worker)].append(offset)

@@ -79,10 +79,12 @@ class _JobsCollector(Collector):
         self.jobs: dict[str, JobStatus] = {}
 
     def collect(self) -> Iterator[Metric]:
-        next_due = _timestamp("next_due", "The next due time of a job that some copy has.")
-        success = _timestamp("last_success", "The end of the last run that has succeeded.")
-        last_run = _timestamp("last_run", "The due time of the last run.", "outcome", "copy")
-        running = _timestamp("running_since", "The beginning of the attempt that is under way.")
+        next_due = _timestamp_gauge("next_due", "The next due time of a job that some copy has.")
+        success = _timestamp_gauge("last_success", "The end of the last run that has succeeded.")
+        last_run = _timestamp_gauge("last_run", "The due time of the last run.", "outcome", "copy")
+        running = _timestamp_gauge(
+            "running_since", "The beginning of the attempt that is under way."
+        )
         runs = CounterMetricFamily(
             "quorum_job_runs", "Runs that have ended, on all copies.", labels=("name", "outcome")
         )
@@ -100,5 +102,5 @@ class _JobsCollector(Collector):
         yield from (next_due, success, last_run, running, runs)
 
 
-def _timestamp(name: str, text: str, *labels: str) -> GaugeMetricFamily:
+def _timestamp_gauge(name: str, text: str, *labels: str) -> GaugeMetricFamily:
     return GaugeMetricFamily(f"quorum_job_{name}_timestamp_seconds", text, labels=("name", *labels))

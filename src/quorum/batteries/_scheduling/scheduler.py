@@ -158,7 +158,7 @@ class Scheduler:
         )
         claim = Claim(worker.id, worker.process_name, clock, lease, record.revision, due, next_due)
         run, locked_for = await self._schedules.do_or_undo(
-            lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._undo_acquire
+            lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._undo_claim
         )
         if run is None:
             return float(locked_for) + RETRY_SECONDS
@@ -182,7 +182,7 @@ class Scheduler:
             await self._run(run, requested_at)
         return 0.0
 
-    async def _undo_acquire(self, schedules: Any, result: tuple[RunStatus | None, float]) -> None:
+    async def _undo_claim(self, schedules: Any, result: tuple[RunStatus | None, float]) -> None:
         if run := result[0]:
             await schedules.do(Schedules.release, self.name, run.token)
 

@@ -8,7 +8,7 @@ from attrs import evolve
 from quorum._config import Config, Tuning, tuned
 from quorum._core.effects import Answer, Send
 from quorum._core.events import ReadRequested
-from quorum._core.extensions.thrift import DELAYS_MAX
+from quorum._core.extensions.thrift import DEFERRAL_FACTOR_MAX
 from tests.simulation.raft.world import run
 
 CONFIG = Config(forward=True, tuning=Tuning(thrifty_after=3))
@@ -85,12 +85,12 @@ def test_a_follower_with_a_stalled_disk_is_not_chosen_again(make_group):
     group = busy(make_group("abc", CONFIG))
     group.now += CONFIG.commit_delay / 2
     group.slow_disks = write(group)
-    for _ in range(2 * DELAYS_MAX):  # further rounds do not postpone the choice for ever
+    for _ in range(2 * DEFERRAL_FACTOR_MAX):  # further rounds do not postpone the choice for ever
         write(group)
         group.advance_time(CONFIG.commit_delay * 0.6)
 
     assert write(group) == {"b", "c"} - group.slow_disks
-    assert len(group.applied["a"]) == 7 + 2 * DELAYS_MAX
+    assert len(group.applied["a"]) == 7 + 2 * DEFERRAL_FACTOR_MAX
 
 
 @pytest.mark.parametrize("reads", [True, False])
@@ -158,7 +158,7 @@ def test_a_deferred_follower_needs_no_snapshot(make_group):
 def read_constantly(group, *, rounds_per_delay=20):
     """Read for twice the longest deferral; return the followers that received a message."""
     start = len(group.log)
-    for _ in range(2 * DELAYS_MAX * rounds_per_delay):
+    for _ in range(2 * DEFERRAL_FACTOR_MAX * rounds_per_delay):
         group.tag += 1
         group.step("a", ReadRequested(group.tag))
         group.advance_time(CONFIG.commit_delay / rounds_per_delay)

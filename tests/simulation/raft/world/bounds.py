@@ -68,9 +68,9 @@ def _check_log(state: State) -> None:
         size = log.size(log.first, stop) + ENTRY_BYTES * (stop - log.first)
         _check(state, "bytes before the snapshot", size, catch_up_bytes_max(config))
     if not state.snapshotting and config.tuning.snapshot_entries:
-        applied = state.applying - log.mark.index
+        applied = state.applying_index - log.mark.index
         _check(state, "applied entries after the snapshot", applied, config.tuning.snapshot_entries)
-    waiting = state.applying - max(state.applied, log.mark.index)
+    waiting = state.applying_index - max(state.applied, log.mark.index)
     _check(state, "entries for the state machine", waiting, APPLY_AHEAD_MAX)
 
 

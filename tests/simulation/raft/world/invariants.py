@@ -152,15 +152,15 @@ class Invariants:
                 self._check_apply(name, entries)
             case Restore(mark):
                 view = self.views[name]
-                if mark.index <= view.applying and view.applying:
+                if mark.index <= view.applying_index and view.applying_index:
                     raise Violation("State Machine Safety", f"{name} went back to {mark.index}")
                 if mark.index > self.commit or self.committed[mark.index][0] != mark.term:
                     raise Violation("Snapshot", f"{name} restores what was never committed, {mark}")
-                view.applying = mark.index
+                view.applying_index = mark.index
                 self.counts["active snapshot"] += 1
             case Report("entries_lost", text):
                 raise Violation("Acknowledgement", f"{name} {text}")
-            case Snapshot(mark) if mark.index != self.views[name].applying:
+            case Snapshot(mark) if mark.index != self.views[name].applying_index:
                 raise Violation("Snapshot", f"{name} ordered one out of place, {mark.index}")
             case _:
                 pass
@@ -186,8 +186,10 @@ class Invariants:
                 "Persistence",
                 f"{name} has entries up to {statistics.last_index}, wrote up to {view.log.last}",
             )
-        if not statistics.applied <= view.applying <= statistics.commit:
-            raise Violation("State Machine Safety", f"{name} applies {view.applying} too early")
+        if not statistics.applied <= view.applying_index <= statistics.commit:
+            raise Violation(
+                "State Machine Safety", f"{name} applies {view.applying_index} too early"
+            )
         if view.role is Role.LEADER:
             if before != (Role.LEADER, view.term):
                 self._check_elected(name, view)
@@ -324,11 +326,11 @@ class Invariants:
 
     def _check_apply(self, name: NodeId, entries: Entries) -> None:
         view = self.views[name]
-        if entries.first != view.applying + 1:
+        if entries.first != view.applying_index + 1:
             raise Violation("State Machine Safety", f"{name} skipped or repeated {entries.first}")
         if entries.last > self.disks[name].last:
             raise Violation("State Machine Safety", f"{name} applies what its disk lacks")
-        view.applying = entries.last
+        view.applying_index = entries.last
         for index, term in enumerate(entries.terms, entries.first):
             if (self.views[name].log.at(index) or (term,))[0] != term:
                 raise Violation("State Machine Safety", f"{name} applies what it never wrote")

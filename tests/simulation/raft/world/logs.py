@@ -118,7 +118,7 @@ class View:
     role: Role = Role.FOLLOWER
     term: Term = 0
     commit: Index = 0
-    applying: Index = 0
+    applying_index: Index = 0
     """Up to here the server has ordered entries to be applied."""
     members: tuple[Index, Members] = (0, Members())
     match: dict[NodeId, Index] = field(factory=dict)
