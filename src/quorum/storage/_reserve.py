@@ -23,7 +23,7 @@ class Reserve:
     def __init__(self, disk: Disk, directory: Path) -> None:
         self.is_disk_full = False
         """True if a write has found the disk full since the last `fill`."""
-        self.is_released_for_machine = False
+        self.is_released_for_state_machine = False
         """While true, the log takes no commands. `fill` and `release_for_log` reset it."""
         self._disk, self._path = disk, directory / RESERVE_NAME
         self._lock = threading.Lock()
@@ -31,7 +31,7 @@ class Reserve:
     def fill(self, size: int) -> None:
         """Bring the file to this size. If the disk is too small, take half of what is free."""
         with self._lock:
-            self.is_disk_full = self.is_released_for_machine = False
+            self.is_disk_full = self.is_released_for_state_machine = False
             start = end = self.size()
             if start > 2 * size:  # the state has shrunk, or has moved to files of its own
                 self._disk.truncate(self._path, size)
@@ -64,21 +64,21 @@ class Reserve:
                 self._disk.truncate(self._path, 0)
         return write()
 
-    def release_for_machine(self) -> None:
+    def release_for_state_machine(self) -> None:
         """Free the reserve for a state machine on disk.
 
         The log can be compacted only after that machine has applied it and synced, which needs
         space.
         """
         with self._lock:
-            self.is_disk_full = self.is_released_for_machine = True
+            self.is_disk_full = self.is_released_for_state_machine = True
             if self.size():
                 self._disk.truncate(self._path, 0)
 
     def release_for_log(self) -> None:
         """Free the reserve for the log, because no snapshot has freed enough space."""
-        self.release_for_machine()
-        self.is_released_for_machine = False
+        self.release_for_state_machine()
+        self.is_released_for_state_machine = False
 
     def size(self) -> int:
         """Return the number of bytes that are reserved now."""

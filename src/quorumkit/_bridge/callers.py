@@ -73,7 +73,7 @@ class Callers(ABC, Generic[W]):
             self.portal.call_soon(self._deliver)
 
     def _end_call(self, reply: Reply[T], writes: bool, result: Outcome[Any]) -> None:  # noqa: FBT001 - for `partial`
-        """Pass on the result of a `Startable`.
+        """Pass on the result of a `TasklessCall`.
 
         If it fails after the portal's end, raise `Ended`.
         """
@@ -135,7 +135,7 @@ def _error_outcome(error: BaseException) -> Error:
     return Error(error)
 
 
-class Startable(Cancellable, Protocol[T_co]):
+class TasklessCall(Cancellable, Protocol[T_co]):
     """A call that runs without a trio task, because a task would cost more than the call itself.
 
     The caller creates it in its own thread, and the trio thread starts it. It may be cancelled

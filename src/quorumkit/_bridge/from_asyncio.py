@@ -22,7 +22,7 @@ from quorumkit._bridge.callers import (
     Facade,
     MakeError,
     NextItem,
-    Startable,
+    TasklessCall,
     Watching,
     set_lease_in_use,
     wrap_manager,
@@ -57,7 +57,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     ) -> None:
         super().__init__(portal, make_error, managers)
         self.loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
-        self._submitted_calls: deque[tuple[Startable[Any], asyncio.Future[Any]]] = deque()
+        self._submitted_calls: deque[tuple[TasklessCall[Any], asyncio.Future[Any]]] = deque()
         self._is_posted = False
         """True from the first of the `_submitted_calls` calls until the trio thread takes them."""
         self._is_batching = False
@@ -76,8 +76,8 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             self.portal.cancel(scope)
             raise
 
-    async def submit(self, call: Startable[T]) -> T:
-        """Like `run`, for a `Startable`. Calls made in the same loop turn are batched."""
+    async def submit(self, call: TasklessCall[T]) -> T:
+        """Like `run`, for a `TasklessCall`. Calls made in the same loop turn are batched."""
         if asyncio.get_running_loop() is not self.loop:
             return await AsyncioCallers(self.portal, self._make_error).submit(call)
         future: asyncio.Future[Outcome[T]] = self.loop.create_future()
@@ -100,7 +100,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
             self.portal.cancel(call)
             raise
 
-    def _take_submitted(self) -> Iterator[tuple[Startable[Any], asyncio.Future[Any]]]:
+    def _take_submitted(self) -> Iterator[tuple[TasklessCall[Any], asyncio.Future[Any]]]:
         self._is_posted = False
         with suppress(IndexError):  # after the end of the portal, two threads may empty it at once
             while self._submitted_calls:

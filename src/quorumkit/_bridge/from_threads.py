@@ -26,7 +26,7 @@ from quorumkit._bridge.callers import (
     Facade,
     MakeError,
     NextItem,
-    Startable,
+    TasklessCall,
     Watching,
     set_lease_in_use,
     wrap_manager,
@@ -149,7 +149,7 @@ class ThreadCallers(Callers[Sleeper]):
         scope = trio.CancelScope()
         return self.wait(self._as_task(function, scope, writes=writes), scope, writes=writes)
 
-    def submit(self, call: Startable[T]) -> T:
+    def submit(self, call: TasklessCall[T]) -> T:
         """Like `run`, for a call without a task."""
 
         def start(reply: Reply[T]) -> None:

@@ -215,7 +215,7 @@ async def test_a_costly_watch_delays_only_itself(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_new_watch_never_gets_an_older_watchs_result(open_shop):
+async def test_a_new_watch_never_gets_the_result_of_an_older_one(open_shop):
     """The query reads a clock, so its result has changed without a command."""
     CLOCK.clear()
     async with open_shop() as (shop, watchers):

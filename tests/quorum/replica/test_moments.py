@@ -67,8 +67,8 @@ async def test_calls_through_a_helper_share_entries_and_get_their_own_moments(au
     assert 0.0 not in times.values()
 
 
-def test_moment_numbers_increase_through_the_upgrade_a_snapshot_and_a_recovery():
-    """Before the numbering they are log indexes, so no call may share its entry."""
+def test_call_sequence_numbers_increase_through_a_snapshot_and_a_recovery():
+    """Until the entry that enables them, they are log indexes, so calls cannot be batched."""
     machine, restored, buy = Replicated(Shop()), Replicated(Shop()), encode(Shop.buy)
     apply(machine, 6, machine.encode_schema())
     apply(machine, 7, buy)
