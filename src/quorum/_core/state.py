@@ -275,6 +275,8 @@ class State:
     """True once the state machine has applied `catch_up_index`."""
     catch_up_index: Index = 0
     """The index that must be applied to count as caught up; 0 if unknown."""
+    catch_up_resets: int = 0
+    """How often the start of a snapshot transfer has reset `catch_up_index`."""
     apply_target: Index = 0
     """The cluster's commit index when the state machine last reached this goal."""
     apply_target_set_at: float = float("-inf")

@@ -189,7 +189,9 @@ def _own_server_digests(state: State) -> ServerDigests:
     comparison, wanted_index = state.comparison, 0
     # A follower with a snapshot asks early, so that the others take their digests while it replays.
     is_replaying = state.catch_up_index > 0 and state.log.mark.index > 0 and not state.is_leader
-    if comparison.is_required and (state.caught_up or is_replaying):
+    # Each retry of a snapshot transfer moves the goal, which would cost all servers another digest.
+    is_retrying = state.catch_up_resets > 1
+    if comparison.is_required and (state.caught_up or (is_replaying and not is_retrying)):
         wanted_index = state.catch_up_index + 1
     if state.diverged and comparison.repair_index:
         wanted_index = comparison.repair_index + 1

@@ -58,6 +58,7 @@ def keeps_up(state: State) -> bool:
 def reset_catch_up(state: State) -> None:
     """Mark the state as incomplete while a snapshot is being received."""
     state.caught_up, state.catch_up_index = False, 0
+    state.catch_up_resets += 1
 
 
 def vote_counts(state: State) -> bool:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from quorum._core.effects import Apply
-from quorum._core.events import Digested, Recovered
+from quorum._core.events import Compacted, Digested, Received, Recovered, SnapshotSent
 from quorum._core.extensions.comparison import COMPARE, OWN_DIGESTS_MAX
-from quorum._core.messages import Digest, Members, SnapshotMark
+from quorum._core.messages import Digest, InstallSnapshot, Members, SnapshotMark
 from quorum._core.state import Divergence
 
 
@@ -78,18 +78,52 @@ def test_a_skipped_digest_causes_no_tie_among_agreeing_servers(make_group):
     assert ["c"] == list(compare(group, 21, "---"))
 
 
-def test_a_follower_requests_its_comparison_while_it_still_replays(make_group, run):
-    """The others take their digests meanwhile, which shortens the catch-up of a large state."""
+def count_comparisons(group):
+    applied = [one for effect in group.effects("b", Apply) for one in effect.entries.payloads]
+    return applied.count(COMPARE)
+
+
+def group_with_snapshots(make_group, run):
     group, members = make_group("abc"), Members(voters=("a", "b", "c"))
     for name in members.voters:
         mark = SnapshotMark(index=10, term=1, members=members)
         group.add(name, members, Recovered(term=1, mark=mark, entries=run(11, 1)))
         group.nodes[name]._state.comparison.code = 1
+    return group
+
+
+def test_a_follower_requests_its_comparison_while_it_still_replays(make_group, run):
+    """The others take their digests meanwhile, which shortens the catch-up of a large state."""
+    group = group_with_snapshots(make_group, run)
     group.stuck_machines.add("c")
     group.elect("a")
     group.nodes["c"]._state.comparison.is_required = True
     group.advance_time(5.0)
 
-    applied = [one for effect in group.effects("b", Apply) for one in effect.entries.payloads]
-    assert 1 == applied.count(COMPARE)
+    assert 1 == count_comparisons(group)
     assert not group.nodes["c"].statistics().caught_up
+
+
+def test_failing_snapshot_transfers_do_not_request_a_comparison_each(make_group, run):
+    """For every comparison, the healthy servers have to hash their whole state."""
+    group = group_with_snapshots(make_group, run)
+    group.elect("a")
+    group.nodes["c"]._state.comparison.is_required = True
+    group.propose("a", b"missed")
+    group.advance_time(0.2, only=lambda sender, to, _: "c" not in (sender, to))
+    leader = group.nodes["a"]
+    group.step("a", Compacted(leader.mark_at(leader.statistics().applied), keep_tail=False))
+
+    for _ in range(20):
+        group.advance_time(1.0)
+        _, transfer = group.snapshots.pop()
+        start = InstallSnapshot(transfer.term, transfer.round, transfer.mark)
+        group.step("c", Received("a", start, leader.identity))
+        group.step("a", SnapshotSent("c", transfer.mark, ok=False))
+    requested = count_comparisons(group)
+    assert requested <= 2
+
+    group.advance_time(1.0)
+    group.send_snapshots()
+    group.advance_time(5.0)
+    assert requested + 1 == count_comparisons(group)
