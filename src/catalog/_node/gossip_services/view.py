@@ -155,7 +155,7 @@ class GossipView:
         for owner in (*self._by_node, *self._gossip.records(PREFIX)):
             self.refresh(owner)
 
-    def on_access_change(self) -> None:
+    def reconsider(self) -> None:
         """Decode all records again, because other services may be allowed now."""
         for held in self._by_node.values():
             held.update({key: (b"", one) for key, (_, one) in held.items()})
