@@ -103,7 +103,7 @@ class Agent(Driver):
         call_id = next(self._call_ids)
         call = self._start_call(JoinRequested(call_id, checksums), call_id)
         for checksum in checksums:
-            self._nursery.start_soon(self._resolve, call_id, checksum)
+            self._nursery.start_soon(self._resolve_seeds, call_id, checksum)
         answered = await self._wait_for_call(call, call_id)
         if seeds and answered == 0:
             self._seeds.report_failed_join(self._me, checksums, self._streams)
