@@ -54,6 +54,7 @@ def make_raft(**arguments):
     ],
 )
 def test_an_old_class_name_is_the_same_class(module, old, new):
+    """So `except` and `isinstance` work with either name."""
     with deprecated(old, new):
         assert getattr(module, old) is getattr(module, new)
     assert not hasattr(module, "Missing")
@@ -61,12 +62,14 @@ def test_an_old_class_name_is_the_same_class(module, old, new):
 
 @pytest.mark.parametrize(("path", "old", "new"), METHODS)
 def test_an_old_method_name_is_the_same_method(path, old, new):
+    """This holds under trio, asyncio and threads."""
     instance = object.__new__(resolve_name(path))
     with deprecated(old, new):
         assert getattr(instance, old) == getattr(instance, new)
 
 
 async def test_an_old_method_can_be_called_bound_or_unbound(autojump_clock):
+    """Each form warns once."""
     async with quorum.testing.open_cluster(Counter) as cluster:
         replica = next(iter(cluster.replicas.values()))
         with deprecated("look", "read_stale"):
@@ -87,6 +90,7 @@ async def test_an_old_method_can_be_called_bound_or_unbound(autojump_clock):
     ],
 )
 def test_an_old_field_name_works_as_argument_and_attribute(instance, old, new, value):
+    """`attrs.evolve` passes both names, and the caller's value must win."""
     with deprecated(old, new):
         changed = attrs.evolve(instance, **{old: value})
     with deprecated(old, new):
@@ -94,6 +98,7 @@ def test_an_old_field_name_works_as_argument_and_attribute(instance, old, new, v
 
 
 def test_the_core_accepts_its_old_names():
+    """Custom drivers of 0.7 use them."""
     with deprecated("difference", "divergence"):
         raft = make_raft(difference=DIVERGENCE)
     with deprecated("is_outvoted", "is_diverged"):
@@ -101,15 +106,18 @@ def test_the_core_accepts_its_old_names():
 
 
 def test_a_simulated_client_accepts_its_old_keyword():
+    """The warning comes at the call, before the coroutine runs."""
     with deprecated("look", "question"):
         object.__new__(quorum.testing.Client).read(look=len).close()  # type: ignore[call-arg]
 
 
 def test_inspecting_a_class_does_not_warn(recwarn):
+    """Documentation tools and mocks read all attributes of a class."""
     assert "look" in dict(inspect.getmembers(quorum.Replica))
     assert not recwarn
 
 
 def test_the_readiness_json_keeps_its_key():
+    """Monitoring scripts read it, and would see no warning."""
     readiness = health.check(make_raft(divergence=DIVERGENCE).statistics())
     assert str(DIVERGENCE) == attrs.asdict(readiness)["difference"] == readiness.divergence
