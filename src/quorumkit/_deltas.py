@@ -8,7 +8,8 @@ removed items, so it reveals nothing but the new sequence.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
-from itertools import count
+from itertools import compress, count
+from operator import ne
 from typing import Final, TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -20,7 +21,23 @@ NEW: Final = -1
 
 def spans_between(old: Iterable[Hashable], new: Iterable[Hashable]) -> list[Span]:
     """Compare two sequences, of which each item is given by a value that identifies it."""
-    positions = dict(zip(old, count()))
+    before, after = list(old), list(new)
+    # Most changes touch few items, and skipping both ends is much faster than hashing them.
+    head = _common_prefix_length(before, after)
+    tail = _common_prefix_length(before[head:][::-1], after[head:][::-1])
+    tail_start = len(before) - tail
+    positions = dict(zip(before[head:tail_start], count(head)))
+    spans = (0, head), *_spans_of(after[head : len(after) - tail], positions), (tail_start, tail)
+    return [(start, length) for start, length in spans if length]
+
+
+def _common_prefix_length(one: Sequence[Hashable], other: Sequence[Hashable]) -> int:
+    mismatches = compress(count(), map(ne, one, other))
+    return next(mismatches, min(len(one), len(other)))
+
+
+def _spans_of(new: Iterable[Hashable], positions: dict[Hashable, int]) -> list[Span]:
+    """Group items into spans, given the position of each in the earlier sequence."""
     starts: list[int] = []
     lengths: list[int] = []
     expected = None
