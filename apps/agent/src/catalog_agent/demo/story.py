@@ -119,9 +119,12 @@ class Story:
         scene.tell(
             f"{WRITERS} writers begin to write keys, for {self.seconds:g} s without failures"
         )
+        started_at = trio.current_time()
         await trio.sleep(self.seconds)
+        with trio.move_on_after(RECOVER_SECONDS):  # on a slow machine, the writers still connect
+            await ledger.wait_acknowledged(begun_after=started_at)
         count = len(ledger.acknowledged)
-        scene.check(count > 0, f"no write was acknowledged within {self.seconds:g} s")
+        scene.check(count > 0, f"no write was acknowledged within {RECOVER_SECONDS:g} s")
         scene.tell(f"{count:,} writes acknowledged")
 
     # Failures.
