@@ -47,7 +47,7 @@ def test_a_false_empty_list_is_found(monkeypatch) -> None:
     """The agent answers for a former gossip service as if it had all instances."""
 
     def merged(self, read, raft):
-        return self._share(read, raft, self.view.index(read.topic), self._merged)
+        return self._shared_result(read, raft, self.view.index(read.topic), self._merge)
 
     monkeypatch.setattr(lookups.Lookups, "_has_gossip", lambda *_: True)
     monkeypatch.setattr(lookups.Lookups, "_result", merged)
