@@ -174,9 +174,16 @@ def test_an_injected_safety_bug_is_detected(tmp_path, rule):
             return True
         return False
 
-    with Cluster(tmp_path, faults=f"late_entries {rule}", relays=True) as cluster:
-        bank = Bank(cluster)
-        wait_until(lambda: is_detected(bank))
+    def is_detected_in(folder) -> bool:
+        folder.mkdir()
+        with Cluster(folder, faults=f"late_entries {rule}", relays=True) as cluster:
+            bank = Bank(cluster)
+            with suppress(AssertionError):
+                wait_until(lambda: is_detected(bank))
+            return is_detected(bank)
+
+    # The bug can also stop all commits before any application has seen a wrong result.
+    assert any(is_detected_in(tmp_path / attempt) for attempt in "12")
 
 
 def test_a_log_that_is_not_synced_is_detected(tmp_path):
