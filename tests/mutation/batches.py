@@ -48,9 +48,7 @@ def moment_shared(patch):
     patch.setattr(Replicated, "_next_moment", lambda _, index, stamp: Moment(index, stamp / 1000))
 
 
-@caught_by(
-    NamedTest(MOMENTS + "moment_numbers_increase_through_the_upgrade_a_snapshot_and_a_recovery")
-)
+@caught_by(NamedTest(MOMENTS + "call_sequence_numbers_increase_through_a_snapshot_and_a_recovery"))
 def number_not_in_snapshots(patch):
     """A restarted server gives out numbers again."""
     patch.setattr("quorum._objects.replicated_object.Header", lambda version, _: Header(version, 0))
