@@ -28,9 +28,9 @@ _INIT_HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init_
 
 
 @per_type
-def _class_hints(kind: Any) -> Mapping[str, Any]:
+def class_hints(kind: Any, *, include_extras: bool = False) -> Mapping[str, Any]:
     """Evaluate a class's annotations once. That took most of the time of a large class's start."""
-    return get_type_hints(kind)
+    return get_type_hints(kind, include_extras=include_extras)
 
 
 def field_hints(kind: Any) -> dict[str, Any]:
@@ -39,7 +39,7 @@ def field_hints(kind: Any) -> dict[str, Any]:
         return model_types(kind)
     hints = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
-        hints |= _class_hints(kind)
+        hints |= class_hints(kind)
     hints |= implied_hints(kind)
     return hints
 
@@ -71,7 +71,7 @@ def _inherited_hints(kind: Any) -> dict[str, Any]:
     bases = dict(_generic_bases(kind, {}))
     if not any(bases.values()):
         return {}
-    hints = _class_hints(kind)
+    hints = class_hints(kind)
     return {
         name: substitute_type_vars(hints[name], bases.get(base, {}))
         for base in reversed(kind.__mro__)
@@ -154,7 +154,7 @@ def has_factory(kind: Any, name: str) -> bool:
 def has_overrides(kind: Any) -> bool:
     """Return whether a field is annotated with `cattrs.override`, which changes its encoding."""
     with suppress(NameError):
-        hints = get_type_hints(kind, include_extras=True).values()
+        hints = class_hints(kind, include_extras=True).values()
         return any(type(one) is type(override()) for hint in hints for one in get_args(hint))
     return False
 
@@ -168,6 +168,7 @@ def only_stores_fields(kind: Any) -> bool:
     return not any(hooks) and _has_ordinary_init(kind)
 
 
+@per_type
 def only_checks_fields(kind: Any) -> bool:
     """Return True for a frozen attrs class whose only code is in validators and converters."""
     if not (attrs.has(kind) and "__attrs_attrs__" in vars(kind) and _has_ordinary_init(kind)):
