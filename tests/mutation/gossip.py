@@ -11,6 +11,7 @@ import random
 import re
 import sys
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -504,7 +505,7 @@ def no_transmit_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Backlog, "draw", mutated)
 
 
-@caught_by(Chaos("Bounds"))
+@caught_by(Chaos("Bounds", partial(run, nodes=12)))  # a few members rarely fill a datagram
 def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
     """Datagrams are larger than the limit."""
     draw = Backlog.draw

@@ -83,8 +83,8 @@ class _Script:
 
     def _members(self, name: NodeId) -> tuple[NodeId, ...] | None:
         """Return this server's current voters; None during a change."""
-        core = self.rig.servers[name].core
-        members = core.statistics().members if core is not None else None
+        server = self.rig.servers[name]
+        members = server.statistics.members if server.core is not None else None
         return members.voters if members is not None and not members.joint else None
 
     def transfer(self, to: NodeId) -> None:
@@ -107,7 +107,7 @@ class _Script:
 
         def caught_up() -> bool:
             states = [
-                server.core.statistics()
+                server.statistics
                 for name, server in rig.servers.items()
                 if name in SUCCESSORS and server.core is not None
             ]

@@ -46,6 +46,7 @@ from quorum._core.events import (
 from quorum._core.messages import Entries, Index, InstallSnapshot, Kind, Members, NodeId, Term
 from quorum._core.raft import Raft
 from quorum._machine.state_machine import snapshot_bytes
+from quorum.lowlevel import Statistics
 from tests.simulation.raft.world.invariants import Invariants, Violation
 from tests.simulation.raft.world.machines import Lists
 from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
@@ -96,6 +97,8 @@ class Server:
     name: NodeId
     disk: SimulatedDisk
     core: Raft | None = None
+    statistics: Statistics = field(init=False)
+    """The core's statistics after its last step."""
     machine: Lists = field(factory=Lists)
     moments: int = 0
     """Counts the moments at which it could crash, over all restarts."""
@@ -158,7 +161,7 @@ class Rig:
         newest: tuple[Term, NodeId] | None = None
         for name, server in self.servers.items():
             if server.core is not None and name not in self.cut:
-                state = server.core.statistics()
+                state = server.statistics
                 if state.leader == name and (newest is None or state.term > newest[0]):
                     newest = (state.term, name)
         return newest and newest[1]
@@ -247,7 +250,8 @@ class Rig:
         effects = core.step(events, now=self.now)
         for effect in effects:
             self.observer.ordered(server.name, effect)
-        self.observer.stepped(server.name, core.statistics(), self.now)
+        server.statistics = core.statistics()
+        self.observer.stepped(server.name, server.statistics, self.now)
         for effect in effects:
             self._crash_point(server)
             self._perform(server, effect)
