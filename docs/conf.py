@@ -7,6 +7,7 @@ is nearly reStructuredText; `as_rst` does the rest.
 from __future__ import annotations
 
 import ast
+import gc
 import inspect
 import re
 import runpy
@@ -22,6 +23,7 @@ from sphinx.ext.napoleon import GoogleDocstring
 from sphinx.util.inspect import stringify_signature
 
 sys.path.append(str(Path(__file__).parent))  # for the extension name_links
+gc.set_threshold(1_000_000)  # by default, collecting the document trees takes much of the time
 
 project = "quorumkit"
 suppress_warnings = ["ref.python"]  # names that quorum, quorum.aio and quorum.blocking share
