@@ -21,7 +21,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-var pk, by, tb uint64 // packets out, UDP bytes out, TCP bytes (both ways, dialler's side)
+var pk, by, tb uint64 // packets out, UDP bytes out, TCP bytes (both ways, dialer's side)
 
 type cconn struct{ net.Conn }
 

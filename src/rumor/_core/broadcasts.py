@@ -69,7 +69,7 @@ class Backlog(Generic[Key]):
     _positions: dict[Key, tuple[Priority, int]] = field(factory=dict)  # with the number of sends
     _buckets: dict[Priority, list[dict[Key, bytes]]] = field(
         factory=lambda: {priority: [] for priority in Priority}
-    )  # _levels[priority][i]: the items that were sent i times
+    )  # _buckets[priority][i]: the items that were sent i times
     _rotation_index: int = 0
     added_priorities: set[Priority] = field(factory=set)
     """Priorities of the items added since the owner cleared this set; never iterated."""

@@ -89,7 +89,7 @@ class Question:
     """A query, and what it asks for."""
 
     query: dns.message.Message
-    asked: Meaning
+    meaning: Meaning
     datacenter: str
     """The data centre in the name; empty: the agent's own."""
     kind: RdataType
@@ -172,14 +172,14 @@ class DnsServer:
 
     def _question(self, query: dns.message.Message) -> Question:
         name, kind = query.question[0].name, RdataType(query.question[0].rdtype)
-        asked, datacenter = parse_name(_labels(name), domains=self._domains)
+        meaning, datacenter = parse_name(_labels(name), domains=self._domains)
         domain = next((one for one in self._zones if name.is_subdomain(one)), None)
         zone = self._zones[domain or next(iter(self._zones))]
-        return Question(query, asked, datacenter, kind, zone, refusal_of(query))
+        return Question(query, meaning, datacenter, kind, zone, refusal_of(query))
 
     async def _look_up(self, question: Question, client: str) -> Found | Rcode | None:
         """Return the records of a name, or the code of an error; `None`: the catalog has none."""
-        if question.refusal is not None or isinstance(question.asked, ForeignName):
+        if question.refusal is not None or isinstance(question.meaning, ForeignName):
             return question.refusal
         try:
             return await self._find(question, client)
@@ -194,12 +194,12 @@ class DnsServer:
         self, question: Question, found: Found | Rcode | None, client: str, *, aliases: int = 0
     ) -> Message:
         """Return the response for a result of `_look_up`; `aliases` led to this question."""
-        query, asked, kind = question.query, question.asked, question.kind
+        query, meaning, kind = question.query, question.meaning, question.kind
         recursion = bool(self._settings.recursors)
         if isinstance(found, Rcode):
             return response(query, code=found, recursion=recursion)
-        if isinstance(asked, ForeignName) or (
-            found is None and isinstance(asked, ReverseName) and recursion
+        if isinstance(meaning, ForeignName) or (
+            found is None and isinstance(meaning, ReverseName) and recursion
         ):
             return await self._forward(query)
         name, start = query.question[0].name, question.zone.start(serial=int(time.time()))
@@ -207,7 +207,7 @@ class DnsServer:
         assert own is not None, "without a file the name is returned"
         selection = () if found is None else found.selection(client)
         records = [one for one in selection if not _is_cname_loop(one, own)]
-        if isinstance(asked, Apex) and kind in (RdataType.SOA, RdataType.ANY):
+        if isinstance(meaning, Apex) and kind in (RdataType.SOA, RdataType.ANY):
             records.insert(0, evolve(start, owner=b""))
         alias = records[0] if records and records[0].kind == RdataType.CNAME else None
         if alias is not None and kind in (RdataType.A, RdataType.AAAA) and aliases < ALIASES_MAX:
@@ -224,10 +224,10 @@ class DnsServer:
 
     async def _find(self, question: Question, client: str) -> Found | None:
         """Find records, and give up as soon as no server can answer."""
-        asked, datacenter = question.asked, question.datacenter
+        meaning, datacenter = question.meaning, question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
-        may_be_remote = remote or isinstance(asked, QueryName)
-        service = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
+        may_be_remote = remote or isinstance(meaning, QueryName)
+        service = meaning.name.lower() if isinstance(meaning, ServiceName) and not remote else None
         with trio.move_on_after(
             REMOTE_SECONDS_MAX if may_be_remote else LOCAL_SECONDS_MAX
         ) as scope:
@@ -236,7 +236,7 @@ class DnsServer:
                 resolver = await self._resolvers[question.zone.domain].at(datacenter)
                 if resolver is None:
                     return None
-                return await resolver.find(asked, question.kind, client=client)
+                return await resolver.find(meaning, question.kind, client=client)
             finally:
                 self._watchdog.remove(scope)
         raise Unavailable("no server is alive, or the servers are too slow")
@@ -358,7 +358,7 @@ class DnsServer:
 
 def _is_plain(question: Question, found: Found) -> bool:
     """Return whether the response has only these records: no SOA record, no target of an alias."""
-    if not found.records or isinstance(question.asked, Apex):
+    if not found.records or isinstance(question.meaning, Apex):
         return False
     return found.records[0].kind != RdataType.CNAME
 
