@@ -71,8 +71,9 @@ class Servers:
         self.at = {name: f"127.0.0.1:{port}" for name, port in self.ports.items()}
         self.replicas, self.links, self.scopes, self._nursery = {}, {}, {}, nursery
 
-    async def start(self, names, *, join=False, tls=None):
-        first = quorum.lowlevel.Members(names, addresses=[(name, self.at[name]) for name in names])
+    async def start(self, names, *, join=False, tls=None, voters=""):
+        addresses = [(name, self.at[name]) for name in voters or names]
+        first = quorum.lowlevel.Members(voters or names, addresses=addresses)
         for name in names:
             await self._nursery.start(
                 self._serve, name, quorum.lowlevel.Members() if join else first, tls
@@ -368,6 +369,35 @@ async def test_an_unpinned_client_follows_a_cluster_that_was_rebuilt(servers):
         with pytest.raises(quorum.ClusterRecovered):
             await client.read(App.get)
         assert 1 == await client.do(App.add, 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_pinned", [False, True])
+@pytest.mark.parametrize("first_call", ["do", "read"])
+async def test_a_client_that_connects_before_the_first_election_notices_another_cluster(
+    servers, monkeypatch, first_call, is_pinned
+):
+    """The cluster had no ID at the handshake. Many clients wait, so the server caches its reply."""
+    monkeypatch.setattr(service, "HELLO_CACHE_CLIENTS_MIN", 0)
+    monkeypatch.setattr(service, "HELLO_CACHE_SECONDS", inf)
+    # A periodic check would learn the ID by chance, and so hide the race.
+    monkeypatch.setattr("quorum._remote.core.client.CHECK_SECONDS", 600)
+    await servers.start("a", voters="ab")
+    await servers.start("c")
+    await servers.replicas["c"].do(App.add, 1)
+    found = [servers.at["a"]]
+    async with quorum.connect(lambda: found, pin_cluster=is_pinned, timeout=5) as client:
+        assert await client.read_stale(App.get) == 0
+        await servers.start("b", voters="ab")
+        await servers.replicas["a"].do(App.add, 1)
+        await (client.do(App.add, 5) if first_call == "do" else client.read(App.get))
+        first, found[:] = current_connection(client), [servers.at["c"]]
+        for name in "ab":
+            servers.scopes[name].cancel()
+        await until(lambda: current_connection(client) is not first)
+
+        with pytest.raises(quorum.Unavailable if is_pinned else quorum.ClusterRecovered):
+            await client.read(App.get)
 
 
 async def test_tls_admits_members_and_listed_clients_only(servers, tmp_path):
