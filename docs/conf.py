@@ -23,7 +23,7 @@ from sphinx.ext.napoleon import GoogleDocstring
 from sphinx.util.inspect import stringify_signature
 
 sys.path.append(str(Path(__file__).parent))  # for the extension name_links
-gc.set_threshold(1_000_000)  # by default, collecting the document trees takes much of the time
+gc.set_threshold(1_000_000)  # with the default, the build takes about a quarter longer
 
 project = "quorumkit"
 suppress_warnings = ["ref.python"]  # names that quorum, quorum.aio and quorum.blocking share

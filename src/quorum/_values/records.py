@@ -58,7 +58,7 @@ def _final_hints(kind: Any) -> dict[str, Any]:
     final_hints = {}
     for one in _fields(kind):
         is_text = isinstance(one.type, str) and one.type.endswith("Final")
-        is_bare = (get_type_hints(kind)[one.name] if is_text else one.type) is Final
+        is_bare = (class_hints(kind)[one.name] if is_text else one.type) is Final
         has_default = one.default is not dataclasses.MISSING and one.default is not attrs.NOTHING
         if is_bare and has_default and not has_factory(kind, one.name):
             final_hints[one.name] = type(one.default)
@@ -135,7 +135,7 @@ def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
         return model_defaults(kind)
     if is_typeddict(kind):
         required = kind.__required_keys__
-        return {name: None if name in required else _no_default for name in get_type_hints(kind)}
+        return {name: None if name in required else _no_default for name in class_hints(kind)}
     if attrs.has(kind):
         return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
     return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
