@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from functools import partial
+from itertools import count
 
 import pytest
 
@@ -45,9 +47,11 @@ def test_fresh_seeds_find_no_violation(fresh_seeds):
 
 
 @pytest.mark.long
-def test_a_seed_determines_its_run():
-    """A repeated seed gives the same entries and steps."""
-    one, two = run(7, seconds=10.0), run(7, seconds=10.0)
+def test_a_seed_determines_its_run(monkeypatch):
+    """A repeated seed gives the same entries and steps, even on a machine with slow queries."""
+    one = run(7, seconds=10.0)
+    monkeypatch.setattr("quorum._calls.queries.perf_counter", partial(next, count()))
+    two = run(7, seconds=10.0)
 
     assert (one.digest, one.counts) == (two.digest, two.counts)
 

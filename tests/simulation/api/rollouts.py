@@ -28,6 +28,7 @@ from quorum.health import check
 from quorum.lowlevel import Members, open_replica
 from quorum.testing import Cluster
 from quorumkit._simulation.scheduling import seeded, without_threads
+from tests.simulation.stopwatches import without_stopwatches
 
 KINDS = ("blind", "waits", "kills", "rolls back", "loses a server", "five", "large", "harmless")
 """Only "waits" and "harmless" wait for readiness. They roll back if it does not come."""
@@ -179,7 +180,7 @@ def run(seed: int) -> Outcome:
         without_threads(),  # the simulated clock would run on while a thread restores a snapshot
         # A large state is compared every 2**6 seconds, and a small one every second.
         patch("quorum._trio.digest_taker.log2", lambda _: 6 if kind == "large" else 0),
-        patch("quorum._trio.digest_taker.thread_time", lambda: 0.0),
+        without_stopwatches(),
     ):
         return trio.run(_run, kind, seed, clock=MockClock(autojump_threshold=0))
 

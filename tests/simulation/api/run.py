@@ -34,6 +34,7 @@ from tests.simulation.api.workload import (
 )
 from tests.simulation.api.world import World
 from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.stopwatches import without_stopwatches
 
 READINGS_MAX = 100_000
 """Readings of the clock at one moment after which a task is said to spin."""
@@ -130,12 +131,12 @@ def play(main: Callable[[], Awaitable[None]], report: Report, random: Random) ->
 
 @contextmanager
 def _reproducible(seed: int, random: Random) -> Iterator[None]:
-    """Remove what a seed does not determine: threads, the clients' pauses, the cost of digests."""
+    """Remove what a seed does not determine: threads, the clients' pauses, the time of work."""
     with (
         seeded(seed),
         without_threads(),
         patch("quorum._remote.client.Random", lambda: random),
-        patch.multiple("quorum._trio.digest_taker", thread_time=float, perf_counter=float),
+        without_stopwatches(),
     ):
         yield
 

@@ -39,10 +39,8 @@ def _reproducible(source: Random) -> Iterator[None]:
         "os.urandom": source.randbytes,
         "os.fsync": lambda _descriptor: None,
         "quorum.lowlevel.JournalStorage": partial(journal, sync=False),
-        "quorum._trio.applier.perf_counter": float,
-        "quorum._trio.snapshot_taker.perf_counter": float,
     }
-    with ExitStack() as stack:
+    with without_stopwatches(), ExitStack() as stack:
         for name, stand_in in stand_ins.items():
             stack.enter_context(patch(name, stand_in))
         yield

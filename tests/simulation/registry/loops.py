@@ -28,6 +28,7 @@ from outcome import Error
 from trio._core import _instrumentation, _ki, _run
 
 from quorumkit._simulation.scheduling import seeded, without_threads
+from tests.simulation.stopwatches import without_stopwatches
 
 __all__ = ["Clock", "Process", "deterministic"]
 
@@ -151,5 +152,5 @@ class Process:
 @contextmanager
 def deterministic(seed: int) -> Iterator[None]:
     """Have loops do the same in each run with this seed, for as long as the block lasts."""
-    with without_threads(), seeded(seed):
+    with without_threads(), without_stopwatches(), seeded(seed):
         yield

@@ -1,0 +1,26 @@
+"""Keeps the speed of this machine from changing the course of a simulation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+STOPWATCHES = (
+    "quorum._calls.queries.perf_counter",
+    "quorum._remote.service.perf_counter",
+    "quorum._trio.applier.perf_counter",
+    "quorum._trio.digest_taker.perf_counter",
+    "quorum._trio.digest_taker.thread_time",
+    "quorum._trio.snapshot_taker.perf_counter",
+)
+"""The real clocks with which a server times its work, such as a query that may need a thread."""
+
+
+@contextmanager
+def without_stopwatches() -> Iterator[None]:
+    """Let all work of a server seem to take no time."""
+    with ExitStack() as stack:
+        for name in STOPWATCHES:
+            stack.enter_context(patch(name, lambda: 0.0))
+        yield
