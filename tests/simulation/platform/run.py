@@ -19,6 +19,7 @@ from tests.simulation.platform.application import make_release
 from tests.simulation.platform.deployment import Deployment, Platform
 from tests.simulation.platform.network import Network
 from tests.simulation.platform.steps import STARTS, STEPS
+from tests.simulation.stopwatches import without_stopwatches
 
 
 def run(seed: int) -> Report:
