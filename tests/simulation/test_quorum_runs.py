@@ -40,6 +40,7 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
     quieter = ("snapshot taken", "active snapshot", "learner promoted", "read under a lease")
     for event in (*events, *quieter, "pause reported", "snapshot cheaper than the tail"):
         assert total.events[event], event
+    assert total.events["healed under the same leader"] > total.seeds / 2
     assert total.commits > 1000
     for what in ("repeated", "repeated although answered", "session ended"):
         assert total.operations[what], what
@@ -251,6 +252,11 @@ def test_a_forwarded_membership_change_is_dropped_when_faults_heal():
 def test_a_rejection_from_an_old_term_acks_no_round_of_the_new_term():
     """The same server led both terms, and used the round's number twice."""
     assert run(2015119, steps=600, nodes=5).violations == []
+
+
+def test_a_delayed_transfer_may_change_the_leader_while_the_cluster_heals():
+    """TimeoutNow arrives after the leader has given up the transfer. All members still catch up."""
+    assert run(41866739, steps=400).violations == []
 
 
 def test_progress_is_not_required_without_an_electable_server():

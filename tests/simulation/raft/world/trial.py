@@ -290,6 +290,8 @@ class Trial:
         limit = world.now + WAIT_MAX * world.config.election_timeout
         self._wait(limit, self._all_disks_count, "the disk of each voter counts")
         self._wait(limit, partial(self._converged, everyone), "each member catches up")
+        if term in world.transferred_terms:
+            return  # a TimeoutNow from the first phase starts an election, however late it arrives
         if must_stay and any(view.term > term for view in views.values()):
             raise Violation("Liveness", f"the members did not catch up under the leader of {term=}")
         world.observer.counts["healed under the same leader"] += must_stay
