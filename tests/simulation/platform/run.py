@@ -19,7 +19,6 @@ from tests.simulation.platform.application import make_release
 from tests.simulation.platform.deployment import Deployment, Platform
 from tests.simulation.platform.network import Network
 from tests.simulation.platform.steps import STARTS, STEPS
-from tests.simulation.stopwatches import without_stopwatches
 
 
 def run(seed: int) -> Report:
@@ -41,7 +40,7 @@ def _reproducible(source: Random) -> Iterator[None]:
         "os.fsync": lambda _descriptor: None,
         "quorum.lowlevel.JournalStorage": partial(journal, sync=False),
     }
-    with without_stopwatches(), ExitStack() as stack:
+    with ExitStack() as stack:
         for name, stand_in in stand_ins.items():
             stack.enter_context(patch(name, stand_in))
         yield
