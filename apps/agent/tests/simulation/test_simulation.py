@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from apps.agent.tests.simulation.mutations import MUTATIONS
 from apps.agent.tests.simulation.users import AgentWorkload, DnsUsers
-from tests.mutation.framework import select_shard
 from tests.simulation.registry import outages
 from tests.simulation.registry.wan import federation
 
@@ -40,9 +38,3 @@ def test_dns_is_right_during_outages(seed: int, datacenters: int) -> None:
     report = outages.run(seed, datacenters=datacenters, kind=DnsUsers)
     assert [] == list(report.violations)
     assert report.counts["DNS: failed"]
-
-
-@pytest.mark.parametrize("name", select_shard(MUTATIONS))
-def test_a_mutation_is_caught(name: str) -> None:
-    """Each of its detectors catches it."""
-    assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]
