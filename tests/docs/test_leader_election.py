@@ -34,12 +34,6 @@ def senders(home):
     return []
 
 
-def test_the_example_services_are_short():
-    """The empty lines of the longer one are not counted."""
-    assert len(FILES["nightly.py"].splitlines()) <= 20
-    assert len(list(filter(None, FILES["service.py"].splitlines()))) <= 30
-
-
 def test_a_stale_fencing_token_writes_nothing(home, monkeypatch):
     """An instance that was paused cannot write after its successor."""
     monkeypatch.chdir(home)

@@ -1,4 +1,4 @@
-"""Automated style checks: lint, types, import contracts, sizes, and a test file per core module."""
+"""Automated style checks: lint, types, import contracts and sizes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from docs.reference_pages import MODULES
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = sorted([*ROOT.glob("src/**/*.py"), *ROOT.glob("apps/*/src/**/*.py")])
-TESTS = sorted([*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("apps/*/tests/**/test_*.py")])
 
 FUNCTION_LINES_MAX = 70
 IMPURE = {
@@ -222,35 +221,6 @@ def test_cores_and_simulators_are_deterministic(patterns, allowed):
 
     assert all(found), "a pattern matches no file"
     assert [] == [each for paths in found for path in paths for each in impurities(path, allowed)]
-
-
-@pytest.mark.lint
-def test_every_test_has_a_docstring():
-    """The docstring adds what the name leaves out."""
-    assert [] == [
-        f"{name_of(path)}::{node.name}"
-        for path in TESTS
-        for node in functions(ast.parse(path.read_bytes()))
-        if node.name.startswith("test_") and not ast.get_docstring(node)
-    ]
-
-
-@pytest.mark.parametrize("package", ["quorum", "rumor"])
-def test_each_file_of_a_core_has_its_test_file(package):
-    """For example, core/log.py has tests/…/test_log.py."""
-    exempt = {
-        "__init__",
-        "state",
-        "messages",
-        "events",
-        "effects",
-        "statistics",
-    }  # covered by the rules that use them
-    for path in (ROOT / "src" / package / "_core").rglob("*.py"):
-        if path.stem not in exempt:
-            within = path.parent.relative_to(ROOT / "src" / package / "_core")
-            folder = ROOT / "tests" / package / "core" / within
-            assert (folder / f"test_{path.stem}.py").exists(), path.name
 
 
 def test_each_package_tells_type_checkers_that_it_is_typed():

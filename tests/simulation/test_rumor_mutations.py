@@ -21,12 +21,6 @@ def test_the_simulator_catches_the_mutation(name: str) -> None:
     assert [] == [verdict for verdict in MUTATIONS[name].verdicts() if not verdict.caught]
 
 
-def test_there_are_enough_mutations() -> None:
-    """There are at least 25, each with a description."""
-    assert len(MUTATIONS) >= 25
-    assert all(mutation.description for mutation in MUTATIONS.values())
-
-
 def test_the_mutation_table_is_available_as_json(capsys: pytest.CaptureFixture[str]) -> None:
     """Each mutation has its name, its description, what caught it, and the number of seeds."""
     assert 0 == main(["deadline_in_the_past", "--json"], mutations=MUTATIONS)

@@ -1,4 +1,4 @@
-"""The caller's side of `do` and `read`, which a replica and a remote client share.
+"""`do`, `read` and `watch` on a server. A remote client has its own sessions and batches.
 
     do -> releases (encodes the call) -> batches -> session -> retry -> a server
 

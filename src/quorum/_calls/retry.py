@@ -111,8 +111,8 @@ def backoff_delays(random: Random) -> Iterator[float]:
 
 
 def unavailable(seconds: float, last_error: Exception, *, in_doubt: bool) -> ProposalError:
-    """Return the error for a request whose time is over, with the error of its last attempt."""
-    what = f"no success within {seconds:.0f} s"
+    """Return the error for a request that timed out, quoting its last attempt's error."""
+    what = f"no success within {round(seconds, 1):g} s"
     if in_doubt:
         return indeterminate(what, last_error)
     return Unavailable(f"{what}. The last error: {reason_of(last_error)}")

@@ -122,7 +122,7 @@ class Session:
                 await self._window_waiters.park()
             if wait.cancelled_caught:
                 raise Unavailable(
-                    f"no success within {timeout:.0f} s: an earlier command of this session still "
+                    f"no success within {timeout:g} s: an earlier command of this session still "
                     f"waits for its result"
                 )
             self._reserved_slots -= 1

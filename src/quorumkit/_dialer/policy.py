@@ -243,7 +243,7 @@ class Race:
                 server.lookup = Lookup(server.address, now)
                 self.lookups.append(server.lookup)
             if server.lookup is not None:
-                server.lookup.answer.add_done_callback(lambda _resolve: wake())
+                server.lookup.answer.add_done_callback(lambda _: wake())
 
     def advance(self, now: float) -> Attempt | None:
         """Return the attempt to start now, if any; raise `DialError` if all have failed."""

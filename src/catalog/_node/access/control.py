@@ -125,7 +125,7 @@ class AccessControl:
 
     def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
         """Report each change to the caller's token until the block exits. Use within a call."""
-        return self._token_cache.listening(token, lambda _resolve_token: changed())
+        return self._token_cache.listening(token, lambda _: changed())
 
     def reuse_key(self, token: str) -> Hashable | None:
         """Return a value that stays equal while this server's state and a token's rights do.

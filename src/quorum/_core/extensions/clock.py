@@ -58,7 +58,7 @@ def append_noop_if_idle(state: State) -> None:
 
 
 def _idle_backoff_seconds(log: Log) -> float:
-    """Return twice the seconds before the last entry, if that is a no-op; otherwise 0."""
+    """Return twice the gap between the last two entries, or 0 unless the last is a no-op."""
     if log.last_index <= log.first:
         return 0.0
     pair = log.slice(log.last_index - 1, log.last_index + 1)

@@ -68,9 +68,8 @@ def _may_store_address(statistics: Statistics) -> bool:
 
 
 async def _store_address(loop: Loop, statistics: Statistics, address: str) -> None:
-    new_members = evolve(
-        statistics.members, addresses=[(statistics.id, address)]
-    )  # the leader keeps the others
+    # The leader keeps the other members' addresses.
+    new_members = evolve(statistics.members, addresses=[(statistics.id, address)])
     await loop.pending.change(new_members, statistics.members_index).wait()
     text = "%(server)s has told the cluster that its address is now %(address)s"
     log_event(INFO, "address_changed", text, server=statistics.id, address=address)
