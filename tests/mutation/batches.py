@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorum import Moment
 from quorum._calls.batches import Batches, CallBatch, QueuedCall
 from quorum._machine.sessions import Sessions
-from quorum._objects.object_snapshot import Header
+from quorum._machine.snapshot_header import Header
 from quorum._remote.answers import Answers
 from quorum.lowlevel import Replicated
 from tests.mutation.api import Procedure

@@ -18,8 +18,9 @@ from quorum import NOW, Config, Indeterminate, Moment, command, connect, migrati
 from quorum._calls.releases import POLL_SECONDS
 from quorum._calls.retry import retry
 from quorum._machine import session_snapshot
+from quorum._machine.snapshot_header import split_header
 from quorum._objects.commands import command_of
-from quorum._objects.object_snapshot import plain_fields, split_header
+from quorum._objects.object_snapshot import plain_fields
 from quorum._trio.server import simulate_crash
 from quorum.batteries import Value
 from quorum.errors import ChangeRefused, MachineTooOld, NotLeader, SnapshotFailed
