@@ -1,10 +1,22 @@
-"""Tells operators a cluster's library version, and which members hold it back."""
+"""Tells operators the installed release, a cluster's library version, and what holds it back."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import cache
 
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION, OLDEST_LIBRARY_VERSION
+
+
+@cache
+def library_release() -> str:
+    """Return the installed release of quorumkit; empty in a bundle without package metadata."""
+    from importlib import metadata  # noqa: PLC0415 - slow, and not every server needs it
+
+    try:
+        return metadata.version("quorumkit")
+    except metadata.PackageNotFoundError:
+        return ""
 
 
 def describe_library_version(

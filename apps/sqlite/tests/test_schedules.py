@@ -18,6 +18,7 @@ from quorum.blocking import connect
 from quorum.lowlevel import Replicated
 from quorum_sqlite.machine import Step
 from quorum_sqlite.schedules import is_call
+from tests.compatibility.old_entries import NUMBERING_ENTRY, schema_entry
 
 
 def test_session_and_activation_entries_are_classified_as_calls():
@@ -25,9 +26,9 @@ def test_session_and_activation_entries_are_classified_as_calls():
     schedules = Replicated(Schedules())
 
     assert is_call(open_request(1000))
-    assert is_call(schedules.encode_numbering())
-    assert is_call(schedules.encode_schema())
-    assert is_call(schedules.encode_schema(numbering=True))
+    assert is_call(NUMBERING_ENTRY)
+    assert is_call(schema_entry(schedules))
+    assert is_call(schema_entry(schedules, numbering=True))
 
 
 @pytest.mark.parametrize("sender", ["ann", "zürich-1.database.example:7000"])

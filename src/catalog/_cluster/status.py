@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 from uuid import uuid4
 
 import trio
@@ -18,6 +16,7 @@ from catalog._config.agent import AgentConfig
 from catalog._members import AgentDetails, AgentInfo, Role
 from catalog._rpc.offers import offered
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
+from quorumkit._library_status import library_release
 from quorumkit._net.addresses import format_address
 
 
@@ -85,7 +84,7 @@ class AgentStatus:
             address=format_address(self._agents.me.address),
             datacenter=config.datacenter,
             cluster=config.cluster,
-            version=_version(),
+            version=library_release() or "unknown",
             epoch=self._data_dir.state.cluster_id or self._agents.identity.id or None,
             members=sum(one.alive for one in known.values()),
             state=self.activity(),
@@ -160,11 +159,3 @@ class AgentStatus:
     async def why_excluded(self, _caller: Caller, name: str) -> str:
         """Return why this server, as leader, refuses to admit `name`, or an empty string."""
         return self.lacking.get(name, "") if self.server and self.server.is_leader else ""
-
-
-@cache  # it reads files, and clients ask regularly
-def _version() -> str:
-    try:
-        return version("quorumkit")
-    except PackageNotFoundError:
-        return "unknown"

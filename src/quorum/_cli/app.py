@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Final
 
 from quorumkit._collector import importing
+from quorumkit._library_status import library_release
 
 COMMANDS: Final = {
     "serve": "run a server of a replicated class",
@@ -51,9 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             module.add_arguments(command)
     options = parser.parse_args(arguments)
     if options.show_version:
-        from importlib.metadata import version  # noqa: PLC0415 - it is slow to import
-
-        sys.stdout.write(f"quorum (quorumkit) {version('quorumkit')}\n")
+        sys.stdout.write(f"quorum (quorumkit) {library_release() or 'unknown'}\n")
         return 0
     if options.command is None:
         parser.print_help()

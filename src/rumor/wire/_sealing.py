@@ -52,9 +52,6 @@ HEAD_BYTES: Final = 2 * RUN_ID_BYTES + COUNTER_BYTES + 1
 OVERHEAD_BYTES: Final = 1 + NONCE_BYTES + HEAD_BYTES + TAG_BYTES
 """Bytes that sealing adds to a datagram."""
 
-FRAME_OVERHEAD_BYTES: Final = NONCE_BYTES + TAG_BYTES
-"""Bytes that sealing adds to a frame on a stream."""
-
 WINDOW: Final = 1_024
 """A datagram is refused if this many later ones of its sender have arrived before it."""
 

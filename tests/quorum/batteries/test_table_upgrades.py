@@ -11,6 +11,7 @@ from quorum.batteries import Table
 from quorum.errors import MachineTooOld
 from quorum.lowlevel import encode
 from quorum.testing import check_upgrade
+from tests.compatibility.old_entries import schema_entry
 from tests.quorum.batteries.tables import Machine
 from tests.quorum.batteries.test_table_rules import Job
 from tests.quorum.objects.test_replicated_object import log
@@ -61,7 +62,7 @@ def test_a_stored_dict_becomes_a_table_by_its_annotation():
 
     assert old.state_digest() == new.state_digest()
     assert [3, 1] == list(new.restarted(WithDict).state.jobs)
-    new.apply(log(new.encode_schema()))
+    new.apply(log(schema_entry(new)))
     table = new.restarted().state.jobs
     assert [1, 3] == list(table.where("status", ""))
     with pytest.raises(TypeError, match="read-only"):

@@ -38,6 +38,7 @@ from quorum.batteries import Set
 from quorum.errors import AppliedWithoutResult, MachineFailed, MachineTooOld
 from quorum.lowlevel import Replicated, encode
 from quorum.testing import check_upgrade
+from tests.compatibility.old_entries import NUMBERING_ENTRY
 
 T = TypeVar("T")
 ID = UUID(int=7)
@@ -259,7 +260,7 @@ def returning(kind, value):
 
     give.__annotations__ = {"return": kind}
     machine = Replicated(make_dataclass("Giver", [], namespace={"give": command(give)})())
-    payloads = machine.encode_numbering(), encode(give)
+    payloads = NUMBERING_ENTRY, encode(give)
     _, result = machine.apply(Entries(1, (1, 1), (0, 0), bytes(2), payloads))
     return command_of(give).decode_result(result_or_raise(result))
 

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from rumor._core.messages import Address
 from rumor._errors import NotAuthentic, ProtocolError, Replayed
-from rumor._keyring import NONCE_BYTES, Keyring
+from rumor._keyring import NONCE_BYTES, TAG_BYTES, Keyring
 from rumor.wire import _sealing as guard_module
-from rumor.wire._sealing import FRAME_OVERHEAD_BYTES, OVERHEAD_BYTES, WINDOW, Sealer, Window
+from rumor.wire._sealing import OVERHEAD_BYTES, WINDOW, Sealer, Window
 
 KEY = b"k" * 32
 A, B, C = (("10.0.0.1", 1), ("10.0.0.2", 2), ("10.0.0.3", 3))
@@ -270,7 +270,7 @@ def test_frames_are_bound_to_their_purpose_and_their_stream() -> None:
     challenge = two.new_challenge()
     sealed = one.seal_frame(b"body", purpose=b"request", binding=challenge)
 
-    assert len(sealed) == 4 + FRAME_OVERHEAD_BYTES
+    assert len(sealed) == 4 + NONCE_BYTES + TAG_BYTES
     assert two.open_frame(sealed, purpose=b"request", binding=challenge) == b"body"
     for purpose, binding in ((b"reply", challenge), (b"request", two.new_challenge())):
         with pytest.raises(NotAuthentic):

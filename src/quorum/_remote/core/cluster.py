@@ -83,9 +83,13 @@ class ClusterView:
         self.is_connected = False
         """True if a server has answered the last attempt of a watch."""
 
+    def pin(self, cluster_id: ClusterId) -> None:
+        """Adopt this cluster, unless the caller already knows one."""
+        self.cluster_id = self.cluster_id or cluster_id
+
     def admits(self, cluster_id: ClusterId) -> bool:
         """Return whether a request may be sent to this cluster."""
-        self.cluster_id = self.cluster_id or cluster_id
+        self.pin(cluster_id)
         return self.cluster_id == cluster_id
 
     def report_recovery_again(self) -> None:

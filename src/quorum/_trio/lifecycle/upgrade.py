@@ -14,6 +14,7 @@ from quorum._trio.loop import Loop
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorumkit._behaviours import INITIAL_LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
 from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.polling import poll_until
 
 UPGRADE_TIMEOUTS: Final = 4
 """Election timeouts for which a request that was refused is repeated."""
@@ -25,9 +26,11 @@ async def wait_for_library_switch(loop: Loop, library_version: Callable[[], int]
     If another release holds that version back, the leader will refuse the migrations too, and name
     the member.
     """
-    with trio.move_on_after(UPGRADE_TIMEOUTS * loop.config.election_timeout):
-        while 0 < library_version() < NEWEST_LIBRARY_VERSION:  # noqa: ASYNC110 - it has no event
-            await trio.sleep(loop.config.heartbeat)
+    await poll_until(
+        lambda: not 0 < library_version() < NEWEST_LIBRARY_VERSION,
+        seconds=UPGRADE_TIMEOUTS * loop.config.election_timeout,
+        interval=loop.config.heartbeat,
+    )
     if library_version() == INITIAL_LIBRARY_VERSION:
         raise ChangeRefused("the new cluster has not chosen its library version yet: try again")
 
