@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  thorough:
+    uses: ./.github/workflows/thorough.yml
+
   build:
     runs-on: ubuntu-latest
     container: python:3.11-bookworm  # a newer glibc would raise the SQLite wheel's manylinux tag
@@ -33,7 +36,7 @@ jobs:
           path: dist
 
   publish:
-    needs: build
+    needs: [thorough, build]
     # One job per project, because PyPI lets a pending publisher create only one project.
     strategy:
       fail-fast: false

@@ -1,0 +1,89 @@
+# shellcheck shell=bash
+# The functions that .ci/run and .ci/thorough share. Only missing Debian packages are installed on
+# the machine. Everything else goes into $scratch, which is deleted at the end.
+
+fail() {
+    echo "$1" >&2
+    exit 2
+}
+
+# report NAME STATUS SECONDS
+report() {
+    echo "$1 $([ "$2" = 0 ] && echo passed || echo FAILED) in $3 s"
+}
+
+run_part() {
+    echo "+ pytest --part $1"
+    "$python" -m pytest -n auto --durations=15 --part "$1" tests apps
+}
+
+enter_clean_clone() {
+    cd "$(dirname "$0")/.."
+    [ -z "$(git status --porcelain)" ] || echo "Warning: your uncommitted changes are not tested." >&2
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    git clone --quiet . "$scratch/quorumkit"
+    cd "$scratch/quorumkit"
+    mkdir "$scratch/bin"
+    PATH=$scratch/bin:$PATH:/usr/sbin
+    python=$scratch/environment/bin/python
+
+    # Debian's Python is built with profile-guided optimization. One from pyenv, which may come first
+    # in the path, is not, and needs about a quarter more time for the simulations.
+    if /usr/bin/python3 -c "import sys; sys.exit(sys.version_info < (3, 11))" 2>/dev/null; then
+        ln -s /usr/bin/python3 "$scratch/bin/python3"
+    fi
+    python3 -c "import ensurepip" 2>/dev/null || install_package python3-venv
+    install_program gcc build-essential  # for the extension of apps/sqlite
+
+    unset PYTHONDONTWRITEBYTECODE  # or each process would compile all that it imports
+    export CI=true  # some test tools behave differently on a CI server, and a local run must agree
+}
+
+install_package() {
+    command -v apt-get >/dev/null || fail "Install what Debian calls $1, and run this again."
+    local as_root
+    as_root=$([ "$(id -u)" = 0 ] || echo sudo)
+    $as_root apt-get update -qq
+    $as_root apt-get install -y -qq --no-install-recommends "$1" >/dev/null
+}
+
+# install_program PROGRAM [DEBIAN_PACKAGE]
+install_program() {
+    command -v "$1" >/dev/null || install_package "${2:-$1}"
+}
+
+install_environment() {
+    echo "+ pip install -r tests/environment.txt"
+    python3 -m venv "$scratch/environment"
+    "$python" -m pip install --quiet --no-compile -r tests/environment.txt
+}
+
+# Debian has no package for it.
+install_actionlint() {
+    if command -v actionlint >/dev/null; then
+        return
+    elif command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$scratch/conda" --channel conda-forge actionlint
+        ln -s "$scratch/conda/bin/actionlint" "$scratch/bin"
+    else
+        install_program go golang-go
+        GOBIN=$scratch/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
+    fi
+}
+
+install_load_generator() {
+    install_program go golang-go
+    benchmarks/peers/build consul-load
+}
+
+# apps/sqlite runs Python's and Django's own tests, which their usual packages leave out.
+install_sqlite_test_suites() {
+    python3 -c "import test.test_sqlite3" 2>/dev/null ||
+        install_package "libpython$(python3 -c 'import sys; print(*sys.version_info[:2], sep=".")')-testsuite"
+    "$python" -m pip download --quiet --no-deps --no-binary django --dest "$scratch" \
+        "$(grep -o '^django==[0-9.]*' tests/requirements.txt)"
+    tar -xf "$scratch"/django-*.tar.gz -C "$scratch"
+    QUORUMKIT_DJANGO_TESTS=$(echo "$scratch"/django-*/tests)
+    export QUORUMKIT_DJANGO_TESTS
+}

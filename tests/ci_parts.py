@@ -1,0 +1,69 @@
+"""Assigns each test to one part of CI. `pytest --part NAME tests apps` runs a part.
+
+`.ci/run` runs `quick`, which is the README's test command, and then `gate`. `.ci/thorough` adds the
+other parts. A test that no pattern matches is in the gate, so a new test cannot be left out.
+"""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+
+import pytest
+
+LONG_TESTS = {
+    "gate": (
+        "apps/agent/tests/demo/test_demo.py::test_a_cluster_recovers_from_every_kill",
+        # Compatibility with the previous release.
+        "tests/compatibility/test_negotiation.py",
+        "tests/compatibility/test_public_api.py",
+        "tests/compatibility/test_replay.py",
+        "tests/compatibility/test_samples.py",
+        # The fixed seeds of the cores' simulators, and the simulator of watches.
+        "tests/simulation/test_quorum_runs.py",
+        "tests/simulation/test_rumor_chaos.py",
+        "tests/simulation/test_rumor_records.py::test_no_invariant",
+        "tests/simulation/test_watches.py",
+        # The basics of the applications.
+        "apps/agent/tests/acl/",
+        "apps/agent/tests/http/test_encodings.py",
+        "apps/sqlite/tests/test_connections.py",
+        # Tests that catch a mutation.
+        "tests/simulation/test_catalog_protection.py",
+        "tests/simulation/test_quorum_jobs.py::test_each_scheduled_run_of_a_month*spring",
+        "tests/simulation/test_quorum_simulate.py::test_a_failing_run_says_what_happened",
+        "tests/simulation/test_quorum_versions.py",
+    ),
+    "mutations": ("*_mutations.py",),
+    "simulations": ("*tests/simulation/", "tests/networks/"),
+    "upgrades": ("tests/compatibility/", "*/test_soak.py"),
+    "docs": ("tests/docs/", "tests/examples/", "tests/systems/", "tests/project/test_deploy.py"),
+    "benchmarks": ("tests/project/test_benchmarks.py",),
+    "sqlite": ("apps/sqlite/",),
+    "apps": ("apps/",),
+}
+"""Patterns for the beginning of a long test's ID, by part. The first match decides."""
+
+PARTS = ("quick", *LONG_TESTS)
+
+
+def part_of(test: pytest.Item) -> str:
+    """Return the part that a test belongs to."""
+    if test.get_closest_marker("lint"):
+        return "gate"
+    if not test.get_closest_marker("long"):
+        return "quick" if test.nodeid.startswith("tests/") else "gate"
+    if _uses(test, "fresh_seeds") or _uses(test, "autojump_clock"):  # virtual time is cheap
+        return "gate"
+    for part, patterns in LONG_TESTS.items():
+        if any(fnmatchcase(test.nodeid, f"{pattern}*") for pattern in patterns):
+            return part
+    return "gate"
+
+
+def runs_in(part: str, test: pytest.Item) -> bool:
+    """Return whether a part runs a test. `simulations` repeats the fresh seeds, to try more."""
+    return part == part_of(test) or (part == "simulations" and _uses(test, "fresh_seeds"))
+
+
+def _uses(test: pytest.Item, fixture: str) -> bool:
+    return fixture in getattr(test, "fixturenames", ())
