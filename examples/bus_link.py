@@ -196,7 +196,7 @@ class BusLink:
         if len(peer.body) == head.body_size:
             self._receive(peer, Packet(head.kind, hello, bytes(peer.body), head.piece))
         elif len(peer.body) // PROGRESS_BYTES > head.offset // PROGRESS_BYTES:
-            self.receiver.part_received(name, hello.identity.server_id)
+            self.receiver.chunk_received(name, hello.identity.server_id)
             self._send(name, Packet(Kind.PROGRESS, self._hello()))
 
     def _receive(self, peer: Peer, packet: Packet) -> None:
@@ -205,7 +205,7 @@ class BusLink:
             case Kind.MESSAGE:
                 self.receiver.received([Received(name, wire.decode(packet.body), identity)])
             case Kind.PROGRESS:
-                self.receiver.part_received(name, identity.server_id)
+                self.receiver.chunk_received(name, identity.server_id)
             case Kind.RECEIPT if packet.piece in self.receipts:
                 self.receipts[packet.piece].set()
             case Kind.BEGIN:

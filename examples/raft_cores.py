@@ -34,7 +34,7 @@ from quorum.pending import Future, Pending, SharedFuture
 if TYPE_CHECKING:
     from outcome import Maybe
 
-FOUNDERS = ("ann", "bob", "cem")
+INITIAL_VOTERS = ("ann", "bob", "cem")
 CONFIG = Config(snapshot_bytes=1000, tail_entries=2)  # tiny, so that a short run takes snapshots
 ATTEMPTS_MAX = 10
 
@@ -109,7 +109,9 @@ class Server:
         self.name, self.cluster = name, cluster
         random = Random(cluster.random.random())  # differs between servers and between starts
         # A server that is added later starts without members, and learns them from the leader.
-        mark = core.SnapshotMark(members=core.Members(FOUNDERS if name in FOUNDERS else ()))
+        mark = core.SnapshotMark(
+            members=core.Members(INITIAL_VOTERS if name in INITIAL_VOTERS else ())
+        )
         initial = core.Recovered(mark=mark, server_id=random.randbytes(8).hex())
         self.disk = Disk(cluster.directory / name, initial)
         self.raft = core.Raft(name, self.disk.state, CONFIG, now=cluster.now, random=random)
@@ -254,7 +256,7 @@ class Cluster:
 
 def main(cluster: Cluster) -> None:
     """Write through a failover, restart everything, and add a fourth server."""
-    cluster.start(*FOUNDERS)
+    cluster.start(*INITIAL_VOTERS)
     for price in range(6):
         cluster.put("pear", price)
     cluster.kill(cluster.leader().name)
@@ -263,7 +265,7 @@ def main(cluster: Cluster) -> None:
     print("after a failover, plum is", cluster.get("plum"))
 
     cluster.kill(*cluster.servers)
-    cluster.start(*FOUNDERS)
+    cluster.start(*INITIAL_VOTERS)
     print("after a restart of all servers, pear is", cluster.get("pear"))
 
     cluster.start("dan")

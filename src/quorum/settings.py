@@ -182,7 +182,7 @@ class Settings:
             except ValueError as error:
                 raise ConfigError(str(error)) from None
 
-    def parts(self, *, await_founders: bool = False) -> Parts:
+    def parts(self, *, await_initial_voters: bool = False) -> Parts:
         """Return new arguments for `open_server`; see `TcpLinks`. No file is opened yet."""
         storage = _CheckedJournal(self, self._initial_members())
         links = TcpLinks(
@@ -194,7 +194,7 @@ class Settings:
             tls=self.tls,
             secret=self.secret,
             secret_file=self.secret_file,
-            await_founders=await_founders,
+            await_initial_voters=await_initial_voters,
         )
         return Parts(storage=storage, links=links, config=self.raft)
 

@@ -115,7 +115,7 @@ class Agent(AgentProperties[AsyncioCallers]):
 
     living: Final = awaited(as_async(TrioAgent.living))
     rejoin: Final = awaited(TrioAgent.rejoin)
-    screen_calls: Final = awaited(as_async(TrioAgent.screen_calls))
+    filter_inbound: Final = awaited(as_async(TrioAgent.filter_inbound))
     set_cluster_id: Final = awaited(as_async(TrioAgent.set_cluster_id))
     leave: Final = awaited(TrioAgent.leave)
     dismiss: Final = awaited(TrioAgent.dismiss)

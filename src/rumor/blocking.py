@@ -128,7 +128,7 @@ class Agent(AgentProperties[ThreadCallers]):
 
     living: Final = blocking(as_async(TrioAgent.living))
     rejoin: Final = blocking(TrioAgent.rejoin)
-    screen_calls: Final = blocking(as_async(TrioAgent.screen_calls))
+    filter_inbound: Final = blocking(as_async(TrioAgent.filter_inbound))
     set_cluster_id: Final = blocking(as_async(TrioAgent.set_cluster_id))
     leave: Final = blocking(TrioAgent.leave)
     dismiss: Final = blocking(TrioAgent.dismiss)

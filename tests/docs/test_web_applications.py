@@ -17,7 +17,7 @@ from quorumkit import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
-PATIENT = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "20", "GUNICORN_CMD_ARGS": "--timeout=600"}
+LONG_TIMEOUTS = {"UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "20", "GUNICORN_CMD_ARGS": "--timeout=600"}
 """With their defaults, servers on a loaded machine kill workers that start slowly. uvicorn may
 wait for the whole health check of a worker that ends, so that must stay short."""
 
@@ -36,7 +36,7 @@ def start():
             process = subprocess.Popen(
                 [sys.executable, "-m", *line.split()],
                 cwd=directory,
-                env=os.environ | PATIENT | variables,
+                env=os.environ | LONG_TIMEOUTS | variables,
                 start_new_session=True,
             )
             stack.callback(kill, stack.enter_context(process))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.raft_cores import FOUNDERS, Cluster
+from examples.raft_cores import INITIAL_VOTERS, Cluster
 
 
 class Killed(Exception):
@@ -54,7 +54,7 @@ class CrashingCluster(Cluster):
 def write_and_check(cluster):
     """Replace the leader, which later needs a snapshot, and add a member."""
     acknowledged = {}
-    cluster.start(*FOUNDERS)
+    cluster.start(*INITIAL_VOTERS)
     for number in range(12):
         if number == 2:
             cluster.kill(former_leader := cluster.leader().name)

@@ -142,7 +142,7 @@ def api_versions_used_twice(patch):
 def api_bootstrap_without_a_search(patch):
     """An initial voter with an empty disk does not look for its cluster."""
 
-    async def mutated(_links, _founders):
+    async def mutated(_links, _initial_voters):
         return None
 
     patch.setattr(TcpLinks, "find_cluster", mutated)

@@ -47,8 +47,8 @@ def vote_cleared(patch):
     """A server forgets its vote when it hears the leader of the same term."""
     follow = roles.become_follower
 
-    def mutated(state, term, leader, because):
-        follow(state, term, leader, because)
+    def mutated(state, term, leader, reason):
+        follow(state, term, leader, reason)
         state.vote = None
 
     patch.setattr("quorum._core.replication.become_follower", mutated)

@@ -34,7 +34,7 @@ def gossip_without_a_cluster_id(patch):
 @caught_by(NamedTest(IDENTITY + "test_a_new_agent_ignores_the_cluster_of_its_predecessor"))
 def called_into_another_cluster(patch):
     """An empty agent belongs to the first cluster that calls its name and address."""
-    patch.setattr("rumor._trio.agent.Agent.screen_calls", lambda *_: None)
+    patch.setattr("rumor._trio.agent.Agent.filter_inbound", lambda *_: None)
 
 
 @caught_by(

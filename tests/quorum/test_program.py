@@ -22,7 +22,7 @@ from quorum._cli.app import main
 from quorum.errors import MachineFailed
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret
-from tests.docs.test_web_applications import PATIENT, ROOT, wait_until
+from tests.docs.test_web_applications import LONG_TIMEOUTS, ROOT, wait_until
 from tests.quorum.net.test_tls import Issuer
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="signals")]
@@ -86,7 +86,7 @@ def start(tmp_path):
         process = subprocess.Popen(
             shlex.split(line),
             cwd=tmp_path,
-            env=os.environ | PATIENT | {"PATH": path, "HOME": str(tmp_path)},
+            env=os.environ | LONG_TIMEOUTS | {"PATH": path, "HOME": str(tmp_path)},
             stdout=subprocess.PIPE,
             text=True,
             start_new_session=True,

@@ -124,8 +124,10 @@ class Copy:
         return await self._in_background(partial(self._command, command, *arguments))
 
     async def do_or_undo(self, act, undo):
-        patient = SimpleNamespace(do=self._command)
-        return await self._in_background(partial(act, patient), partial(undo, patient))
+        without_timeout = SimpleNamespace(do=self._command)
+        return await self._in_background(
+            partial(act, without_timeout), partial(undo, without_timeout)
+        )
 
     async def read(self, query, *arguments):
         await self._network_delay()

@@ -307,7 +307,7 @@ def test_a_command_that_fails_unexpectedly_is_found():
 def test_clients_live_in_virtual_time():
     """They sleep, give up, and have tasks, as in any program of trio's."""
 
-    async def patient(client):
+    async def sleep_and_propose(client):
         start = trio.current_time()
         await trio.sleep(0.25)
         assert trio.current_time() == pytest.approx(start + 0.25)
@@ -317,7 +317,7 @@ def test_clients_live_in_virtual_time():
             nursery.start_soon(client.propose, b"2")
             nursery.start_soon(client.propose, b"3")
 
-    assert simulate(Counter, workload=patient, seeds=range(2))["completed"] > 10
+    assert simulate(Counter, workload=sleep_and_propose, seeds=range(2))["completed"] > 10
 
 
 @pytest.mark.long

@@ -1,6 +1,6 @@
 """Web workers that provide a service, call it, and keep an ephemeral row in the registry.
 
-Usage: warehouse.py NAME HOST:PORT DIRECTORY NUMBER_OF_FOUNDERS [SEED:PORT ...]
+Usage: warehouse.py NAME HOST:PORT DIRECTORY BOOTSTRAP_EXPECT [SEED:PORT ...]
  then: export CATALOG_AGENT=HOST:PORT
        uvicorn --factory warehouse:registered_app --host HOST --port 8000 --workers 2
 
@@ -83,7 +83,9 @@ class Warehouse(Registry):
         return {"orders": len(self.orders), "workers": len(self.workers.scan())}
 
 
-async def run_server(name: str, bind: str, directory: str, founders: str, *seeds: str) -> None:
+async def run_server(
+    name: str, bind: str, directory: str, bootstrap_expect: str, *seeds: str
+) -> None:
     """Run a server with the ready-made registry and our tables, until SIGTERM."""
     task = asyncio.current_task()
     assert task is not None
@@ -94,7 +96,7 @@ async def run_server(name: str, bind: str, directory: str, founders: str, *seeds
         join=seeds,
         retry_join=300,
         server=True,
-        bootstrap_expect=int(founders),
+        bootstrap_expect=int(bootstrap_expect),
         data_dir=directory,
         acl=AccessConfig(
             enabled=True, default_policy="deny", initial_management=os.environ["MANAGEMENT_TOKEN"]

@@ -31,7 +31,7 @@ from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoIn
 from catalog_balancer.connection import AgentAccess
 from catalog_balancer.discovery import follow_service
 
-PATIENT = BalancerConfig(wait=TEST_TIMEOUT)
+LONG_WAIT = BalancerConfig(wait=TEST_TIMEOUT)
 
 
 def port_of(balancer):
@@ -41,7 +41,7 @@ def port_of(balancer):
 
 def test_a_request_waits_for_an_agent_and_for_the_first_instance(unused_address):
     """Programs may start in any order."""
-    with Balancers(unused_address, config=PATIENT) as balancers, ThreadPoolExecutor() as threads:
+    with Balancers(unused_address, config=LONG_WAIT) as balancers, ThreadPoolExecutor() as threads:
         port = threads.submit(port_of, balancers["web"])
         wait_until(lambda: "cannot be read" in balancers["web"].outage)
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
@@ -168,7 +168,7 @@ def test_requests_fail_over_to_another_data_centre():
         away.register(Service("web", port=82))
         home.register(Service("web", port=81))
         wait_until(lambda: len(home.call(Wan.datacenters)) == 2)
-        with Balancers(home.address, config=PATIENT) as balancers:
+        with Balancers(home.address, config=LONG_WAIT) as balancers:
             web = balancers["web"]
             assert 81 == port_of(web)
             home.deregister("web")
@@ -185,7 +185,7 @@ def test_a_new_token_keeps_a_data_centre_whose_servers_are_down(tmp_path, monkey
     token = tmp_path / "token"
     token.write_text("old")
     monkeypatch.setenv("CATALOG_TOKEN_FILE", str(token))
-    with datacenter("home") as home, Balancers(home.address, config=PATIENT) as balancers:
+    with datacenter("home") as home, Balancers(home.address, config=LONG_WAIT) as balancers:
         with datacenter("away", home.address_wan) as away:
             away.register(Service("web", port=82), keep=True)
             wait_until(lambda: len(home.call(Wan.datacenters)) == 2)
@@ -202,7 +202,7 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
     """A tag may have dots, and the case is ignored, also in the names of the settings."""
     agent.register(Service("Web", id="a", port=81, tags=["V1.0"]))
     agent.register(Service("Web", id="b", port=82, tags=["v2"]))
-    settings = {"WEB": evolve(PATIENT, policy="round_robin")}
+    settings = {"WEB": evolve(LONG_WAIT, policy="round_robin")}
     with Balancers(agent.address, services=settings) as balancers:
 
         def ports(host):
@@ -232,11 +232,11 @@ def test_a_worker_that_starts_during_an_outage_gets_its_agents_cached_instances(
         with blocking.open_catalog(config) as agent:
             agent.register(Service("shop", id="a", port=82))
             agent.register(Service("shop", id="b", port=83, checks=[TtlCheck(600)]))
-            with Balancers(agent.address, config=PATIENT) as old:
+            with Balancers(agent.address, config=LONG_WAIT) as old:
                 assert 81 == port_of(old["web"])
                 wait_until(lambda: has_copy_of_a_service(agent))
             servers.close()
-            with Balancers(agent.address, config=PATIENT) as new:
+            with Balancers(agent.address, config=LONG_WAIT) as new:
                 assert 81 == port_of(new["web"])
                 assert {82} == {port_of(new["shop"]) for _ in range(4)}
 
@@ -251,7 +251,7 @@ def test_a_rotated_token_file_is_read_again(monkeypatch, tmp_path):
     with (
         blocking.open_catalog(evolve(AgentConfig.dev(bind="127.0.0.1:0"), acl=acl)) as agent,
         blocking.connect(agent.address, token=secret) as admin,
-        Balancers(agent.address, config=PATIENT) as balancers,
+        Balancers(agent.address, config=LONG_WAIT) as balancers,
     ):
         agent.wait_leader()
         admin.register(Service("web", port=81))
@@ -263,7 +263,7 @@ def test_a_rotated_token_file_is_read_again(monkeypatch, tmp_path):
 @pytest.mark.long
 def test_a_forked_worker_follows_the_registry_itself(agent):
     """Web servers fork their workers after they have imported the application."""
-    with Balancers(agent.address, config=PATIENT) as balancers:
+    with Balancers(agent.address, config=LONG_WAIT) as balancers:
         agent.register(Service("web", port=81))
         assert 81 == port_of(balancers["web"])
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
@@ -351,7 +351,7 @@ def test_an_unused_service_is_evicted_until_it_is_used_again(agent, monkeypatch)
         finally:
             followed.discard(balancer.service)
 
-    with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+    with Balancers(agent.address, config=LONG_WAIT, follow=follow) as balancers:
         first, _, _ = balancers["a"], balancers["b"], balancers["c"]
         wait_until(lambda: followed == {"b", "c"})
         with first.pick():
@@ -373,7 +373,7 @@ def test_the_end_of_the_asyncio_loop_is_not_an_error_of_follow(agent, caplog):
         async with balancers["web"].pick():
             pass
 
-    with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+    with Balancers(agent.address, config=LONG_WAIT, follow=follow) as balancers:
         asyncio.run(pick(balancers))
         wait_until(lambda: len(starts) > 1)
     assert "trying again" not in caplog.text
@@ -394,5 +394,5 @@ def test_follow_runs_in_the_asyncio_loop_of_its_user_or_in_a_thread(agent):
             return instance.name
 
     for follow in (in_loop, in_thread):
-        with Balancers(agent.address, config=PATIENT, follow=follow) as balancers:
+        with Balancers(agent.address, config=LONG_WAIT, follow=follow) as balancers:
             assert asyncio.run(pick(balancers)) == agent.name

@@ -23,7 +23,7 @@ from quorumkit import free_ports
 pytestmark = pytest.mark.long
 
 TIMEOUT = 3.0
-PATIENT = {
+LONG_TIMEOUTS = {
     "uvicorn": ["--timeout-keep-alive=600", "--timeout-worker-healthcheck=20"],
     "gunicorn": ["--keep-alive=600", "--timeout=600", "--graceful-timeout=600"],
     "hypercorn": ["--keep-alive=600", "--graceful-timeout=600"],
@@ -43,7 +43,7 @@ def start(tmp_path):
         (port,) = free_ports(1)
         here = Path(__file__).parent
         module = server.split()[0]
-        line = [sys.executable, "-m", module, "--log-level=warning", *PATIENT[module], *flags]
+        line = [sys.executable, "-m", module, "--log-level=warning", *LONG_TIMEOUTS[module], *flags]
         if server == "uvicorn":
             line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
         elif server == "hypercorn":

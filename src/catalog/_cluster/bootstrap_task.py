@@ -102,7 +102,7 @@ class BootstrapTask:
             if names := ", ".join(state.voters):
                 step = "have agreed" if state.agreed else "are chosen"
                 text = "%(server)s: the initial voters %(voters)s %(step)s"
-                log_event(INFO, "founding", text, server=config.name, voters=names, step=step)
+                log_event(INFO, "bootstrap", text, server=config.name, voters=names, step=step)
 
     async def _request_admission(
         self, servers: tuple[str, ...], waiting: Callable[[str], None]
@@ -137,7 +137,7 @@ class BootstrapTask:
     def _log(self, text: str, level: int) -> None:
         if text not in self._logged_messages:
             self._logged_messages.append(text)
-            log_event(level, "not_founded", "%(reason)s", reason=text)
+            log_event(level, "not_bootstrapped", "%(reason)s", reason=text)
 
 
 async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapState) -> None:
@@ -178,10 +178,10 @@ async def contact_bootstrap_servers(
     """
     while True:
         addresses = _bootstrap_mode_servers(data_dir.state, agents)
-        if addresses != data_dir.state.founders:
-            for name in sorted(addresses.keys() - data_dir.state.founders.keys()):
-                log_event(WARNING, "lone_founder", BOOTSTRAP_MODE_WARNING, server=name)
-            await data_dir.remember(founders=addresses)
+        if addresses != data_dir.state.bootstrap_mode_servers:
+            for name in sorted(addresses.keys() - data_dir.state.bootstrap_mode_servers.keys()):
+                log_event(WARNING, "bootstrap_mode", BOOTSTRAP_MODE_WARNING, server=name)
+            await data_dir.remember(bootstrap_mode_servers=addresses)
             continue
         if not addresses or not agents.me.alive:
             await agents.wait_change()
@@ -205,7 +205,7 @@ async def contact_bootstrap_servers(
 
 def _bootstrap_mode_servers(state: BootstrapState, agents: KnownAgents) -> dict[str, str]:
     """Return the addresses of other servers in bootstrap mode; gossip overrides saved ones."""
-    saved = [pair for pair in state.founders.items() if pair[0] not in agents.known]
+    saved = [pair for pair in state.bootstrap_mode_servers.items() if pair[0] not in agents.known]
     known = [
         (name, format_address(one.address))
         for name, one in agents.present.items()

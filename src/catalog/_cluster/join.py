@@ -108,7 +108,7 @@ class InboundGossipFilter:
         """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
         self._gossip, self._agents = gossip, agents
         self._first_contact_event = trio.Event()
-        gossip.screen_calls(self._accepts_inbound)
+        gossip.filter_inbound(self._accepts_inbound)
 
     def _accepts_inbound(self) -> bool:
         self._first_contact_event.set()

@@ -86,8 +86,10 @@ class Session:
         self._reserved_slots = 0
         """The number of callers that were woken but have not run yet. Their places are reserved."""
 
-    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
-        """Apply a command exactly once and return its result. `patient` disables the timeout.
+    async def propose(
+        self, command: bytes, *, no_timeout: bool = False, waited: float = 0.0
+    ) -> Any:
+        """Apply a command exactly once and return its result. `no_timeout` disables the timeout.
 
         If the caller is cancelled, the command is not retried. It is applied at most once, possibly
         after the cancellation. `waited` is the part of the timeout already used, in seconds.
@@ -100,25 +102,23 @@ class Session:
             Indeterminate: the call timed out; the command may have been applied, or may still be.
 
         """
-        return await self._propose_via(
-            self._propose, command, no_timeout=patient, waited_seconds=waited
-        )
+        return await self._propose_via(self._propose, command, no_timeout=no_timeout, waited=waited)
 
     async def _propose_via(
-        self, propose: Propose, command: bytes, *, no_timeout: bool, waited_seconds: float
+        self, propose: Propose, command: bytes, *, no_timeout: bool, waited: float
     ) -> Any:
         while not self.id:
             try:
-                waited_seconds = await self._ensure_registered(waited_seconds)
+                waited = await self._ensure_registered(waited)
             except Unavailable as error:
                 # Waiting does not help a diverged server.
                 if not no_timeout or isinstance(error, StateDiverged):
                     raise
-                waited_seconds = 0.0
+                waited = 0.0
         timeout = inf if no_timeout else self._timeout
         if self._free_slots <= 0:
             started_at = trio.current_time()
-            with trio.move_on_at(started_at + timeout - waited_seconds) as wait:
+            with trio.move_on_at(started_at + timeout - waited) as wait:
                 await self._window_waiters.park()
             if wait.cancelled_caught:
                 raise Unavailable(
@@ -126,7 +126,7 @@ class Session:
                     f"waits for its result"
                 )
             self._reserved_slots -= 1
-            waited_seconds += trio.current_time() - started_at
+            waited += trio.current_time() - started_at
         sequence = self._next_sequence
         self._next_sequence += 1
         self._in_flight[sequence] = None
@@ -136,7 +136,7 @@ class Session:
             return await self._send(propose, request)
 
         try:
-            return await retry(attempt, random=self._random, timeout=timeout, waited=waited_seconds)
+            return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
             if self._window_waiters:
@@ -166,9 +166,9 @@ class Session:
         """The lowest sequence number in flight: no caller needs the results before it."""
         return next(iter(self._in_flight), self._next_sequence)
 
-    async def _ensure_registered(self, waited_seconds: float) -> float:
+    async def _ensure_registered(self, waited: float) -> float:
         """Register the session, or wait for the task that does. Return the total time waited."""
-        started_at = trio.current_time() - waited_seconds
+        started_at = trio.current_time() - waited
         while self._is_registering:
             with trio.move_on_at(started_at + self._timeout) as wait:
                 await self._register_waiters.park()
@@ -356,7 +356,7 @@ class LazySession:
                 self._session = self._new_session()
             try:
                 return await self._session._propose_via(  # noqa: SLF001 - of the same module
-                    via or self._propose, command, no_timeout=no_timeout, waited_seconds=waited
+                    via or self._propose, command, no_timeout=no_timeout, waited=waited
                 )
             except SessionExpired as expired:
                 if not expired.never_happened:

@@ -53,7 +53,7 @@ class Refusal(Enum):
     """Install the newer release on every member and learner first; see `Refuse.detail`."""
     PAUSED = "writes are paused while a migration is rehearsed"
     """Retry after the upgrade."""
-    REHEARSAL_OUTDATED = "commands may have changed the state since the migration was rehearsed"
+    DRY_RUN_OUTDATED = "commands may have changed the state since the migration was rehearsed"
     """Repeat the migration's dry run."""
     PASSED = "the cluster is at a later version already"
     """A cluster cannot be downgraded."""
@@ -185,7 +185,7 @@ class Announce:
     role: Role
     term: Term
     leader: NodeId | None
-    because: str = ""
+    reason: str = ""
     """A short human-readable reason."""
 
 

@@ -147,7 +147,7 @@ class MembersProposed:
 
 
 NO_DRY_RUN = 0
-"""The value of `UpgradeProposed.rehearsed` that asks only for a pause of commands."""
+"""The value of `UpgradeProposed.dry_run_index` that asks only for a pause of commands."""
 
 
 @frozen
@@ -161,9 +161,9 @@ class UpgradeProposed:
 
     tag: Tag
     version: int
-    rehearsed: Index | None = None
+    dry_run_index: Index | None = None
     """The index at which the migrations' dry run succeeded; None if there are none."""
-    founding: bool = False
+    is_bootstrap: bool = False
     """True in a new cluster, which does not wait for members that have never responded."""
 
 

@@ -140,7 +140,7 @@ class StateMachine(ABC):
         that has already been migrated.
         """
 
-    def rehearsal(self, version: int) -> Callable[[], None] | None:  # noqa: ARG002 - a default
+    def prepare_dry_run(self, version: int) -> Callable[[], None] | None:  # noqa: ARG002 - a default
         """Return a function that does a dry run of the migrations up to this version.
 
         `Server.upgrade` pauses commands and calls the function in the thread that applies them. The

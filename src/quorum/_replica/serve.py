@@ -119,7 +119,7 @@ async def serve_with(
     """Do the same as `serve`, with settings that are already loaded."""
     settings.check_protection()
     await settings.check_cluster()
-    parts, was_cancelled = settings.parts(await_founders=True), False
+    parts, was_cancelled = settings.parts(await_initial_voters=True), False
     try:
         async with open_replica(settings.name, state, timeout=timeout, **parts) as replica:
             try:

@@ -15,7 +15,7 @@ closes a connection on which nothing has arrived for `SILENT_CHECKS_MAX` seconds
 
 **Large messages.** A message of several MiB may take longer than an election timeout, and no
 heartbeat can overtake it. While only part of it has arrived, the receiver periodically replies
-`RECEIVING`, and both ends take the progress as a sign of life (`Receiver.part_received`).
+`RECEIVING`, and both ends take the progress as a sign of life (`Receiver.chunk_received`).
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ Stream: TypeAlias = trio.SocketStream | TlsStream
 class Connection:
     """A connection after its handshake; its sending task runs in the nursery.
 
-    `part_received` is called while a large message is on its way in either direction, at most once
+    `chunk_received` is called while a large message is on its way in either direction, at most once
     in `chunk_ack_seconds`. `buffers_grew` is called with the bytes that `buffered` has gained.
     """
 
@@ -76,7 +76,7 @@ class Connection:
         reader: FrameReader,
         nursery: trio.Nursery,
         *,
-        part_received: Callable[[], None] = lambda: None,
+        chunk_received: Callable[[], None] = lambda: None,
         chunk_ack_seconds: float = 0.05,
         buffers_grew: Callable[[int], None] = lambda _: None,
     ) -> None:
@@ -85,7 +85,7 @@ class Connection:
         self._stream = stream
         self._reader = reader
         self._nursery = nursery
-        self._on_chunk_received = part_received
+        self._on_chunk_received = chunk_received
         self._chunk_ack_seconds = chunk_ack_seconds
         self._next_chunk_ack_at = 0.0
         self._buffers_grew = buffers_grew

@@ -40,7 +40,7 @@ class Receiver(Protocol):
         """Accept messages in order, each with the identity of its sender. Never blocks."""
         ...
 
-    def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
+    def chunk_received(self, peer: NodeId, server_id: ServerId = "") -> None:
         """Report progress on a large message to or from the peer with this name and server ID.
 
         If a message can take longer than an election timeout, both ends must call this while it is
@@ -114,11 +114,13 @@ class FindsCluster(ABC):
     """
 
     @abstractmethod
-    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+    async def find_cluster(
+        self, initial_voters: Sequence[NodeId]
+    ) -> tuple[NodeId, ClusterId] | None:
         """Return a peer that belongs to a cluster, and that cluster's ID; None if there is none.
 
-        Called once, while `run` is active, on a server with an empty log. `founders` are the
-        initial voters. The server starts no election until it returns.
+        Called once, while `run` is active, on a server with an empty log. The server starts no
+        election until it returns.
         """
 
 

@@ -175,17 +175,19 @@ class MemoryLink(FindsCluster):
         finally:
             incoming.discard()
 
-    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+    async def find_cluster(
+        self, initial_voters: Sequence[NodeId]
+    ) -> tuple[NodeId, ClusterId] | None:
         """See `FindsCluster`. It asks the servers that have ever sent to this one.
 
         As with `TcpLinks`, an unreachable initial voter does not block bootstrap, but any other
         server does.
         """
-        if any(peer.id not in founders for peer in self._network.callers(self.id)):
+        if any(peer.id not in initial_voters for peer in self._network.callers(self.id)):
             await trio.sleep(BOOTSTRAP_WAIT)
         for peer in self._network.callers(self.id):
             is_reachable = (
-                peer.id not in founders or self._network.reach(peer.id, self.id) is not None
+                peer.id not in initial_voters or self._network.reach(peer.id, self.id) is not None
             )
             if peer.identity.cluster_id and is_reachable:
                 return peer.id, peer.identity.cluster_id

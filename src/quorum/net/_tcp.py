@@ -114,9 +114,9 @@ class TcpLinks(FindsCluster):
         bootstrap_wait: how many seconds a sole initial member with an empty disk waits to be
             contacted by its former cluster. None means two election timeouts plus half a second, or
             no wait on port 0, which no other server can know.
-        await_founders: bootstrap from an empty disk only after all initial members have responded.
-            Otherwise a majority with empty disks can bootstrap while the last survivor of an
-            existing cluster is down.
+        await_initial_voters: bootstrap from an empty disk only after all initial voters have
+            responded. Otherwise a majority with empty disks can bootstrap while the last survivor
+            of an existing cluster is down.
         random: the source of jitter for reconnection delays.
 
     Raises:
@@ -137,7 +137,7 @@ class TcpLinks(FindsCluster):
         secret: str | None = None,
         secret_file: str | Path | None = None,
         bootstrap_wait: float | None = None,
-        await_founders: bool = False,
+        await_initial_voters: bool = False,
         random: Random | None = None,
     ) -> None:
         if (listen is None) == (listener is None):
@@ -164,7 +164,7 @@ class TcpLinks(FindsCluster):
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
             bootstrap_wait = _default_bootstrap_wait(config, listen)
-        self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_founders
+        self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
             id,
@@ -289,24 +289,28 @@ class TcpLinks(FindsCluster):
 
     # Before a bootstrap.
 
-    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+    async def find_cluster(
+        self, initial_voters: Sequence[NodeId]
+    ) -> tuple[NodeId, ClusterId] | None:
         """Look for an existing cluster: wait for unknown peers to dial in, and ask known ones.
 
-        With `await_founders`, each initial member is retried until it responds, even if its address
-        is not known yet; otherwise it is asked once. Any other peer is considered down immediately
-        only if its port is closed. See `FindsCluster` and `SEARCH_SECONDS`.
+        With `await_initial_voters`, each initial voter is retried until it responds, even if its
+        address is not known yet; otherwise it is asked once. Any other peer is considered down
+        immediately only if its port is closed. See `FindsCluster` and `SEARCH_SECONDS`.
         """
         found: tuple[NodeId, ClusterId] | None = None
 
         async def ask(name: NodeId) -> None:
             nonlocal found
-            if cluster_id := await self._fetch_cluster_id(name, is_initial_voter=name in founders):
+            if cluster_id := await self._fetch_cluster_id(
+                name, is_initial_voter=name in initial_voters
+            ):
                 found = name, cluster_id
                 nursery.cancel_scope.cancel()
 
-        await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
+        await trio.sleep(self._bootstrap_wait if len(initial_voters) == 1 else 0)
         async with trio.open_nursery() as nursery:
-            awaited = founders if self._awaits_initial_voters else ()
+            awaited = initial_voters if self._awaits_initial_voters else ()
             for name in sorted({*self.peer_addresses, *awaited} - {self.id}):
                 nursery.start_soon(ask, name)
         return found
@@ -482,7 +486,7 @@ class TcpLinks(FindsCluster):
             stream,
             reader,
             self._nursery,
-            part_received=lambda: receiver.part_received(name, identity.server_id),
+            chunk_received=lambda: receiver.chunk_received(name, identity.server_id),
             chunk_ack_seconds=self._heartbeat,
         )
         sender = Sender(name, identity, self._hello)

@@ -158,6 +158,10 @@ _SCHEMAS_ROW = struct.Struct("<BI")  # the lengths of name and schemas
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
 _HELLO_BODY = struct.Struct("<BBBBBBBBB")
 _ANNOUNCEMENT = struct.Struct("<QHH")
+
+_REFUSALS_TO_WIRE = {Refusal.DRY_RUN_OUTDATED.name: "REHEARSAL_OUTDATED"}
+"""The refusals that have another name on the wire."""
+_REFUSALS_FROM_WIRE = {_REFUSALS_TO_WIRE.get(name, name): name for name in Refusal.__members__}
 _CHUNK_BODY = struct.Struct("<BBQQ")
 
 
@@ -226,6 +230,7 @@ def _encode(message: Message) -> bytes:
         case ForwardReply(term, context, first, refusal, detail):
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
+            refusal = _REFUSALS_TO_WIRE.get(refusal, refusal)
             return head + (f"{detail}\n{refusal}" if detail else refusal).encode()
         case Digests():
             return _pack_digests(message)
@@ -341,9 +346,10 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
     detail, newline, refusal = data[_FORWARD_REPLY_BODY.size :].decode().rpartition("\n")
     if newline and not (refusal and detail and detail.isprintable()):
         raise ValueError("only a refusal has a detail, which is one line of printable text")
-    if refusal not in ([""] if is_present else Refusal.__members__):
+    if refusal not in ([""] if is_present else _REFUSALS_FROM_WIRE):
         raise ValueError("the answer to a request has either an index or a known reason")
-    return ForwardReply(term, context, _optional(is_present, index), refusal, detail)
+    name = _REFUSALS_FROM_WIRE.get(refusal, "")
+    return ForwardReply(term, context, _optional(is_present, index), name, detail)
 
 
 def _read_digests(data: bytes) -> Digests:

@@ -250,7 +250,7 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             | Refusal.TOO_LARGE
             | Refusal.TOO_OLD
             | Refusal.PASSED
-            | Refusal.REHEARSAL_OUTDATED
+            | Refusal.DRY_RUN_OUTDATED
         ):
             detail = f" ({refusal.detail})" if refusal.detail else ""
             return ChangeRefused(f"{refusal.reason.value}{detail}")

@@ -199,11 +199,13 @@ class Pending(Generic[F, S]):
         self.on_request()
         return waiter
 
-    def upgrade(self, version: int, rehearsed: Index | None = None, *, founding: bool = False) -> F:
+    def upgrade(
+        self, version: int, dry_run_index: Index | None = None, *, is_bootstrap: bool = False
+    ) -> F:
         """Request that the cluster switch to this state machine version."""
         waiter = self._new_waiter()
         tag = self._register_group(RequestGroup([waiter]))
-        self._events.append(UpgradeProposed(tag, version, rehearsed, founding))
+        self._events.append(UpgradeProposed(tag, version, dry_run_index, is_bootstrap))
         self.on_request()
         return waiter
 

@@ -93,8 +93,8 @@ class RecordingReceiver:
             self.messages.append((event.sender, event.message))
             self.last_identity = event.identity
 
-    def part_received(self, peer: NodeId, server_id: ServerId = "") -> None:
-        """See `Receiver.part_received`."""
+    def chunk_received(self, peer: NodeId, server_id: ServerId = "") -> None:
+        """See `Receiver.chunk_received`."""
         self.chunks.append((peer, server_id))
 
     def stopped(self, peer: NodeId) -> None:
@@ -228,11 +228,11 @@ async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAUL
         for end, name, other in ((ann, "bob", bob), (bob, "ann", ann)):
             assert (name, other.mailbox.identity.server_id) in end.mailbox.chunks, (
                 "the largest message takes longer than an election timeout, so both ends must call "
-                "`part_received` meanwhile, with the name and the server ID of the other end"
+                "`chunk_received` meanwhile, with the name and the server ID of the other end"
             )
 
 
-async def reports_no_parts_of_small_messages(make: LinkFactory, config: Config = DEFAULTS) -> None:
+async def reports_no_chunks_of_small_messages(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """Otherwise ordinary traffic keeps a follower waiting for the response to a lost request."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         await send_until_received(
@@ -240,7 +240,7 @@ async def reports_no_parts_of_small_messages(make: LinkFactory, config: Config =
         )
         await send_until_received(bob, ann, Send("ann", TimeoutNow(1)))
         assert not ann.mailbox.chunks + bob.mailbox.chunks, (
-            "call `part_received` only for messages of more than a kilobyte"
+            "call `chunk_received` only for messages of more than a kilobyte"
         )
 
 
@@ -353,7 +353,7 @@ LINK_CHECKS: tuple[LinkCheck, ...] = (
     carries_every_message,
     carries_the_present_identity,
     carries_the_largest_message,
-    reports_no_parts_of_small_messages,
+    reports_no_chunks_of_small_messages,
     keeps_the_order_for_each_peer,
     never_blocks_nor_raises,
     reaches_a_server_that_comes_back,

@@ -178,7 +178,7 @@ def _dry_run_on_backup(new: Callable[[], Any], backup: Path) -> None:
         machine.restore_chunks(chunks)()
     if replicated := _object_of(machine):
         replicated.library_version = NEWEST_LIBRARY_VERSION  # a cluster switches before it migrates
-    if dry_run := machine.rehearsal(machine.version):
+    if dry_run := machine.prepare_dry_run(machine.version):
         dry_run()
 
 

@@ -125,14 +125,14 @@ class Agent(Driver):
         """
         self._datagrams.wire.set_cluster_id(cluster_id)
 
-    def screen_calls(self, takes_call: Callable[[], bool]) -> None:
-        """Let `takes_call` screen members that have a cluster ID, until this member has one too.
+    def filter_inbound(self, accepts_inbound: Callable[[], bool]) -> None:
+        """Filter messages from members that have a cluster ID, until this member has one too.
 
-        Such a member may be trying to reach a former peer that had this name and address. Joins
-        through seeds name no member and are never screened. `takes_call` runs in the trio thread
-        and must not block.
+        Such a member may be trying to reach a former peer that had this name and address. Its
+        messages are accepted only if `accepts_inbound` returns true. Joins through seeds name no
+        member and are never filtered. `accepts_inbound` runs in the trio thread and must not block.
         """
-        self._datagrams.wire.takes_call = takes_call
+        self._datagrams.wire.accepts_inbound = accepts_inbound
 
     async def leave(self) -> None:
         """Leave the cluster gracefully, waiting up to ``leave_timeout`` for acknowledgements.

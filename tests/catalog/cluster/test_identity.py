@@ -363,12 +363,12 @@ async def test_a_recovery_is_known_while_gossip_has_the_old_address(agents, even
     """The client agent never notices that the server at that address has failed."""
     first = await agents.start_server("s1", bootstrap_expect=1)
     await first.put("key", b"value")
-    patient = evolve(rumor.Config.lan(), probe_interval=3600.0)
-    agent = await agents.start("c", join=[first.address], gossip=patient)
+    rare_probes = evolve(rumor.Config.lan(), probe_interval=3600.0)
+    agent = await agents.start("c", join=[first.address], gossip=rare_probes)
     await agents.crash("s1")
     line = ["recover", str(agents.directory / "s1/raft"), "--members", "s1", "--yes"]
     assert 0 == await trio.to_thread.run_sync(main, line)
-    survivor = await agents.start_server("s1", join=[agent.address], gossip=patient)
+    survivor = await agents.start_server("s1", join=[agent.address], gossip=rare_probes)
     await survivor.put("key", b"after")
 
     async def is_published() -> bool:

@@ -78,7 +78,7 @@ def parts(directory=None):
 
 @asynccontextmanager
 async def sales(directory, seconds=60):
-    """Yield a replica, whose calls may take so long, and a patient client."""
+    """Yield a replica with the given timeout, and a client with a long one."""
     address, options = parts(directory)
     async with (
         quorum.lowlevel.open_replica("a", Sales(), timeout=seconds, **options) as replica,
@@ -137,7 +137,7 @@ async def test_the_dry_run_of_a_slow_migration_is_not_retried(tmp_path):
         await trio.sleep(1)
         MAY_END.set()
 
-    assert RUNS == ["migration"] * 2  # the rehearsal, and the switch
+    assert RUNS == ["migration"] * 2  # the dry run, and the switch
 
 
 async def test_a_read_ends_with_the_timeout_of_its_replica(tmp_path):

@@ -109,7 +109,7 @@ def test_role_changes_are_announced_once():
 
     assert [Role.CANDIDATE, Role.LEADER] == [e.role for e in announced][-2:]
     assert len(announced) == len({(e.role, e.term, e.leader) for e in announced})
-    assert "elected" == announced[-1].because
+    assert "elected" == announced[-1].reason
 
 
 def test_applying_and_snapshots_keep_their_order():

@@ -402,9 +402,9 @@ def _format_effect(effect: Effect) -> str:
             return f" answers request {tag} at {index}"
         case Refuse(tag, reason, leader):
             return f" refuses request {tag}: {reason.value}" + (f", ask {leader}" if leader else "")
-        case Announce(role, term, leader, because):
+        case Announce(role, term, leader, reason):
             of = f" of {leader}" if role is Role.FOLLOWER and leader else ""
-            return f" is {role.value}{of} in term {term}" + (f" ({because})" if because else "")
+            return f" is {role.value}{of} in term {term}" + (f" ({reason})" if reason else "")
         case Restore(mark):
             return f" restores the snapshot up to {mark.index}"
         case Snapshot(mark):

@@ -20,10 +20,10 @@ class Mailbox:
         self.events = []
         self.snapshots = []
         self.stopped_peers = []
-        self.parts = []
+        self.chunks = []
 
-    def part_received(self, peer, server_id=""):
-        self.parts.append(peer)
+    def chunk_received(self, peer, server_id=""):
+        self.chunks.append(peer)
 
     def stopped(self, peer):
         self.stopped_peers.append(peer)

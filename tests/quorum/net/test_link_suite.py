@@ -89,7 +89,7 @@ class Talkative(MemoryLink):
 
     def deliver(self, events):
         for event in events:
-            self.receiver.part_received(event.sender, event.identity.server_id)
+            self.receiver.chunk_received(event.sender, event.identity.server_id)
         super().deliver(events)
 
 
@@ -130,7 +130,7 @@ class WithoutSnapshots(MemoryLink):
         (Limited, links.carries_the_largest_message),
         (Limited, links.carries_a_cluster),
         (Outdated, links.carries_the_present_identity),
-        (Talkative, links.reports_no_parts_of_small_messages),
+        (Talkative, links.reports_no_chunks_of_small_messages),
         (SlowAndSilent, links.carries_the_largest_message),
         (Persistent, links.drops_messages_of_a_former_cluster),
         (WithoutSnapshots, links.carries_a_cluster),

@@ -51,7 +51,7 @@ def test_messages_go_to_the_successor_of_a_replaced_server(member_id, index):
 
 async def test_cluster_discovery_waits_for_an_initial_voter_with_an_unknown_address(nursery):
     """It may be the last server with the data, so the search waits for its address."""
-    ann, _ = await open_links(nursery, "ann", await_founders=True)
+    ann, _ = await open_links(nursery, "ann", await_initial_voters=True)
     bob, mailbox = await open_links(nursery, "bob")
     mailbox.identity = Identity("disk", "living")
 

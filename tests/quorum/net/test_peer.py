@@ -116,10 +116,12 @@ async def test_the_older_connection_is_used_when_the_newer_one_ends(nursery):
 async def test_the_progress_of_a_large_message_is_reported_at_both_ends(nursery, pair):
     """Nothing can overtake it, so heartbeats and answers are missing meanwhile."""
     ours, theirs = pair
-    parts = []
-    sender = Connection(ours, FrameReader(), nursery, part_received=lambda: parts.append("sender"))
+    chunks = []
+    sender = Connection(
+        ours, FrameReader(), nursery, chunk_received=lambda: chunks.append("sender")
+    )
     receiver = Connection(
-        theirs, FrameReader(), nursery, part_received=lambda: parts.append("receiver")
+        theirs, FrameReader(), nursery, chunk_received=lambda: chunks.append("receiver")
     )
     bodies = []
 
@@ -133,29 +135,29 @@ async def test_the_progress_of_a_large_message_is_reported_at_both_ends(nursery,
     with trio.fail_after(5):
         assert [b"answer"] == await sender.receive()
     assert [body] == bodies
-    assert {"sender", "receiver"} == set(parts)
+    assert {"sender", "receiver"} == set(chunks)
 
 
 async def test_a_small_message_reports_no_progress(nursery, pair):
     """It arrives in one read."""
     ours, theirs = pair
-    parts = []
+    chunks = []
     sender = Connection(ours, FrameReader(), nursery)
-    receiver = Connection(theirs, FrameReader(), nursery, part_received=lambda: parts.append(1))
+    receiver = Connection(theirs, FrameReader(), nursery, chunk_received=lambda: chunks.append(1))
     sender.send([frame(b"small")])
     assert [b"small"] == await receiver.receive()
-    assert [] == parts
+    assert [] == chunks
 
 
 async def test_a_progress_notice_is_not_delivered_as_a_message(nursery, pair):
     """It may arrive together with messages."""
     ours, theirs = pair
-    parts = []
+    chunks = []
     sender = Connection(ours, FrameReader(), nursery)
-    receiver = Connection(theirs, FrameReader(), nursery, part_received=lambda: parts.append(1))
+    receiver = Connection(theirs, FrameReader(), nursery, chunk_received=lambda: chunks.append(1))
     sender.send([frame(RECEIVING), frame(b"message")])
     assert [b"message"] == await receiver.receive()
-    assert [1] == parts
+    assert [1] == chunks
 
 
 def test_a_message_larger_than_the_limit_is_queued_alone(monkeypatch):
@@ -168,7 +170,7 @@ def test_a_message_larger_than_the_limit_is_queued_alone(monkeypatch):
 
 
 async def test_a_large_command_deposes_no_leader(real_cluster):
-    """It takes longer than an election timeout on a slow link, and its parts count as contact."""
+    """It takes longer than an election timeout on a slow link, and its chunks count as contact."""
     cluster = real_cluster
     cluster.config = Config(heartbeat=0.02, election_timeout=0.1, disk_grace=5.0)
     cluster.members = Members(voters=("ann", "bob"))

@@ -379,3 +379,10 @@ def test_entries_that_no_leader_can_have_are_refused(message):
     """The core may rely on it: entries follow the previous one, and terms never fall."""
     with pytest.raises(ProtocolError, match="do not follow"):
         decode(encode(message))
+
+
+def test_an_outdated_dry_run_is_refused_with_the_bytes_of_release_0_8():
+    reply = ForwardReply(8, 18, None, Refusal.DRY_RUN_OUTDATED.name)
+
+    assert encode(reply).endswith(b"REHEARSAL_OUTDATED")
+    assert reply == decode(encode(reply))

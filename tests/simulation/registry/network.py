@@ -262,7 +262,7 @@ class Link(FindsCluster):
             return await arrived.wait()
         raise ConnectionError(f"contact with {to} was lost before it answered")
 
-    async def find_cluster(self, founders: Sequence[str]) -> None:
+    async def find_cluster(self, initial_voters: Sequence[str]) -> None:
         """Find none, because gossip has ruled out an existing cluster before this link runs."""
 
     def learn(self, peer: str, address: str) -> None:

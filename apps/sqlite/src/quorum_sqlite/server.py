@@ -83,7 +83,7 @@ async def open_database(settings: Settings, database: Path | None) -> AsyncItera
     election_timeout, lease = settings.raft.election_timeout, settings.raft.read_lease
     lease = election_timeout / LEASES_PER_ELECTION_TIMEOUT if lease is None else lease
     settings = evolve(settings, raft=evolve(settings.raft, forward=True, read_lease=lease))
-    machine, parts = DiskAwareMachine(), settings.parts(await_founders=True)
+    machine, parts = DiskAwareMachine(), settings.parts(await_initial_voters=True)
     async with (
         quorum.lowlevel.open_server(
             settings.name, machine, timeout=4 * election_timeout, **parts

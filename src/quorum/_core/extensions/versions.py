@@ -42,10 +42,10 @@ PAUSE_TIMEOUTS: Final = 4
 def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
     """Append a version entry, or refuse the request. The request is idempotent."""
     # A repeated request, whose version is in the log already, needs no dry run.
-    dry_run_index = event.rehearsed if event.version > state.log.version else None
+    dry_run_index = event.dry_run_index if event.version > state.log.version else None
     if state.leader != state.id:
         payload = b"%d" % event.version
-        forwarding.forward_change(state, event.tag, Kind.VERSION, payload, event.rehearsed)
+        forwarding.forward_change(state, event.tag, Kind.VERSION, payload, event.dry_run_index)
     elif state.transfer is not None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.version < state.log.version:
@@ -58,7 +58,7 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
     elif dry_run_index == NO_DRY_RUN:
         _pause_commands(state, event)
     elif dry_run_index is not None and not _is_paused_since(state, dry_run_index):
-        state.refuse(event.tag, Refusal.REHEARSAL_OUTDATED)
+        state.refuse(event.tag, Refusal.DRY_RUN_OUTDATED)
     else:
         state.pause = None
         first = state.append(Kind.VERSION, (b"%d" % event.version,))
@@ -124,5 +124,5 @@ def _describe_outdated_members(state: State, event: UpgradeProposed) -> str:
     return ", ".join(
         f"{name} has version {version}" if version else f"{name} has not answered"
         for name, version in sorted(known.items())
-        if version < event.version and (version or not event.founding)
+        if version < event.version and (version or not event.is_bootstrap)
     )

@@ -50,8 +50,8 @@ async def upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
 
 async def _attempt_upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
     pending, machine, dry_run_index = loop.pending, loop.host.machine, None
-    if dry_run := machine.rehearsal(version):
-        await pending.upgrade(version, NO_DRY_RUN, founding=is_bootstrap).wait()
+    if dry_run := machine.prepare_dry_run(version):
+        await pending.upgrade(version, NO_DRY_RUN, is_bootstrap=is_bootstrap).wait()
         dry_run_index = loop.applier.index
         async with background_tasks() as nursery:
             nursery.start_soon(_renew_write_pause, loop, version)
@@ -59,13 +59,13 @@ async def _attempt_upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> N
         if error is not None:
             # This ends the pause of the writes early. If it fails, the pause times out.
             with suppress(QuorumError):
-                await pending.upgrade(loop.applier.version, founding=is_bootstrap).wait()
+                await pending.upgrade(loop.applier.version, is_bootstrap=is_bootstrap).wait()
             text = (
                 f"{type(error).__name__}: {error}; the migration to version {version} has changed "
                 f"nothing: correct the data or the migration, then upgrade again"
             )
             raise as_original_type(CommandFailed(text, details=details_of(error))) from error
-    await pending.upgrade(version, dry_run_index, founding=is_bootstrap).wait()
+    await pending.upgrade(version, dry_run_index, is_bootstrap=is_bootstrap).wait()
 
 
 async def _renew_write_pause(loop: Loop, version: int) -> None:

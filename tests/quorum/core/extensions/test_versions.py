@@ -194,5 +194,5 @@ def test_no_command_comes_between_a_dry_run_and_its_version_entry(make_versioned
         group.advance_time((PAUSE_TIMEOUTS + 1) * group.config.election_timeout)
         assert not refusals(group.step("a", Proposed(101, (b"between",))))
     upgrade(group, "a", 2, NO_DRY_RUN)
-    expected = [Refusal.REHEARSAL_OUTDATED] * is_broken
+    expected = [Refusal.DRY_RUN_OUTDATED] * is_broken
     assert expected == refusals(upgrade(group, "a", 2, paused.first))
