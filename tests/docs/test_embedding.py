@@ -21,6 +21,7 @@ PAGES = (
     "tutorials/leader-election.md",
     "registries/gossip.md",
     "tutorials/registry.md",
+    "reference/transports.md",
     "reference/drivers.md",
     "reference/state-machines.md",
     *sorted(f"raft/{page.name}" for page in DOCS.glob("raft/*.md")),

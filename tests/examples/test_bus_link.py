@@ -165,7 +165,7 @@ def test_the_counter_example_runs_over_mosquitto(broker):
 
 def test_the_guide_shows_the_mqtt_transport_that_is_tested():
     """It is the first block of the page."""
-    guide = (EXAMPLES.parent / "docs" / "reference" / "drivers.md").read_text()
+    guide = (EXAMPLES.parent / "docs" / "reference" / "transports.md").read_text()
     block = guide.split("```")[1].removeprefix("python")
 
     assert block in (EXAMPLES / "mqtt_link.py").read_text()
