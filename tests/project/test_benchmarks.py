@@ -100,13 +100,17 @@ def test_the_picture_shows_the_recorded_results(tmp_path):
 
 @pytest.mark.parametrize("page", ["README.md", "docs/explanations/performance.md"])
 def test_documented_throughput_matches_the_benchmark_report(page):
-    """Each ratio in its table is a cell of a measured table."""
+    """Each ratio on the page, with its interval, comes from a measured table."""
     measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
-    _, heading, rows = (ROOT / page).read_text().partition("| Ratio |\n")
-    ratios = re.findall(r"\| \**([\d.,]+)\** \|$", rows, re.MULTILINE)
+    _, heading, rows = (ROOT / page).read_text().partition("| Ratio (95% interval) |\n")
+    ratios = re.findall(r"\| \**([\d.,]+)\**(?: \((.+)\))? \|$", rows, re.MULTILINE)
+    cells = [
+        f" {ratio} | {interval} |" if interval else f" {ratio} |" for ratio, interval in ratios
+    ]
 
     assert heading
-    assert not [ratio for ratio in ratios if f" {ratio} |" not in measured]
+    assert any(interval for _, interval in ratios)
+    assert not [cell for cell in cells if cell not in re.sub(" +", " ", measured)]
 
 
 @pytest.mark.long
