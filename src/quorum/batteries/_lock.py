@@ -23,7 +23,7 @@ revoked, and the new ones are higher.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -418,7 +418,7 @@ class _LockReference:
             await lock.do(self._kind.release, *self._names, int(token))
 
         with trio.move_on_after(EXPIRY_MARGIN, shield=True), _ignoring_failure():
-            await self._lock.do_or_undo(release, _no_undo)
+            await run_detached(self._lock, release)
 
     async def _acquire_once(self, lock: Any) -> tuple[int, float, int]:
         """Make one attempt; see `Lock.acquire_in_turn` for the result."""
@@ -444,10 +444,10 @@ async def do_eventually(
 
     with _ignoring_failure():
         with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(Indeterminate, Unavailable):
-            return await send(target)  # `do_or_undo` would queue it behind all waiters
+            return await send(target)  # `run_detached` would queue it behind all waiters
         # The first attempt may have been applied, so the result of this one means nothing.
         with trio.move_on_after(RETRY_SECONDS, shield=True):
-            await target.do_or_undo(send, _no_undo)
+            await run_detached(target, send)
     return None
 
 
@@ -462,8 +462,15 @@ def _ignoring_failure() -> Iterator[None]:
         pass
 
 
-async def _no_undo(_lock: object, _result: object) -> None:
-    """Do nothing: a release is not undone."""
+async def run_detached(
+    target: Replica[Any] | Client, act: Callable[[Any], Awaitable[object]]
+) -> None:
+    """Run `act` on `target`, and let it finish in the background if the caller stops waiting."""
+
+    async def no_undo(_target: object, _result: object) -> None:
+        pass
+
+    await target.do_or_undo(act, no_undo)
 
 
 @overload

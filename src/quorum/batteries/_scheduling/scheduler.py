@@ -17,7 +17,14 @@ from attrs import frozen
 from quorum import Indeterminate, QuorumError, Unavailable
 from quorum._log import log_event
 from quorum.batteries._job_records import Run, RunStatus
-from quorum.batteries._lock import RELEASE_SECONDS, RETRY_SECONDS, LeaseLost, Token, hold_acquired
+from quorum.batteries._lock import (
+    RELEASE_SECONDS,
+    RETRY_SECONDS,
+    LeaseLost,
+    Token,
+    hold_acquired,
+    run_detached,
+)
 from quorum.batteries._scheduling.records import JobRecord
 from quorum.batteries._scheduling.schedules import Claim, Schedules
 from quorum.batteries._scheduling.timetable import Timetable
@@ -271,8 +278,8 @@ class Scheduler:
     async def _send(self, seconds: float, command: Callable[..., None], *arguments: object) -> bool:
         """Send a command even if cancelled. Return False if that goes on in the background."""
         with trio.move_on_after(seconds, shield=True), suppress(Indeterminate, Unavailable):
-            await self._schedules.do_or_undo(
-                lambda schedules: schedules.do(command, self.name, *arguments), _no_undo
+            await run_detached(
+                self._schedules, lambda schedules: schedules.do(command, self.name, *arguments)
             )
             return True
         return False
@@ -287,11 +294,7 @@ class Scheduler:
 
 
 async def _wait(event: trio.Event, seconds: float) -> bool:
-    """Return whether the event was set within so many seconds."""
+    """Return whether the event was set within `seconds`."""
     with trio.move_on_after(seconds):
         await event.wait()
     return event.is_set()
-
-
-async def _no_undo(_schedules: object, _result: None) -> None:
-    """Do nothing: these commands are not undone."""
