@@ -364,11 +364,12 @@ async def test_sending_on_a_broken_connection_is_harmless(nursery, pair):
     ours, theirs = pair
     sender = Connection(ours, FrameReader(), nursery)
     sender.send([frame(bytes(10_000_000))])
+    assert sender.buffered
     await trio.aclose_forcefully(theirs)
-    await trio.sleep(0.01)
+    await wait_until(lambda: not sender.buffered)  # only a failed write can empty the buffer
     for _ in range(3):
         sender.send([frame(b"x")])
-        await trio.sleep(0.001)
+        await wait_until(lambda: not sender.buffered)
     await trio.aclose_forcefully(ours)
     sender.send([frame(b"x")])
 

@@ -213,9 +213,8 @@ async def test_a_client_is_silent_between_calls_in_the_master_of_uwsgi(servers, 
     await servers.start("a")
     async with quorum.connect([servers.at["a"]]) as client:
         await client.do(App.add, 1)
-        with trio.fail_after(30):
-            while client._shared.driver._core.deadline < inf:  # noqa: ASYNC110 - it has no event
-                await trio.sleep(0.05)
+        await until(lambda: not servers.links["a"].clients._connections)
+        assert client._shared.driver._core.deadline == inf, "no timer may wake the client"
         assert await client.do(App.add, 1) == 2
 
 
