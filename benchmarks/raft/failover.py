@@ -70,7 +70,7 @@ async def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
         for program in programs:
             progress.step(f"{program.name}: kill the leader")
             taken[program.name].append(await failover(program, warm=0.3 if options.quick else 3.0))
-    progress.step(f"full load for {options.calm:.0f} s")
+    progress.step(f"full load for {options.calm:g} s")
     elections = await full_load(options.calm)
     progress.close()
     rows: list[dict[str, Any]] = [

@@ -108,7 +108,7 @@ async def _run_scenario(options: Options, scene: Scene, supervisor: Supervisor) 
                 await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
-        scene.fail(f"the demo did not finish within {limit:.0f} s")
+        scene.fail(f"the demo did not finish within {limit:g} s")
 
 
 def verdict(summary: Summary, keep: Path | None) -> list[str]:

@@ -183,5 +183,5 @@ class Scene:
             if success:
                 self.tell(f"{success} after {took:.2f} s", "good")
             return took
-        self.fail(f"{failure} within {seconds:.0f} s")
+        self.fail(f"{failure} within {seconds:g} s")
         return None

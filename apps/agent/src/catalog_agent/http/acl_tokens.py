@@ -184,7 +184,7 @@ def _expiry(fields: Fields) -> float | None:
         return None
     shortest, longest = TTL_SECONDS
     if not shortest <= round(ttl) <= longest:
-        raise HttpError(400, f"a token expires after 1 minute to 24 hours, not after {ttl:.0f} s")
+        raise HttpError(400, f"a token expires after 1 minute to 24 hours, not after {ttl:.10g} s")
     return time.time() + ttl
 
 
