@@ -153,9 +153,8 @@ async def test_calls_in_one_loop_iteration_are_batched(callers):
 
     callers.portal.call_soon = count
     async with asyncio.TaskGroup() as group:
-        group.create_task(
-            callers.wait(immediate(partial(time.sleep, 0.1)))
-        )  # the others come meanwhile
+        # The other calls arrive during this one.
+        group.create_task(callers.wait(immediate(partial(time.sleep, 0.1))))
         for value in range(300):
             group.create_task(callers.wait(immediate(partial(int, value))))
     assert len(crossings) < 30

@@ -153,9 +153,8 @@ class RemoteAgent:
         try:
             return await self._connections.send_to_any(lambda: [pinned], call, hold)
         except NoServers:
-            if (
-                self._pinned_agent == pinned
-            ):  # it may be gone for good, so `registered` moves to the next
+            # The agent may be gone for good, so let `registered` move to the next one.
+            if self._pinned_agent == pinned:
                 self._pinned_agent = None
             raise
 

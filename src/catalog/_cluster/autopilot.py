@@ -169,9 +169,8 @@ def _promote(
 ) -> tuple[quorum.lowlevel.Members, str] | None:
     may_replace = config.remove_lost and len(members.voters) >= config.voters_min
     silent_voters = [name for name in members.voters if may_replace and states[name].silent]
-    silent_voters.sort(
-        key=lambda name: states[name].status is GossipStatus.ALIVE
-    )  # failed ones first
+    # Failed voters come first.
+    silent_voters.sort(key=lambda name: states[name].status is GossipStatus.ALIVE)
     contact_ages = [
         states[name].seconds_since_contact for name in members.voters if not states[name].silent
     ]

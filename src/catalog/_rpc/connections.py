@@ -181,9 +181,8 @@ class Connection:
             return
         if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
             self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
-            self._identity.follow(
-                self._peer_cluster_id
-            )  # gossip may not have told of a recovery yet
+            # Gossip may not have reported a recovery yet.
+            self._identity.follow(self._peer_cluster_id)
         answer = self._lookups.decode(frame.body) if frame.kind == DELTA else frame
         if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
             pending.answer = answer
@@ -319,9 +318,8 @@ class Connections:
         finally:
             self._attempts.pop(address).has_ended = True
             self._dial_waiters.unpark_all()
-        if (
-            not self._handshake.name
-        ):  # an agent also calls foreign peers, and must not take their ID
+        # An agent also calls peers of other clusters, and must not adopt their ID.
+        if not self._handshake.name:
             self.identity.learn(hello.cluster_id)
         connection = Connection(stream, format_address(address), self.identity, hello.cluster_id)
         self._open_connections[address] = connection

@@ -29,9 +29,8 @@ async def serve(options: Namespace) -> None:
     else:
         opening = aio.serve(state, **node_settings(options))
     async with opening as replica:
-        requests = cache(
-            lambda text: CallTemplate(text, state).requests(replica)
-        )  # `n` keeps counting
+        # Cache the requests, so that `n` keeps counting.
+        requests = cache(lambda text: CallTemplate(text, state).requests(replica))
         async for command in orders():
             try:
                 match command["cmd"]:

@@ -56,9 +56,8 @@ def encode(value: object, *, bytes_max: int) -> bytes:
         and set(map(type, value)) == {bytes}
         and sum(map(len, value)) <= bytes_max
     ):
-        data = _RESULTS_TAG + cbor2.dumps(
-            list(value)
-        )  # the usual batch needs no check of its parts
+        # The usual batch needs no check of its parts.
+        data = _RESULTS_TAG + cbor2.dumps(list(value))
     else:
         _bytes_left_after(value, bytes_max, DEPTH_MAX, bytes_max)
         try:

@@ -114,9 +114,8 @@ def _read_records(fields: dict[str, Column], size: int) -> list[Any]:
     records: list[dict[str, Any]] = [{} for _ in range(size)]
     for name, field in fields.items():
         for record, value in zip(records, read_plain(field, size), strict=True):
-            if (
-                name != FIELDS_SET_KEY or value
-            ):  # a model's row has no such key if nothing was given
+            # A model's row omits this key if no field was set.
+            if name != FIELDS_SET_KEY or value:
                 record[name] = value
     return records
 

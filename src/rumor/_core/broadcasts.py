@@ -67,9 +67,10 @@ class Backlog(Generic[Key]):
     """Encoded gossip items by key. The least often sent come first, and of these the newest."""
 
     _positions: dict[Key, tuple[Priority, int]] = field(factory=dict)  # with the number of sends
+    # `_buckets[priority][i]` holds the items that were sent `i` times.
     _buckets: dict[Priority, list[dict[Key, bytes]]] = field(
         factory=lambda: {priority: [] for priority in Priority}
-    )  # _buckets[priority][i]: the items that were sent i times
+    )
     _rotation_index: int = 0
     added_priorities: set[Priority] = field(factory=set)
     """Priorities of the items added since the owner cleared this set; never iterated."""
@@ -129,9 +130,8 @@ class Backlog(Generic[Key]):
                         break
             if skips == SKIPS_MAX:
                 break
-        for key, item, transmits in reversed(
-            taken
-        ):  # so that items with equal counts keep their order
+        # Go backwards, so that items with equal counts keep their order.
+        for key, item, transmits in reversed(taken):
             del buckets[transmits][key]
             if transmits + 1 < limit:
                 self._enqueue(key, item, priority, transmits + 1)

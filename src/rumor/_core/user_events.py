@@ -40,9 +40,8 @@ def broadcast(state: State, tag: int, name: str, payload: bytes) -> None:
         state.effects.append(Completed(tag, 0))
         return
     own_series = state.event_ledger.get((state.me, state.event_series_id))
-    if (
-        own_series is None
-    ):  # there was no event yet, or none for so long that the series was dropped
+    # There is no series before the first event, or after a long time without events.
+    if own_series is None:
         state.event_series_id += 1
     number = 1 if own_series is None else own_series.highest + 1
     on_event(

@@ -41,9 +41,8 @@ async def test_a_sole_initial_voter_with_a_new_disk_rejoins(seed, nursery, autoj
     network, random = quorum.lowlevel.MemoryNetwork(), Random(seed)
 
     async def start(name, initial_voters=()):
-        config = evolve(
-            quorum.Config.wan(), campaign_at_start=bool(initial_voters)
-        )  # it is the quickest
+        # An initial voter campaigns at once, which is quickest.
+        config = evolve(quorum.Config.wan(), campaign_at_start=bool(initial_voters))
         run = partial(run_counter, config=config, random=Random(random.random()))
         return await nursery.start(run, name, only(Link, network.link(name)), initial_voters)
 

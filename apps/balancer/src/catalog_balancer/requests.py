@@ -173,9 +173,8 @@ class Adapter(HTTPAdapter):
         else:
             own = self._connections.of(request.balancer, request.address, request.service_host)
             pool = own.get(*self.build_connection_pool_key_attributes(request, verify, cert))
-        pool.ConnectionCls = _with_send_tracking(
-            pool.ConnectionCls
-        )  # other hosts share the pool of a proxy
+        # Other hosts share the pool of a proxy.
+        pool.ConnectionCls = _with_send_tracking(pool.ConnectionCls)
         _unsent.set(True)
         return pool
 

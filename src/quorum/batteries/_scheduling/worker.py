@@ -101,9 +101,8 @@ class Worker:
         if abs(agreed_time - clock - self._clock_correction) > JUMP_SECONDS:
             self._wake_all()
         self._clock_correction = agreed_time - clock
-        if (
-            vote == self._vote_number
-        ):  # otherwise the report may have been too early for the new vote
+        # If a new vote has begun, the report may have been too early for it.
+        if vote == self._vote_number:
             pause = PERIODIC_VOTE_SECONDS if self._clock_correction else CHECK_IN_SECONDS
             self._next_check_in = trio.current_time() + (VOTE_SECONDS if is_vote_open else pause)
 

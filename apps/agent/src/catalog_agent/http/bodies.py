@@ -112,9 +112,8 @@ class Fields:
     def number(self, name: str, default: int = 0) -> int:
         """Return a whole number."""
         value = self._get_typed(name, (int, float), "a number", default)
-        if (
-            isinstance(value, bool) or value % 1 != 0
-        ):  # infinity and NaN are not whole numbers either
+        # Infinity and NaN are not whole numbers either.
+        if isinstance(value, bool) or value % 1 != 0:
             raise self._type_error(name, "a whole number")
         return int(value)
 
