@@ -34,7 +34,7 @@ AMBIGUOUS = {
     "catalog": {"members", "leader", "session"},
     "catalog_balancer": set(),
 }
-"""These words also name arguments, fields or an example's class, so a link would often be wrong."""
+"""Words that also name arguments, fields or an example's class, so a link would often be wrong."""
 
 
 def short_names(package: str, kinds: dict[str, str]) -> dict[str, str]:

@@ -48,7 +48,7 @@ class Monitored(Protocol):
 
     @property
     def raft(self) -> quorum.Server | None:
-        """Its Raft server, once it runs."""
+        """The Raft server, once it runs."""
 
     def statistics(self) -> NodeStatistics:
         """Return its numbers."""

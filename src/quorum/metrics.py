@@ -88,7 +88,7 @@ USUAL_ERRORS = (
     "Cancelled",
     "Other",
 )
-"""Their counters start at 0, because `increase` misses the errors with which a series begins."""
+"""The errors whose counters start at 0, because `increase` misses the first value of a series."""
 
 
 class ServerCollector(Collector):

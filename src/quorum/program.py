@@ -47,7 +47,7 @@ from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 __all__ = ["add_application", "load_object", "run_program"]
 
 ENDING_SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS, *signals_named("SIGQUIT", "SIGUSR2"))
-"""These stop a server that has no running application. nodemon restarts with SIGUSR2."""
+"""The signals that stop a server with no running application. nodemon restarts with SIGUSR2."""
 
 READY_POLL_SECONDS: Final = 0.05
 POLLS_PER_REPORT: Final = 60

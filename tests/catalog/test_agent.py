@@ -180,7 +180,6 @@ async def test_errors_in_the_with_block_propagate_unwrapped():
 
 
 async def test_info_has_roles_and_indexes():
-    """These are the fields that `catalog info` shows."""
     async with open_catalog(DEV) as agent:
         await agent.put("a", b"1")
         with trio.fail_after(20):

@@ -154,7 +154,7 @@ async def test_a_learner_of_the_autopilot_is_not_ready(nursery, eventually):
 
 
 async def test_the_surviving_server_reports_quorum_loss(nursery, eventually, caplog):
-    """So does its health. The log names the command for the recovery. No second cluster starts."""
+    """Health shows the loss, the log names the recovery command, and no second cluster starts."""
     servers = Servers(nursery)
     for name in "abc":
         servers.start(name, bootstrap_expect=3)

@@ -57,7 +57,7 @@ def test_the_documents_and_examples_import_only_what_is_in_the_reference():
 
 @pytest.mark.long
 def test_each_error_is_in_the_reference():
-    """These are the errors in `errors.py`, and those that a listed docstring says are raised."""
+    """The reference covers `errors.py`, and the errors that a listed docstring says are raised."""
     public = {name: one for module in MODULES for name, one in public_names(module).items()}
     wanted = {
         name

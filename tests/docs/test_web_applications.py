@@ -62,7 +62,6 @@ def web_client(port):
 
 
 def test_the_shop_has_at_most_70_lines():
-    """That is all that a replicated service needs."""
     assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 70
 
 

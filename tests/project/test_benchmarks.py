@@ -123,7 +123,6 @@ def test_a_plot_is_drawn(tmp_path):
 
 
 def test_the_default_plan_starts_with_writes_and_takes_under_seven_minutes():
-    """That includes all peers."""
     routes = list(calls.routes(missing=()))
 
     assert routes[0].name == "do at the leader"

@@ -157,7 +157,7 @@ async def test_only_the_configured_ca_is_trusted(
 
 @pytest.mark.long
 async def test_a_client_refuses_a_server_signed_by_a_system_ca(credentials, address, tmp_path):
-    """That server has the right name, and would accept the client."""
+    """The server has the right name, and would accept the client."""
     tls = quorum.Tls(*credentials.files(credentials.own, CLIENT))
     async with (
         open_class(address, tmp_path / "data", credentials.files(credentials.system, SERVER)),

@@ -280,7 +280,7 @@ def names_from(packages: set[str], source: str) -> set[str]:
     ids=["catalog", "applications and examples"],
 )
 def test_code_that_builds_on_a_package_uses_only_its_public_names(folders, packages):
-    """These are the names in `__all__` of the modules that docs/reference/api.md lists."""
+    """A name is public if it is in `__all__` of a module that docs/reference/api.md lists."""
     used = {
         (name_of(path), name)
         for folder in folders

@@ -318,7 +318,7 @@ def test_open_context_managers_exit_with_the_interpreter():
 
 @pytest.mark.long
 def test_a_server_lasts_as_long_as_anything_that_was_opened_with_it():
-    """Also when the program keeps neither the context manager nor its value, but a part of it."""
+    """The program may keep only a part of the value, and drop the context manager."""
     text = """
         import gc
         from quorum.batteries import Dict
@@ -370,7 +370,7 @@ def test_calls_in_a_forked_process_raise():
 
 @pytest.mark.long
 def test_a_client_connects_again_in_a_forked_process():
-    """So do its parts, and a client for asyncio. Closing it there does not affect the parent."""
+    """Parts and asyncio clients reconnect too. Closing in the child does not affect the parent."""
     text = """
         from attrs import define, field
         import quorum

@@ -87,7 +87,6 @@ async def test_a_second_server_of_the_same_name_is_refused():
 
 
 async def test_calls_are_counted_with_their_errors_and_times():
-    """Those of clients count too."""
     address, options = parts()
     registry = CollectorRegistry()
     async with (

@@ -466,7 +466,6 @@ async def test_a_cancelled_read_loses_no_error(callers):
 
 @by_asyncio
 async def test_readers_that_share_an_iterator_get_different_items(callers):
-    """So do tasks of trio."""
     reader = AsyncioIterator(callers, Numbers())
     assert [0, 1] == sorted(await asyncio.gather(anext(reader), anext(reader)))
 

@@ -72,7 +72,7 @@ def test_the_result_of_a_failed_command_does_not_keep_the_state_alive():
 
 @pytest.mark.long
 def test_connections_do_not_leak_after_gc_freeze(tmp_path):
-    """Nor does `serve` touch the collector of an application."""
+    """`serve` also leaves the application's garbage collector alone."""
     run(f"""
         import subprocess, time
         from quorumkit import free_ports

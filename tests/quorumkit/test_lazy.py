@@ -38,7 +38,7 @@ def test_importing_a_module_loads_no_more_than_it_needs():
 
 @pytest.mark.parametrize("package", [catalog, quorum, rumor])
 def test_every_public_name_can_be_imported(package):
-    """These are the names that type checkers see in `__init__.pyi`."""
+    """The public names are the ones that type checkers see in `__init__.pyi`."""
     assert all(getattr(package, name) is not None for name in package.__all__)
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either
@@ -113,7 +113,6 @@ def modules_after(program: str) -> set[str]:
 
 
 def test_a_replica_in_memory_loads_no_tools_no_facades_and_no_extras():
-    """So it opens sooner."""
     unneeded = (
         *("sqlite3", "pydantic"),
         *("quorum.testing", "quorum._cli", "quorum.backup", "quorum.recover"),

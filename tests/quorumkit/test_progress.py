@@ -13,7 +13,6 @@ from quorumkit._progress import note_progress, show_progress
 
 
 def test_the_latest_progress_is_printed_periodically(monkeypatch):
-    """That also works for notes from trio, and while a step makes no notes."""
     lines = SimpleQueue[str]()
     monkeypatch.setattr(sys, "stderr", SimpleNamespace(write=lines.put))
     monkeypatch.setattr(progress, "INTERVAL_SECONDS", 0.001)
@@ -28,7 +27,7 @@ def test_the_latest_progress_is_printed_periodically(monkeypatch):
 
 
 def test_short_operations_and_library_calls_print_no_progress(monkeypatch, capsys):
-    """So cron sends no mail for them."""
+    """Any output would make cron send mail."""
     monkeypatch.setattr(progress, "INTERVAL_SECONDS", 600)
     note_progress("copying")
     with show_progress():

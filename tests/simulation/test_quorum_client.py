@@ -30,7 +30,6 @@ def test_fresh_seeds_find_no_violation(fresh_seeds):
 
 
 def test_a_seed_determines_its_run():
-    """So a violation can be replayed."""
     assert run(1) == run(1) != run(2)
 
 
@@ -78,7 +77,7 @@ def test_a_write_fails_over_within_three_seconds(fault):
 
 
 def test_a_client_leaves_a_server_without_a_leader_although_no_request_waits():
-    """That server would answer each stale read at once, with old data."""
+    """A server without a leader would answer each stale read at once, with old data."""
     world = connected()
     isolated = world.server
     world.leaderless.add(isolated)
@@ -177,7 +176,7 @@ def test_a_blocked_loop_fails_no_call():
 
 
 def test_an_idle_client_connects_again_by_itself_and_renews_its_session():
-    """So it follows the members, and its next write cannot be in doubt about an old session."""
+    """The client tracks members, and an old session cannot make its next write indeterminate."""
     world = connected()
     for wire in world.wires.values():
         wire.cut()

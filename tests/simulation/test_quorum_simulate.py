@@ -561,7 +561,6 @@ def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
 
 
 def test_a_crash_cancels_the_workload_in_the_process_of_its_server():
-    """So no workload goes on with a replica that has stopped."""
     cancelled = []
 
     async def stay(client):

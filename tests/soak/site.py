@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 NAMES = ("n1", "n2", "n3")
 ORDERS_AS_PROOF = 3
-"""So many further orders show that a machine works. The first may be older than the fault."""
+"""The number of new orders that prove a machine works. The first may be older than the fault."""
 
 
 class Site:

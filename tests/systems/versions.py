@@ -35,7 +35,7 @@ NOT_FREE_THREADED: Final = (
     "psycopg2-binary",
     "pysqlite3-binary",
 )
-"""These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
+"""Packages without wheels for a free-threaded Python. The tests that need them are skipped."""
 LIBRARY_TESTS: Final = ("tests", "--ignore=tests/project/test_benchmarks.py")
 """The arguments of pytest for all that needs no application. Some benchmarks run the agent."""
 QUICK: Final = (

@@ -23,7 +23,7 @@ OPTIONAL = (
     *("aiohttp", "hypothesis", "prometheus_client", "pydantic", "pytest", "requests", "starlette"),
 )
 ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
-"""These modules serve programs that already use a library."""
+"""The modules that serve programs which already use a third-party library."""
 
 
 def http_check() -> object:

@@ -30,7 +30,7 @@ def test_a_pattern_is_found_anywhere_in_the_text(text: str, found: str, missed: 
     ["(", "*", "[b-a]", "(?=a)b", r"(a)\1", "((a{100}){100}){100}", "x" * (PATTERN_CHARS_MAX + 1)],
 )
 def test_an_invalid_pattern_is_a_value_error(text: str) -> None:
-    """So is one that cannot be matched in linear time, or needs too much memory."""
+    """A pattern is also invalid if it needs more than linear time, or too much memory."""
     with pytest.raises(ValueError, match=r"regular expression|at most"):
         Pattern(text)
 

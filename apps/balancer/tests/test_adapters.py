@@ -370,7 +370,7 @@ def test_a_stream_that_urllib3_has_used_up_goes_to_no_other_instance(agent, bala
 
 
 def test_a_stream_whose_source_refuses_a_connection_is_not_retried(balancers, provide):
-    """That error is of another request, and this one has been sent."""
+    """The error belongs to another request; this request has already been sent."""
     provide("a")
     provide("b")
 
@@ -446,7 +446,7 @@ def test_no_instance_gets_the_password_of_the_proxy(adapter, balancers, provide,
 
 
 def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, provide, serve):
-    """That URL has the instance's address, and the path; a trace sees the same one."""
+    """The URL contains the instance's address and the path; a trace sees the same URL."""
     a, proxy = provide("a"), serve("proxy")
     with adapter(balancers, proxy=f"http://127.0.0.1:{proxy.server_port}") as send:
         send("GET", "http://web/x?q=1")
@@ -457,7 +457,7 @@ def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, p
 def test_a_request_whose_proxy_tunnel_fails_goes_to_another_instance(
     adapter, balancers, provide, serve
 ):
-    """So a proxy reports an instance that refuses the connection."""
+    """A failed tunnel is how a proxy reports an instance that refuses the connection."""
     servers, proxy = [provide("a"), provide("b")], serve("proxy", 502)
     with (
         adapter(balancers, proxy=f"http://127.0.0.1:{proxy.server_port}") as send,

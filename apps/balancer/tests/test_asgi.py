@@ -115,7 +115,7 @@ def test_the_registration_outlives_its_agent(port, unused_address, tmp_path):
 def test_a_provider_says_that_its_agent_has_returned_as_another_cluster(
     port, unused_address, caplog
 ):
-    """So does `catalog agent --dev` at each start. The provider stays with its first cluster."""
+    """`catalog agent --dev` starts a new cluster each time. The provider stays with the first."""
     service = Service("web", address="127.0.0.1", port=port)
     with ExitStack() as provider:
         with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:

@@ -296,7 +296,7 @@ async def test_an_exception_ejects_the_instance_and_a_cancellation_does_not():
 
 
 def test_threads_that_begin_together_share_one_balancer_and_one_connection(agent):
-    """So do the first requests of a worker that was just forked."""
+    """The first requests of a newly forked worker begin together like this."""
     before = set(threading.enumerate())
     with Balancers(agent.address) as balancers, ThreadPoolExecutor(8) as threads:
         found = set(threads.map(balancers.__getitem__, ["web"] * 8))

@@ -78,7 +78,7 @@ def test_quick_refusals_attract_no_requests():
 
 
 def test_error_responses_eject_at_most_half_of_the_instances():
-    """That also holds when instances leave. Those that stay in use get no more than their share."""
+    """The limit holds when instances leave. The remaining ones get no more than their share."""
     pool = pool_of(*"abcdef", ejection=600, ejection_max=600)
 
     assert answer(pool, 3000, dict.fromkeys("abcd", 1))["e"] > 900
@@ -173,7 +173,6 @@ def test_equally_fast_instances_share_load_by_weight(weights):
 
 
 def test_hash_keys_are_spread_by_weight_and_only_those_of_a_lost_instance_move():
-    """That is consistent hashing."""
     pool = weighted([1, 1, 2])
     before = {key: next(iter(send(pool, 1, key=str(key)))) for key in range(2000)}
     pool.update([endpoint("0"), endpoint("2", weight=2)])
@@ -319,7 +318,7 @@ def test_a_retry_goes_to_another_address():
 
 
 def test_nearer_instances_come_first():
-    """Then the distant ones of this data centre, then the other data centres in their order."""
+    """Distant instances of this data centre follow, then the other data centres in order."""
     order = [
         endpoint("near", distance=0.001),
         endpoint("far", distance=0.05),

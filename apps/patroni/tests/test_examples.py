@@ -12,7 +12,6 @@ RUN = Path(__file__).resolve().parent.parent / "examples" / "run"
 
 @pytest.mark.long
 def test_the_example_prints_its_usage():
-    """So its imports work, and its options are valid."""
     pytest.importorskip("psycopg2")  # it has no wheels for a free-threaded Python
     environment = {**os.environ, "PYTHON": sys.executable}
     usage = subprocess.check_output([RUN, "--help"], env=environment, text=True, timeout=60)

@@ -206,7 +206,7 @@ def test_no_pragma_bypasses_replication(cluster, db, locking, journal):
 
 
 def test_a_forked_worker_can_use_the_connection_of_its_parent(cluster, db):
-    """That happens with gunicorn's `--preload`."""
+    """Workers inherit connections under gunicorn's `--preload`."""
     code = WRITE + "import os\nchild = os.fork()\nfor _ in range(10):\n"
     code += "    with db: db.execute('INSERT INTO t VALUES (0)')\nif child: os.wait()"
     run_python(code, cluster.path("bob"))

@@ -298,7 +298,7 @@ def test_a_busy_server_keeps_the_write_lock_unless_it_hangs(tmp_path, patience):
 
 
 def test_a_server_that_is_catching_up_does_not_report_quorum_loss(tmp_path):
-    """That would send its operator to the network, or to a recovery."""
+    """A false report would make the operator debug the network or start a recovery."""
     with Cluster(tmp_path, faults="stalled_apply") as cluster:
         db, behind = cluster.connect("ann"), cluster.connect("cem", timeout=0)
         db.execute("CREATE TABLE t (a)")

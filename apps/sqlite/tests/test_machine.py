@@ -56,7 +56,6 @@ def content(view) -> list[bytes]:
 
 @given(st.lists(st.tuples(st.integers(0, PAGE - 1), st.integers(0, 255))), st.booleans())
 def test_a_page_delta_turns_one_page_into_the_other(changes, is_new):
-    """That holds at the borders of blocks and of the page, too."""
     old = ZEROS if is_new else bytes(range(256)) * 16
     new = bytearray(old)
     for offset, byte in changes:
@@ -65,7 +64,7 @@ def test_a_page_delta_turns_one_page_into_the_other(changes, is_new):
 
 
 def test_a_write_is_applied_only_to_the_state_on_which_it_was_made(tmp_path):
-    """So a conflicting write and a late repetition change nothing."""
+    """Conflicting writes and late retries change nothing."""
     machine = opened(tmp_path)
     write(machine, b"", b"1", {0: b"a"})
     write(machine, b"", b"other", {1: b"x"})

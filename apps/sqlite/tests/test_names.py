@@ -40,7 +40,7 @@ def test_the_database_path_is_a_file_that_plain_sqlite_refuses(cluster):
 
 
 def test_a_file_link_leads_to_the_database_and_a_copy_does_not(cluster, tmp_path):
-    """That holds for a copy of the whole folder too. It says how to make a real backup."""
+    """A copy of the whole folder fails too. The error says how to make a real backup."""
     for file in cluster.path("ann").parent.glob("cache.db*"):
         shutil.copy(file, tmp_path)
     assert "not a database" in run_python(IMPORT + CREATE, tmp_path / "cache.db")
@@ -51,7 +51,7 @@ def test_a_file_link_leads_to_the_database_and_a_copy_does_not(cluster, tmp_path
 
 
 def test_a_database_path_that_is_overwritten_or_deleted_fails(tmp_path):
-    """That holds for a new process, and for a running one after all files have vanished."""
+    """A new process fails, and so does a running one after all files have vanished."""
     with Cluster(tmp_path, ("ann",)) as cluster:
         path = cluster.path("ann")
         db = cluster.connect("ann")
@@ -97,7 +97,7 @@ def test_a_program_that_starts_before_its_server_on_a_new_disk_waits(tmp_path):
 
 
 def test_run_serves_a_child_process_of_another_environment(cluster, tmp_path):
-    """That Python lacks our package, and its own `sitecustomize` still runs."""
+    """The child's Python lacks our package, and its own `sitecustomize` still runs."""
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
     (tmp_path / "sitecustomize.py").write_text("print('own')")
     child = tmp_path / "env" / "bin" / "python", "-c", CREATE, cluster.path("ann")

@@ -62,7 +62,7 @@ def test_the_sanitizers_find_nothing(tmp_path, file):
 
 
 def test_a_buffer_that_is_too_small_is_detected(tmp_path):
-    """So the tests above really load the sanitized copy."""
+    """A control, which shows that the sanitizer tests really load the sanitized copy."""
     fault = "malloc(PAGES_MAX * PAGE)", "malloc(PAGE - 1)"
     _, reports = run_sanitized(tmp_path, "test_shared_reads.py", "begin_to_write", fault)
     assert "heap-buffer-overflow" in reports

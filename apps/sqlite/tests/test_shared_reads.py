@@ -339,7 +339,7 @@ def test_a_process_without_free_file_descriptors_gets_a_clear_error(single, befo
 
 
 def test_a_stopping_server_waits_for_a_shared_memory_reader(tmp_path):
-    """So a planned restart still fails no transaction."""
+    """A planned restart must not fail any transaction."""
     with Cluster(tmp_path, ("ann",), faults="long_stop_timeout") as cluster:
         fill(cluster.connect("ann"))
         with local_reader(cluster) as reader:
@@ -469,7 +469,7 @@ def test_a_process_with_another_clock_asks_the_server(single, offset):
 
 
 def test_a_process_that_cannot_open_the_shared_file_asks_the_server(single):
-    """That is so for another user, who has been given only the socket."""
+    """Another user may have been given access only to the socket."""
     local_reader(single).close()
     shared_file(single).unlink()
     single.connect("ann").execute(UPDATE)

@@ -69,7 +69,7 @@ def test_a_slow_transaction_keeps_the_write_lock_and_is_logged_once(pair, caplog
 
 
 def test_the_next_writer_begins_only_when_the_last_commit_has_ended(pair):
-    """So no `IntegrityError` is caused by a row that is then lost."""
+    """A row that is later lost must not cause an `IntegrityError`."""
     pair.ann.end_turn(pair.holder)
     pair.run(1, pair.ann)
     second = pair.bob.request_turn("second")
@@ -97,7 +97,7 @@ def test_a_late_heartbeat_does_not_put_its_server_back_into_the_queue(pair):
 
 
 def test_a_lone_writer_sends_heartbeats_only_while_it_cannot_know_who_waits(pair):
-    """So a transaction that is left open does not wear the disks."""
+    """A transaction that is left open must not wear the disks."""
     pair.bob.end_turn(pair.waiter)
     pair.deliver(pair.ann.entry(Step.LEAVE, "bob"))
     assert [bool(pair.ann.sign_of_life(is_behind=it)) for it in (False, True)] == [False, True]

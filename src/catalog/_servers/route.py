@@ -45,7 +45,7 @@ class Route:
         diagnose: Callable[[], Awaitable[None]],
     ) -> None:
         self.watches: InterruptibleWaits = InterruptibleWaits()
-        """They are sent away when `handle` has another result."""
+        """The watches, which are interrupted when `handle` has another result."""
         self.client: quorum.Client[Any] | None = None
         self.parts: dict[Hashable, Any] = {}
         """The results of `Servers.part_with`."""

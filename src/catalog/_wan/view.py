@@ -51,7 +51,7 @@ class WanMember:
     distance: float | None
     """The round-trip time in seconds; `None`: nothing was measured yet."""
     point: rumor.Coordinate | None = None
-    """Its network coordinate."""
+    """The network coordinate."""
 
     @property
     def alive(self) -> bool:

@@ -112,7 +112,7 @@ class _SharedWatch:
     budget: _TimeBudget = field(factory=_TimeBudget)
     callers: dict[_Caller, None] = field(factory=dict)
     new_callers: dict[_Caller, None] = field(factory=dict)
-    """Those of the callers that are not known to have the `last` result."""
+    """The callers that are not known to have the `last` result."""
     used_at: float = 0.0
     topics: set[Topic] = field(factory=set)
     """The topics that the last run has read, until one changes. Empty if the watch is awake."""

@@ -165,7 +165,7 @@ class Strings(Scalars):
 
 @frozen
 class Floats(Scalars):
-    """They are never stored as "repeated", because -0.0 and 0.0 are equal, and would be merged."""
+    """Floats are never stored as "repeated", because -0.0 and 0.0 are equal and would be merged."""
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is float or type(value) is int:

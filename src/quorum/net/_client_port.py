@@ -67,7 +67,7 @@ class ClientPort:
         """None while the server accepts no clients."""
         self._server, self._tls = server, tls
         self.handshakes: Handshakes = Handshakes()
-        """Those of all callers at this port, including other servers."""
+        """The handshakes of all callers at this port, including other servers."""
         self._connections: dict[Connection, None] = {}
         """Not a set, whose order depends on memory addresses: a simulation must be repeatable."""
         self._unchecked_connections: list[Connection] = []

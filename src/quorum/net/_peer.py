@@ -49,7 +49,7 @@ class Peer:
     address: Address | None = None
     """The address that the cluster has stored, or that `Link.learn` was told."""
     given: Address | None = None
-    """Its entry in the setting `members`, which is tried second."""
+    """The peer's entry in the setting `members`, which is tried second."""
     connections: list[Connection] = field(factory=list)
     """Open connections, the one in use last. There are two when both servers dialed at once."""
     processes: dict[Connection, PeerProcess] = field(factory=dict)

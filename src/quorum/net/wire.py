@@ -102,7 +102,7 @@ class Announcement:
     """A server's own addresses in its handshake; see `quorum.net._addresses`."""
 
     given: Address | None = None
-    """Its own entry in the setting `members`."""
+    """The server's own entry in the setting `members`."""
     listen: Address | None = None
     members_index: Index = 0
     """The index of its configuration, which tells the newer of two servers with one name."""

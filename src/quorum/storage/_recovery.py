@@ -58,7 +58,7 @@ class LastRecord:
     """The newest record of a journal. After a failed sync or a kill it may not be durable."""
 
     start: int = 0
-    """Its offset in the last segment."""
+    """The record's offset in the last segment."""
     data: bytes = b""
     file_size: int = 0
     """The present size of that segment's file."""

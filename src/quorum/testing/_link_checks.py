@@ -219,7 +219,7 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
 
 
 async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """It arrives. If it takes longer than an election timeout, both ends hear of its progress."""
+    """The largest message arrives. If it outlasts an election timeout, both ends see progress."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         await send_until_received(ann, bob, Send("bob", TimeoutNow(0)))
         for _ in range(SLOW_ATTEMPTS):
@@ -233,7 +233,7 @@ async def carries_the_largest_message(make: LinkFactory, config: Config = DEFAUL
 
 
 async def reports_no_chunks_of_small_messages(make: LinkFactory, config: Config = DEFAULTS) -> None:
-    """Otherwise ordinary traffic keeps a follower waiting for the response to a lost request."""
+    """Small messages report no chunks, which would keep a follower waiting on a lost request."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         await send_until_received(
             ann, bob, Send("bob", append_entries(min(900, largest_payload(config))))

@@ -24,7 +24,7 @@ CLEANUP_SECONDS_MAX: Final = 5.0
 """How long trio waits for the cleanup of an asyncio task that it has cancelled."""
 
 TRANSPORT_ARGUMENTS: Final = ("open_port",)
-"""These functions return streams of trio, so they are written for trio, and stay in its thread."""
+"""Arguments whose functions return trio streams, and therefore run in the trio thread."""
 
 Adapt: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Awaitable[Any]]]
 """Takes a function of the user, and returns an async function with which trio calls it."""

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 PORTS: Final = range(10_000, 20_000)
-"""They are below the ephemeral ports, so no connection takes one while its node is starting."""
+"""Ports below the ephemeral range, so no connection takes one while its node is starting."""
 BLOCK_PORTS: Final = 50
 """The number of ports that a process claims at a time."""
 

@@ -116,7 +116,7 @@ async def test_a_new_server_without_access_control_is_admitted_if_it_checks_toke
 
 
 async def test_a_new_server_with_access_control_joins_a_cluster_without(autojump_clock):
-    """So it can be enabled by replacing one server after the other."""
+    """Access control can be enabled by replacing one server at a time."""
     async with open_cluster(Books, servers=1, clients=0, configure=protecting("s2")) as cluster:
         await cluster.start("s2")
 
@@ -137,7 +137,6 @@ async def test_servers_with_and_without_access_control_do_not_bootstrap_together
 
 @pytest.mark.long
 def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
-    """So it works for any state machine."""
     code = "import sys, catalog._cluster.open_replica; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
@@ -146,7 +145,7 @@ def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
 
 @pytest.mark.long
 def test_a_client_agent_does_not_load_raft():
-    """That would be a sixth of the time of its start. It shares types and sessions with it."""
+    """Loading Raft would take a sixth of the startup time. Only types and sessions are shared."""
     needed = {"quorum._core", "quorum._core.messages"}
     needed |= {
         "quorum._trio",

@@ -125,7 +125,7 @@ def test_an_existing_cluster_is_joined():
 
 
 def test_no_voter_set_is_locked_while_another_set_is_bootstrapping():
-    """That cluster has no ID yet."""
+    """The bootstrapping cluster has no ID yet."""
     a, b, c = fresh("a", "b", "c")
     starting = evolve(c, voters=("c", "d", "e"), agreed=True)
 
@@ -191,7 +191,7 @@ def test_a_proposal_with_a_dead_server_is_given_up():
 
 
 def test_a_proposal_that_another_server_has_locked_is_kept():
-    """That server cannot follow to another set."""
+    """A server that has locked a set cannot switch to another."""
     a, b, c = proposing("a", "b", "c")
     a, _ = advance(a, 3, map(known, (a, b, c)))
     failed = evolve(known(b), health=MemberHealth.FAILED)

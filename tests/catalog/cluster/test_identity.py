@@ -290,7 +290,7 @@ async def test_a_bootstrapping_server_ignores_the_cluster_of_its_predecessor(age
 async def test_an_empty_server_takes_no_log_from_the_cluster_of_its_predecessor(
     agents, eventually, monkeypatch
 ):
-    """That cluster's leader calls its name and address before its own leader does."""
+    """The old cluster's leader calls the server's name and address before the new leader does."""
     theirs = await agents.start_three()
     await theirs["s1"].put("owner", b"theirs")
     ours = await agents.start("first", autopilot=QUICK, **SOLE)

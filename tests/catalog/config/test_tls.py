@@ -309,7 +309,7 @@ async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, nurser
 
 
 async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unchecked):
-    """That user would learn the tokens in them."""
+    """The recipient would learn the tokens in the requests."""
     fake = await agents.start("c1", **issue("c1", USER))
     with pytest.raises(NoServers, match="it lacks the name"):
         async with connect(fake.address, trust=trust_of(issue(USER))):

@@ -137,7 +137,7 @@ async def test_the_cache_size_is_bounded(agent, monkeypatch, autojump_clock):
 @pytest.mark.long
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 async def test_equal_blocking_lookups_share_one_reply(agent, replication, autojump_clock):
-    """So an interface encodes it only once, whichever kind of instance has changed."""
+    """An interface encodes the reply only once, whichever kind of instance has changed."""
     await agent.register(Service("web", "ill", checks=[TtlCheck(600)], replication=replication))
     options, replies = ReadOptions(after=(await agent.lookup("web")).index), []
 

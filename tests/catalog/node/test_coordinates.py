@@ -52,7 +52,7 @@ async def test_coordinate_jitter_is_sent_only_once_an_hour(autojump_clock, settl
 async def test_a_large_move_is_sent_at_once_and_a_small_one_within_an_hour(
     autojump_clock, settled, move, seconds
 ):
-    """So `near` soon avoids a node whose link has become slow."""
+    """`near` must soon avoid a node whose link has become slow."""
     settled.place += move
     await trio.sleep(seconds)
 

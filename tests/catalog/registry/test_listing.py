@@ -60,7 +60,7 @@ def test_only_the_tables_of_the_application_are_listed(full):
 
 
 def test_without_a_management_token_only_rows_with_visible_to_are_listed(full):
-    """That holds even if the default policy allows everything."""
+    """Other rows stay hidden even if the default policy allows everything."""
     full.do(Tokens.set_mode, Mode(WRITE, "dc1", False, ""))
     full.token = ""
 

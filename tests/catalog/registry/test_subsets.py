@@ -77,7 +77,7 @@ async def test_a_standard_agent_runs_beside_servers_that_lack_its_parts(autojump
 
 
 async def test_a_call_of_a_part_that_the_servers_lack_is_a_protocol_error(autojump_clock):
-    """So it is for each kind of call, also through an agent's port. A mistake is a `TypeError`."""
+    """Every kind of call fails this way, even through an agent. A mistake is a `TypeError`."""
     async with open_cluster(BaseRegistry, servers=1, clients=0) as cluster:
         agent = await cluster.start("c1", Registry)
         with pytest.raises(ProtocolError, match="has no command"):

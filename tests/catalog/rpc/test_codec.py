@@ -82,7 +82,6 @@ def test_tags_are_refused_before_they_are_decoded():
 
 @given(st.binary())
 def test_random_bytes_raise_only_protocol_error(data):
-    """That holds for calls and for results."""
     with suppress(ProtocolError):
         decoded(data)
     with suppress(ProtocolError):

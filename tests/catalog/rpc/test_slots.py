@@ -56,7 +56,7 @@ async def test_an_agent_registers_while_clients_use_all_connection_slots(autojum
 
 @pytest.mark.usefixtures("small_servers")
 async def test_idle_clients_release_their_connections(autojump_clock):
-    """So a server serves more programs than it accepts connections."""
+    """A server can serve more programs than its connection limit."""
     async with open_cluster(servers=1) as cluster, AsyncExitStack() as stack:
         programs = [await stack.enter_async_context(cluster.connect("c1")) for _ in range(LIMIT)]
         for group in (programs[:-1], programs[1:]):
@@ -79,7 +79,7 @@ async def test_programs_and_agents_have_separate_limits_at_the_port(autojump_clo
 
 
 def test_a_relayed_stream_differs_only_by_a_field_that_release_0_6_ignores():
-    """That release reads the first four fields."""
+    """Release 0.6 reads the first four fields."""
     own = Hello("c", "agent", "id", "registry", "dc2")
     relayed = evolve(own, is_relayed=True)
 

@@ -68,7 +68,6 @@ async def open_scene(monkeypatch, clients=1):
 
 @READERS
 async def test_a_subscription_fails_over_to_another_server(reader, monkeypatch, autojump_clock):
-    """That also holds for the subscriptions of the server's own program."""
     async with open_scene(monkeypatch) as scene, scene.nodes[reader].subscribe("web") as copy:
         assert () == (await anext(copy)).instances
         other = await scene.cut_off_the_server_in_use()
@@ -80,7 +79,7 @@ async def test_a_subscription_fails_over_to_another_server(reader, monkeypatch, 
 
 
 async def test_a_subscription_leaves_a_frozen_server(monkeypatch, autojump_clock):
-    """That server cannot send it away, and the connection would end only after eight seconds."""
+    """A frozen server cannot redirect, and the connection would last another eight seconds."""
     async with open_scene(monkeypatch) as scene, scene.nodes["c1"].subscribe("web") as copy:
         await anext(copy)
         other = await scene.silence_the_server_in_use()

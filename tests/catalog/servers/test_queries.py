@@ -86,7 +86,7 @@ async def test_a_blocking_query_with_an_index_of_a_lost_cluster_returns_at_once(
 async def test_a_blocking_query_waits_after_the_index_of_a_write_that_changed_nothing(
     autojump_clock, name
 ):
-    """That index is above those of all results, but it is not that of a lost cluster."""
+    """The write's index exceeds that of every result, but does not come from a lost cluster."""
     async with open_cluster(servers=1) as cluster:
         node = cluster.nodes[name]
         await node.put("a", b"")

@@ -241,7 +241,7 @@ async def test_a_subscription_resumes_after_the_other_data_centre_was_down(agent
 
 @pytest.mark.long
 async def test_force_leave_removes_a_failed_wan_server(pair, until, crash):
-    """Then it counts as one that has left; a live one does not."""
+    """A failed server then counts as having left; a live one does not."""
     one, _ = pair
     with pytest.raises(ValueError, match=r"failed member 's2\.b'"):
         await one.call(Wan.force_leave, "s2.b")

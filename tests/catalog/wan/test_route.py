@@ -231,7 +231,7 @@ async def test_a_client_agent_that_knows_no_server_waits_for_one(autojump_clock)
 
 
 def test_a_call_is_not_passed_on_to_a_third_data_centre():
-    """Nor does the WAN port answer the calls that concern one agent."""
+    """The WAN port also refuses calls that concern a single agent."""
     way = wan_route(Script())
     way.check_arrival(call_of(AgentStatus.info, (), {}, datacenter="a"))
     for call in (READ, call_of(Membership.force_leave, ("s",), {}, datacenter="a")):

@@ -126,7 +126,6 @@ def test_a_lost_lock_is_released_when_its_asyncio_block_has_ended():
 
 
 def test_a_thread_that_sleeps_on_its_token_wakes_when_it_is_lost():
-    """So the end of the block does not wait for the end of the sleep."""
     events = queue.Queue()
 
     def job(token):

@@ -29,7 +29,7 @@ async def history(leases):
 
 
 async def test_a_keep_alive_key_exists_until_its_block_exits(autojump_clock):
-    """That includes the cleanup of a cancelled block."""
+    """The key still exists during the cleanup of a cancelled block."""
     async with open_replica("ann", Leases[str](), **alone()) as leases:
         with trio.move_on_after(10):
             async with keep_alive(leases, "key", "a", ttl=3):

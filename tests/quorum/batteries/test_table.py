@@ -168,7 +168,7 @@ def test_a_table_agrees_with_a_dict_and_reports_each_change(commands):
 
 @given(st.sets(st.text("ab/", max_size=3)), st.text("ab/", max_size=3), st.text("ab/", max_size=3))
 def test_a_prefix_finds_its_keys_and_depends_on_no_others(keys, prefix, written):
-    """So a watch of one folder sleeps through the writes to all others."""
+    """A watch of one folder sleeps through writes to all other folders."""
     table, changed = Table(dict.fromkeys(keys, 1)), set()
     with noting_reads() as read:
         found = table.starting_with(prefix)
@@ -191,14 +191,12 @@ def test_long_prefixes_do_not_make_writes_slower():
 
 
 def test_a_limit_returns_the_first_matching_rows():
-    """So a command can ask whether there is any, however many there are."""
     table = Table(dict.fromkeys("cab", 1))
 
     assert {"a": 1, "b": 1} == table.where("real", 1, limit=2)
 
 
 def test_a_nested_command_is_rolled_back_alone_even_without_a_server():
-    """So a unit test sees what a cluster does."""
     shop = Shop()
     shop.try_both()
     assert shop.orders.scan() == {1: Order("eva")}
@@ -288,7 +286,6 @@ def open_shop(request):
 
 
 async def test_a_watch_reruns_only_when_rows_it_has_read_change(open_shop, runs):  # noqa: F811
-    """That holds for a method of the application, and for one of the table."""
     async with open_shop() as (shop, watchers):
         orders = shop.part(lambda it: it.orders)
         seen = [watchers.follow(shop.watch(Shop.of, name)) for name in ("eva", "ed", "bo")]
@@ -332,7 +329,7 @@ async def test_a_watch_misses_nothing_when_change_tracking_overflows(open_shop, 
 
 
 async def test_a_watch_continues_after_a_snapshot_of_the_leader(autojump_clock):
-    """That replaces the table without a command. Unused watches leave no listener behind."""
+    """A snapshot replaces the table without a command. Unused watches leave no listener behind."""
     async with open_cluster(Table[int, Order], config=quorum.Config(tail_entries=0)) as cluster:
         leader = await cluster.leader()
         writer, away = (cluster.replicas[it.id] for it in (leader, cluster.followers(leader)[0]))

@@ -337,7 +337,7 @@ async def test_a_batch_whose_reply_is_lost_is_applied_once(monkeypatch):
 
 
 async def test_a_read_does_not_join_a_barrier_that_is_in_progress(autojump_clock, monkeypatch):
-    """That barrier may be older than a write that ended before the read began."""
+    """The barrier may be older than a write that completed before the read began."""
     async with open_cluster(Notes) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.leader()
         notes = next(it for name, it in cluster.replicas.items() if name != leader.id)

@@ -26,7 +26,6 @@ class Model(BaseModel):
 
 @pytest.mark.parametrize("kind", [Plain, Slotted, Model])
 def test_a_copy_shares_objects_within_itself_but_not_with_the_state(kind):
-    """That includes the parts that are left to `deepcopy`, such as tuples."""
     items = [1]
     original = kind(content={"a": items, "b": (items,)})
     copy = copy_of(original)

@@ -161,7 +161,6 @@ async def cluster(nursery, autojump_clock):
 
 
 async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock):
-    """That holds for the log and the snapshot, also in the first call after a restart."""
     ann = await cluster.start(New, "ann")
     for words, call in (
         (
@@ -553,7 +552,7 @@ async def test_no_error_claims_failure_while_an_attempt_is_indeterminate(autojum
 
 
 async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
-    """So the first command may come from the newer release, and still brings nothing new."""
+    """The first command may come from the newer release, and still introduces nothing new."""
     cluster = Cluster(nursery)
     await (await cluster.start(Old, *NAMES)).server.wait_leader()
     await trio.sleep(2)
@@ -576,7 +575,7 @@ async def test_the_version_rises_when_the_last_server_is_upgraded(cluster, autoj
 
 @pytest.mark.parametrize(("release", "names"), [(Corrected, ["corrected"]), (Strict, ["a", "a"])])
 async def test_the_only_server_migrates_before_its_block_begins(autojump_clock, release, names):
-    """So its first calls find the converted state. After a failed migration it starts as it was."""
+    """The first calls see the migrated state. A failed migration leaves the state unchanged."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
 
     def serve(state):

@@ -503,7 +503,7 @@ async def test_a_machine_without_sessions_is_detected(autojump_clock, cluster):
 
 @pytest.mark.long
 async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
-    """So a web server can answer its health checks. The session is registered later."""
+    """A web server must be able to answer health checks. The session is registered later."""
     await cluster.start()
     cluster.out_of_reach = True
 

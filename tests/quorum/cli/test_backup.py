@@ -180,8 +180,6 @@ def test_a_restore_bumps_versions_in_nested_objects():
 
 
 def test_a_recovery_is_isolated_from_the_decimal_context():
-    """So it does the same as a command would."""
-
     @define
     class Share(App):
         share: Decimal = Decimal(1)

@@ -175,7 +175,6 @@ def test_named_calls_are_measured_at_a_follower_and_through_a_client(tmp_path, a
 
 @pytest.mark.long
 def test_a_named_call_that_raises_ends_the_run_before_any_measurement(tmp_path):
-    """That holds for the last one too."""
     with start(tmp_path, "order(Order('tea'))", "count('coffee')") as process:
         table, notes = process.communicate(timeout=300)
 

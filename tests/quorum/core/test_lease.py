@@ -101,7 +101,7 @@ def test_a_confirmed_read_gives_any_member_a_lease(make_group, voters, name):
 
 
 def test_ordinary_reads_neither_use_a_lease_nor_ask_for_one(make_group):
-    """So the reads of classes and registries depend on no clock, whatever the settings are."""
+    """Reads of classes and registries depend on no clock, whatever the settings are."""
     group = leased(make_group)
     reads_at_once(group, "b", lease=False)
     group.settle()

@@ -39,7 +39,6 @@ def led_by_a(make_group, members):
 
 
 def test_a_read_at_one_of_three_voters_takes_two_messages(make_group):
-    """These are the request and its reply."""
     group = make_group()
     group.elect("a")
     start = len(group.log)

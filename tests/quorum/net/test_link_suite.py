@@ -30,7 +30,6 @@ def tcp():
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("transport", [memory, lossy])
 async def test_memory_links_pass_the_conformance_suite(check, transport, autojump_clock):
-    """These are the checks that users run on their own transports."""
     await check(transport())
 
 

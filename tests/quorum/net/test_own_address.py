@@ -40,7 +40,6 @@ def test_a_server_chooses_its_best_address(given, listen, stored, confirmed, exp
 
 @pytest.mark.parametrize(("member_id", "index"), [("new", 9), ("old", 1), ("", 9)])
 def test_messages_go_to_the_successor_of_a_replaced_server(member_id, index):
-    """That also holds for a peer that has missed the replacement, and for a learner."""
     peer = Peer("ann", Dialer((), seconds=1), NEW)
     peer.update_membership(member_id, index)
     peer.opened(Mock(), PeerProcess("new", Announcement(OLD, NEW, 9)))

@@ -213,7 +213,7 @@ async def slow_wire(address, *, task_status):
 
 @pytest.mark.parametrize("size", [0, 100])
 async def test_messages_are_sent_when_the_connection_is_made(nursery, size):
-    """Those that came before it go first."""
+    """Messages queued before the connection was made are sent first."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)

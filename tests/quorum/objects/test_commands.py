@@ -110,7 +110,6 @@ async def test_calls_that_use_a_moment_indirectly_get_distinct_indexes(autojump_
 
 
 async def test_a_direct_call_on_a_served_object_is_refused(autojump_clock):
-    """That holds for its parts, in a query, and for the object that a snapshot has replaced."""
     made: list[Pool] = []
 
     def make() -> Pool:

@@ -90,7 +90,7 @@ def test_an_exception_that_would_mislead_the_caller_becomes_a_generic_failure(er
 
 @pytest.mark.parametrize("left", [{"a", "b"}, object(), list(range(1000))])
 def test_an_exception_attribute_that_does_not_round_trip_is_dropped(left):
-    """So does a large one. The other attributes arrive."""
+    """A large attribute is dropped too. The other attributes arrive."""
     arrived = at_caller(SoldOut("pear", left=left))
 
     assert arrived.item == "pear"

@@ -361,7 +361,7 @@ def expected_outcomes(calls, overruled_after):
 
 
 async def test_a_late_reader_does_not_join_a_round_that_has_begun(pending, settle):
-    """That round proves nothing about the time of its request."""
+    """An earlier round proves nothing about the time of the reader's request."""
     early = await settle(pending.read())
     tag = gather_one(pending).tag
     late = await settle(pending.read())

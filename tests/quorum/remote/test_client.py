@@ -161,7 +161,6 @@ async def test_a_stale_read_and_a_watch_survive_quorum_loss(servers, nursery):
 
 
 async def test_exceptions_reach_a_client_as_their_own_class(servers):
-    """That holds for commands and for reads."""
     await servers.start("a")
     async with quorum.connect([servers.at["a"]]) as client:
         with pytest.raises(ZeroDivisionError):

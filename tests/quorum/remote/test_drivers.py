@@ -80,7 +80,7 @@ async def test_a_direct_driver_writes_reads_and_watches(servers, tmp_path, use, 
 
 
 def test_calls_do_not_pass_through_the_trio_thread(address, monkeypatch):
-    """That would cost each of them two hand-overs between threads."""
+    """The trio thread would cost each call two thread switches."""
 
     async def main():
         async with aio.connect(address) as client:

@@ -135,7 +135,7 @@ async def test_each_kind_of_call_is_authorized(kind):
 
 @pytest.mark.parametrize("has_session", [False, True])
 async def test_a_denied_write_costs_no_entry(proposals, has_session):
-    """Nor does a batch of them, or the session of a client that may write nothing."""
+    """Denied batches cost no entry either, nor does the session of a read-only client."""
     async with open_vault() as (replica, client):
         if has_session:
             await client.with_token(EVA).do(Vault.sign)
@@ -158,7 +158,7 @@ async def test_calls_with_different_tokens_share_a_client(proposals):
 
 
 async def test_only_an_operator_gets_the_state_or_manages_servers(tmp_path):
-    """That a token may call methods is not enough."""
+    """Permission to call methods is not enough."""
     async with open_vault() as (_, client):
         for other in (client, client.with_token(EVA)):
             await is_denied(read_as_json, other, "")
@@ -332,7 +332,7 @@ async def test_a_denied_retry_does_not_claim_that_nothing_was_written(monkeypatc
 
 
 async def test_a_replay_knows_the_caller_and_does_not_reauthorize(tmp_path, monkeypatch):
-    """So rules that have changed since cannot drop an acknowledged write."""
+    """A later change of the rules must not drop an acknowledged write."""
     async with open_vault(directory=tmp_path) as (replica, client):
         await client.with_token(EVA).do(Vault.sign)
         simulate_crash(replica.server)

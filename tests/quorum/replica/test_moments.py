@@ -48,7 +48,6 @@ def apply(machine, index, payload):
 
 
 async def test_calls_through_a_helper_share_entries_and_get_their_own_moments(autojump_clock):
-    """So does a migration, after a restart."""
     async with open_cluster(Shop) as cluster:
         shop = cluster.replicas[(await cluster.leader()).id]
         await trio.sleep(5)

@@ -81,7 +81,7 @@ async def test_an_outdated_learner_votes_only_after_its_upgrade(autojump_clock, 
 
 @pytest.mark.parametrize(("running", "joining"), [(Old, Migrated), (WithCommand, Old)])
 async def test_another_release_that_applies_the_log_votes(autojump_clock, caplog, running, joining):
-    """So a machine can be replaced in the middle of a rollout."""
+    """A machine can be replaced in the middle of a rollout."""
     async with joined(running, joining) as cluster:
         assert ("ann", "bob") == cluster.servers["ann"].statistics().members.voters
         assert "no vote" not in caplog.text

@@ -154,7 +154,7 @@ async def test_a_client_is_not_ready_while_its_own_server_is_not(site, monkeypat
 
 
 def test_an_old_disk_stops_if_one_seed_has_the_restored_cluster():
-    """That cluster is still the smaller one, and another old server answers too."""
+    """The restored cluster is still the smaller one, and another old server answers too."""
     old = quorum.lowlevel.Members(voters=("a", "b", "c"), cluster_id="5d41402abc4b2a76")
     restored = quorum.lowlevel.Members(
         voters=("c",), cluster_id=recovered_id(old.cluster_id, 1 << 50)

@@ -53,7 +53,6 @@ def journals(directory: Path) -> list[Path]:
 
 
 def test_a_corruption_error_names_the_location_the_cause_and_the_remedy(directory: Path) -> None:
-    """These facts are in its text, and in its attributes for programs."""
     damaged = journals(directory)[-2]
     flip(damaged)
     with pytest.raises(CorruptJournal) as caught:

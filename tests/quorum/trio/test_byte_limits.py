@@ -66,7 +66,6 @@ def test_cached_results_are_limited(monkeypatch):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_all_replicas_cache_the_same_results(monkeypatch, seed):
-    """That holds wherever their runs begin, and across snapshots."""
     monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
     random, requests, numbers = (
         Random(seed),

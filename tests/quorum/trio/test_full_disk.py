@@ -119,7 +119,7 @@ class CounterWithFiles(Counter):
 async def test_an_on_disk_machine_gets_the_reserved_space_before_the_log(
     autojump_clock, monkeypatch
 ):
-    """So it can sync, and the log is compacted repeatedly."""
+    """The reserve lets the machine sync, so the log is compacted repeatedly."""
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=SPACE))
     disk = FaultyDisk(space=SPACE)
     async with alone(disk, CounterWithFiles(disk)) as server:

@@ -11,7 +11,7 @@ from quorum.testing import open_cluster
 
 @pytest.mark.parametrize("seconds", [0.6, 1.2, 7.0, 3600.0])
 async def test_a_pause_of_all_processes_deposes_no_leader(autojump_clock, seconds):
-    """That happens on a throttled host, and during the snapshot of a virtual machine."""
+    """All processes pause on a throttled host, and during a virtual machine snapshot."""
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()
         term = leader.statistics().term

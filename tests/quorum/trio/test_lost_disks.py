@@ -174,7 +174,7 @@ async def test_the_first_server_gives_unknown_peers_time_to_connect():
 async def test_a_replaced_server_votes_until_its_successor_does(
     cluster, autojump_clock, replaces_leader
 ):
-    """So another server may fail meanwhile, even if the successor does not start."""
+    """Another server may fail during the replacement, even if the successor does not start."""
     await cluster.start()
     leader = await cluster.leader()
     names = [server.id for server in (leader, *cluster.followers(leader))]

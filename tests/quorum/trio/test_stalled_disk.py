@@ -105,7 +105,7 @@ async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
 async def test_calls_queued_behind_a_command_without_a_timeout_still_time_out(
     autojump_clock, monkeypatch
 ):
-    """That command keeps the session's window from moving."""
+    """The command without a timeout keeps the session's window from moving."""
     monkeypatch.setattr("quorum._replica.replica.WINDOW_MAX", 2)
 
     async def add(counter, _result=None):

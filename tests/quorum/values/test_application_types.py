@@ -195,7 +195,7 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
     ],
 )
 def test_a_value_round_trips_exactly(kind, value):
-    """That holds for the argument, the result and the snapshot, in any context of `decimal`."""
+    """Arguments, results and snapshots preserve the value in any `decimal` context."""
     machine = Replicated(keeper(kind)())
     with localcontext(prec=3):
         result = apply(machine, call(machine, value))
@@ -208,7 +208,7 @@ def test_a_value_round_trips_exactly(kind, value):
 
 
 def test_a_model_keeps_its_secrets_and_knows_which_fields_were_given():
-    """So a command can use `exclude_unset`, also on a model that was restored from a snapshot."""
+    """A command can use `exclude_unset`, even on a model restored from a snapshot."""
     machine, owner = Replicated(keeper(Owner)()), Owner.model_validate(OWNER)
     result = apply(machine, call(machine, owner))
 
@@ -383,7 +383,6 @@ def test_a_model_gains_a_field_in_a_rolling_upgrade():
 
 
 def test_a_class_of_keys_gains_a_field_in_a_rolling_upgrade():
-    """So a `Set` or a `Dict` of the batteries can have such keys."""
     check_upgrade(Set[OldSeat], Set[Seat], [encode(Set.add, {"row": 1})])
 
 

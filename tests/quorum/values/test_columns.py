@@ -284,7 +284,6 @@ class Sorted:
 
 @pytest.mark.parametrize("kind", [Doubled, Handwritten, Assigned, Converted])
 def test_a_constructor_changes_no_stored_value(kind):
-    """That holds for columns, and for the rows that a release with other fields reads."""
     assert [kind(1)] == through(Columns(GenericAlias(list, kind)), [kind(1)])
     assert kind(1) == Form(kind).arrives(kind(1))
 
@@ -304,7 +303,7 @@ def test_a_class_with_custom_code_is_verified_by_decoding():
 
 
 def test_a_simple_class_needs_no_verification_by_decoding(monkeypatch):
-    """That is most of the time that columns save."""
+    """Skipping the verification accounts for most of the time that columns save."""
     monkeypatch.setattr("quorum._values.layouts.differ", None)
 
     assert Columns(dict[str, list[Simple]]).pack({"a": [Simple(1)]})

@@ -282,7 +282,6 @@ def machine_of(kind):
     ids=["dataclass", "model", "frozen"],
 )
 def test_common_records_skip_the_round_trip_check(make, count, monkeypatch):
-    """That holds for snapshots, digests, arguments and results."""
     values = [make() for _ in range(count)]
     method, machine = method_of(type(values[0])), machine_of(type(values[0]))
 

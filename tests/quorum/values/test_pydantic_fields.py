@@ -164,7 +164,7 @@ def assert_arrives(model):
     ("kind", "values"), FIELDS, ids=[f"{at} {kind!s:.50}" for at, (kind, _) in enumerate(FIELDS)]
 )
 def test_a_field_round_trips_exactly(kind, values):
-    """That holds for the argument, the result and the snapshot."""
+    """Arguments, results and snapshots all preserve the field."""
     request = p.create_model("Request", field=(type(None) if kind is None else kind, ...))
     for value in values:
         assert_arrives(request(field=value))

@@ -13,7 +13,7 @@ agree = partial(negotiate, protocol="test", we="ann", they="bob", error=ValueErr
 
 
 def test_the_highest_common_version_is_used():
-    """That holds for all pairs of small ranges; those without one are refused."""
+    """All pairs of small ranges are tried; pairs without a common version are refused."""
     ranges = list(starmap(Versions, combinations_with_replacement(range(1, 5), 2)))
     for ours, theirs in product(ranges, ranges):
         common = [n for n in range(5) if all(a <= n <= b for a, b in (ours, theirs))]

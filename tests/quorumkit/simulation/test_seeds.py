@@ -297,7 +297,7 @@ def test_a_run_fails_if_every_workload_is_interrupted(simulate):
 @pytest.mark.long
 @pytest.mark.parametrize("simulator", [of_quorum, of_catalog])
 def test_workloads_that_hang_are_reported_with_their_line(simulator):
-    """That is a failure if none was completed, and a warning if they stop working later."""
+    """A hang is a failure if no workload has completed, and a warning if it happens later."""
     calls = count()
 
     async def hang():

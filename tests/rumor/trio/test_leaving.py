@@ -25,7 +25,7 @@ async def test_a_second_process_with_the_same_name_leaves_only_for_itself(autoju
 
 @pytest.mark.parametrize("pause", [0, 40], ids=["before the failures", "after them"])
 async def test_a_leave_during_a_partition_becomes_known_on_the_other_side(autojump_clock, pause):
-    """That side has declared the member failed."""
+    """The other side has already declared the member failed."""
     async with open_cluster() as cluster:
         *others, last = await cluster.boot(5)
         cluster.network.cut([one.agent.address for one in others[:2]])

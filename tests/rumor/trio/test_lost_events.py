@@ -211,7 +211,7 @@ async def test_a_subscription_buffers_all_events_of_a_push_pull(autojump_clock):
 
 
 async def test_a_program_that_subscribes_again_after_a_loss_is_not_told_again(autojump_clock):
-    """Else it would do so for ever. A subscription that has not read the loss does not count."""
+    """The program would resubscribe forever. Only a subscription that has read the loss counts."""
     async with open_cluster() as cluster:
         ann, bob = await cluster.boot(2, config=SMALL)
         cluster.network.cut([bob.agent.address])

@@ -168,7 +168,7 @@ class Token:
     kind: str
     text: str
     at: int
-    """Its position in the expression."""
+    """The position in the expression."""
 
 
 def _tokenize(expression: str) -> Iterator[Token]:

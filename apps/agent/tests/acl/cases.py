@@ -113,7 +113,7 @@ ENDPOINTS = {
 """Method, path and body of requests, separated by semicolons."""
 
 DISRUPTIVE = ("PUT agent/leave", "GET agent/monitor", "Queries.select(")
-"""These are only sent when they must be denied: they end the agent, wait, or hide nothing."""
+"""Requests sent only when they must be denied: they stop the agent, wait, or hide nothing."""
 
 DNS = {
     "sv-a.service.consul A": ONE,

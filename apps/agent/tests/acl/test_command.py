@@ -144,7 +144,7 @@ async def test_a_change_of_a_role_keeps_what_it_does_not_name(run):
 
 
 async def test_a_change_by_id_keeps_the_name(run, tmp_path):
-    """Else the next change by name would create a second one, which no token has."""
+    """If the name were lost, the next change by name would create a duplicate that no token has."""
     rules = tmp_path / "ops.json"
     rules.write_text('{"operator": "read"}')
     for change, listing, rest in (("set-policy", "policies", [rules]), ("set-role", "roles", [])):

@@ -49,7 +49,7 @@ async def test_the_configured_management_token_survives_a_restore(autojump_clock
 
 @pytest.mark.long
 async def test_a_secondary_reports_its_replication_until_it_is_promoted(agents, acl, eventually):
-    """Then it manages the copied tokens, and its responses name the new default policy."""
+    """Once promoted, it manages the copied tokens and reports the new default policy."""
     acl = evolve(acl, primary_datacenter="dc1")
     wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl, "raft": QUICK}
     first = await agents.start_server("s1", bootstrap_expect=1, **wan)

@@ -70,7 +70,7 @@ async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
 
 
 async def test_executing_a_query_does_not_show_its_definition(agent, make_token):
-    """That needs the permission to read the query. DNS still gets its TTL."""
+    """Only a token that may read the query sees its definition. DNS still gets the TTL."""
     service = QueryService("web", tags=("canary",))
     query = PreparedQuery(str(uuid4()), service, "q", dns_ttl=5.0)
     await agent.with_token(ROOT).do(Queries.set, query)

@@ -154,7 +154,7 @@ async def test_the_settings_of_features_reach_the_agent():
 
 
 def test_an_invalid_setting_of_a_feature_is_refused_with_the_file():
-    """So `catalog validate` and a reload find it."""
+    """Both `catalog validate` and a reload detect the invalid setting."""
     with pytest.raises(ConfigError, match="sync_interval must be a number of seconds above 0"):
         parse_settings('name = "a"\nsync_interval = 0')
 

@@ -108,7 +108,6 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
 
 
 async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock, run, root):
-    """So the import can be repeated."""
     tokens = await root.read(Tokens.tokens)
     assert ALL == (await run(dry_run=True))["copied"]
     assert (None, tokens) == (await root.get("leader"), await root.read(Tokens.tokens))

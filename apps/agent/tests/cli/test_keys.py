@@ -317,7 +317,7 @@ async def test_the_output_says_why_an_instance_gets_no_clients(run: Run, agent: 
 
 
 async def test_the_maintenance_of_one_service_is_shown_alone(run: Run, agent: Agent) -> None:
-    """That of the node concerns it too."""
+    """Node maintenance also applies to the service."""
     await agent.register(Service("api"))
     await agent.register(Service("web", id="web-1"))
     await agent.maintain("api")

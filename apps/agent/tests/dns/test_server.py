@@ -116,7 +116,7 @@ async def test_names_with_capitals_are_found_in_any_case(agent, serve):
 
 
 async def test_critical_and_terminating_instances_are_left_out(agent, serve):
-    """Those with a warning stay, unless `only_passing` is set."""
+    """Instances with a warning stay, unless `only_passing` is set."""
     await agent.register(instance(1))
     await agent.register(instance(2, Status.WARNING))
     await agent.register(instance(3, Status.CRITICAL))
@@ -129,7 +129,7 @@ async def test_critical_and_terminating_instances_are_left_out(agent, serve):
 
 
 async def test_srv_has_one_record_for_a_port_and_no_weight_for_a_critical_instance(agent, serve):
-    """So does Consul 1.7.3, but it chooses among the weights of one port at random."""
+    """Consul 1.7.3 does the same, but chooses among the weights of one port at random."""
     for weight in (1, 5, 3):
         await agent.register(Service("web", f"w{weight}", port=90, weights=Weights(weight, 1)))
     await agent.register(instance(1, Status.CRITICAL))

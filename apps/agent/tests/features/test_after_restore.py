@@ -48,7 +48,7 @@ def open_one(**settings):
 
 
 async def test_a_restored_node_is_critical_until_gossip_knows_it(autojump_clock, backup):
-    """That holds also in the first minute of a new cluster, in which no node is removed."""
+    """The node is critical even in a new cluster's first minute, when no node is removed."""
     async with open_one() as cluster:
         node = cluster.nodes["s1"]
 

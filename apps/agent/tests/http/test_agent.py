@@ -268,7 +268,7 @@ async def test_invalid_requests_are_refused(web):
 
 
 async def test_the_interval_of_a_check_is_at_least_a_second(web):
-    """That is Consul's limit. A number is in nanoseconds."""
+    """One second is Consul's limit. A number is in nanoseconds."""
     await register(web, name="web", check={"tcp": "127.0.0.1:1", "interval": 10})
 
     assert "1s" == (await web.get("agent/checks")).json()["service:web"]["Interval"]

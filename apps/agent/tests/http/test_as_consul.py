@@ -192,7 +192,7 @@ async def test_the_health_of_a_local_service_can_be_plain_text(web):
 
 
 async def test_an_agent_adds_tagged_addresses_to_a_service_with_an_ip_address(web):
-    """Those that the service has itself stay."""
+    """The service's own tagged addresses are kept."""
     own, wan = {"Address": "10.0.0.1", "Port": 80}, {"Address": "1.1.1.1", "Port": 1}
     await put(web, "agent/service/register", own | {"Name": "a", "TaggedAddresses": {"wan": wan}})
 

@@ -41,7 +41,7 @@ def test_names_of_fields_are_compared_without_case_and_underscores():
 
 
 def test_a_missing_field_is_empty():
-    """So is one that is null."""
+    """A null field counts as missing."""
     for fields in (Fields.of({}, ""), Fields.of({"x": None}, ""), Fields.of(None, "")):
         assert "x" not in fields
         assert "" == fields.text("x")

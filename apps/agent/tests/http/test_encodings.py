@@ -49,7 +49,6 @@ async def register(web, number: int, tag: str = "a", status: str = "passing") ->
 
 
 async def test_a_change_encodes_only_the_changed_instance(agent, monkeypatch):
-    """That holds however many clients wait for it, or ask afterwards."""
     encoded, bodies = [], set()
 
     def health_entry(one):
@@ -148,7 +147,7 @@ class Changes:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 async def test_cached_responses_equal_uncached_ones(seed):
-    """That holds for each token, after any series of writes, changed policies and restores."""
+    """Responses match for each token, after any series of writes, policy changes and restores."""
     config = AgentConfig(
         "n1",
         server=True,

@@ -24,7 +24,7 @@ async def test_an_unknown_field_is_an_error(web):
 
 
 async def test_objects_can_be_sent_back_as_they_were_read(web):
-    """So can empty fields of newer versions of Consul."""
+    """Empty fields from newer versions of Consul are accepted too."""
     body = {"Name": "a", "Check": {"TTL": "9s"}, "Future": None}
     (await web.put("agent/service/register", json=body)).raise_for_status()
     service = (await web.get("agent/service/a")).json()

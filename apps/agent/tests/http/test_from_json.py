@@ -186,7 +186,7 @@ def test_a_check_without_a_status_is_critical():
 
 
 def test_a_node_may_have_no_address():
-    """That is so where a service is added to a node with `SkipNodeUpdate`."""
+    """A node has no address if a service is added to it with `SkipNodeUpdate`."""
     found = node_of(Fields.of({"Locality": {"Region": "eu"}}, ""), "n1", datacenter="dc1")
 
     assert ("n1", "") == (found.name, found.address)

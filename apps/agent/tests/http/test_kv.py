@@ -237,7 +237,7 @@ async def test_invalid_requests_are_refused(web):
 
 
 async def test_a_value_may_have_512_kib(web):
-    """That is Consul's limit."""
+    """Consul has the same limit."""
     assert await put(web, "kv/a", bytes(524288)) is True
 
 

@@ -86,7 +86,7 @@ def test_cache_control_limits_the_age_of_a_cached_response(control, seconds):
     ],
 )
 def test_invalid_options_are_refused(query):
-    """So are those of Consul Enterprise, except for their default."""
+    """Consul Enterprise options are refused too, unless they have their default value."""
     with pytest.raises(ValueError, match=r"\w+ \w+"):
         read(query)
 

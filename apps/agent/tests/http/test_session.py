@@ -72,7 +72,7 @@ async def test_all_settings_of_a_session_are_stored(web):
 
 
 async def test_a_small_lock_delay_is_in_seconds(web):
-    """That is Consul's rule for numbers."""
+    """Consul interprets numbers in the same way."""
     session = await create(web, LockDelay=5)
 
     (found,) = (await web.get(f"session/info/{session}")).json()

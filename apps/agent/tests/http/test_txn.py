@@ -143,7 +143,7 @@ async def test_an_invalid_operation_is_an_error_of_its_own(web):
     ids=["no list", "operations", "bytes"],
 )
 async def test_a_body_that_is_not_a_transaction_is_refused(web, body, status):
-    """So is one with too many operations, or too much data."""
+    """A transaction with too many operations or too much data is refused too."""
     assert status == (await web.put("txn", json=body)).status_code
 
 

@@ -168,9 +168,9 @@ class _Watcher:
 
     def __init__(self, access: AgentAccess, follow: Follow) -> None:
         self.balancers: Mapping[_Target, Balancer] = {}
-        """It is replaced and never changed, so readers need no lock."""
+        """The balancers in use. The map is replaced, never modified, so readers need no lock."""
         self._released_balancers: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
-        """Those that are not followed any more, for as long as the program refers to them."""
+        """Balancers that are no longer updated, kept while the program refers to them."""
         self._access, self._follow = access, follow
         self._lock = threading.Lock()
         self._added = trio.lowlevel.ParkingLot()

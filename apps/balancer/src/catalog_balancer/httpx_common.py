@@ -25,7 +25,7 @@ BUFFER_BYTES_MAX: Final = 1 << 20
 IN_FLIGHT_MAX: Final = 100
 """The default of `Limits.max_connections` in both libraries."""
 _IDLE_MAX: Final = 20
-"""Their default of `Limits.max_keepalive_connections`."""
+"""The default of `Limits.max_keepalive_connections` in both libraries."""
 UNLIMITED: Final = 1 << 30
 
 

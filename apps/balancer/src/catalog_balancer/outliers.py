@@ -81,11 +81,11 @@ class Health:
     """The recent results of one instance, and its ejection."""
 
     own: Counts = Counts()
-    """Its results in the present comparison, which begins with an error or with an ejection."""
+    """The instance's results in the current comparison, which begins with an error or ejection."""
     total_before: Counts = Counts()
     """The results of all instances when that comparison began."""
     consecutive: int = 0
-    """Its failures since its last success."""
+    """The number of failures since the last success."""
     unanswered: float = 0.0
     """The share of its attempts that got no answer, as a moving average over `REQUEST_VOLUME`."""
     ejected: Failure | None = None

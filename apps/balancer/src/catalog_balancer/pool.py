@@ -46,7 +46,7 @@ GOLDEN_RATIO: Final = 0.618
 REASONS_MAX: Final = 10
 """The instances that an error describes."""
 HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
-"""Its last label is no number, or it would be an IP address."""
+"""A host name. The last label is not a number, or it would be an IP address."""
 
 
 class NoInstance(CatalogError):
@@ -150,7 +150,7 @@ class _State:
     failure: str = ""
     """The reason of its last failure."""
     hashed: bytes = b""
-    """Its name for consistent hashing; with its address only if another instance has that name."""
+    """The name for consistent hashing; it includes the address only if the name is not unique."""
 
 
 @frozen(eq=False)
@@ -207,7 +207,7 @@ class Pool:
         self._has_fallbacks = False
         """True if the filters 3 and 4 have removed instances."""
         self._round_robin = random.getrandbits(32)
-        """It begins anywhere, so that consumers that start together choose different instances."""
+        """A random start, so that consumers that start together choose different instances."""
         self._shift = random.getrandbits(32)
         self._outliers = OutlierDetector(config.ejection, config.ejection_max)
         self._rotation_until = -inf

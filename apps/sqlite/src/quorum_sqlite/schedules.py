@@ -72,7 +72,7 @@ class PagesAndSchedules(PageMachine):
             super()._apply(sender, kind, arguments)
 
     def after_recovery(self, index: int, stamp: int) -> None:
-        """Also end the sessions, and revoke the locks."""
+        """Handle a cluster recovery, which also ends the sessions and revokes the locks."""
         super().after_recovery(index, stamp)
         self._sessions.after_recovery(index, stamp)
 

@@ -35,7 +35,7 @@ CONNECTIONS_MAX = 4096
 """Further connections are refused. A low limit of open files lowers this number."""
 
 FILES_PER_CONNECTION: Final = 3
-"""Its socket, the pages that it has written, and the old pages that it still reads."""
+"""A connection's socket, the pages that it has written, and the old pages that it still reads."""
 
 RESERVED_FILES: Final = 128
 """Connections leave this many files to the server's log, its checkpoints and its links."""

@@ -46,8 +46,10 @@ WAITING_SECONDS: Final = 0.25
 """A waiting connection gets a sign of life this often. If it has given up, that ends its wait."""
 
 CURRENT_SECONDS: Final = 1.0
-"""So long after a lease, a writer asks for the turn while its barrier is under way. Later it waits
-for the barrier first, because a server that is far behind would hold up all writers."""
+"""For this long after a lease, a writer asks for the turn while its barrier is under way.
+
+Later it waits for the barrier first, because a server that is far behind would hold up all writers.
+"""
 
 GUESS_SECONDS: Final = 0.25
 """A statement that seemed to write loses its turn after so long, unless it has begun to write."""

@@ -61,7 +61,7 @@ async def test_commands_that_change_nothing_are_answered_without_an_entry(
 
 
 async def test_a_real_change_is_never_mistaken_for_a_no_op(autojump_clock, cluster):
-    """That includes a comparison, and a name that quotes the denial of a no-op."""
+    """The cases include a comparison, and a name that quotes the denial of a no-op."""
     unauthorized, tricky = cluster.nodes["c1"], Node("a lacks permission '*:write'", "10.0.0.8")
     for node, cas in ((evolve(NODE, address="10.0.0.8"), None), (NODE, 1), (tricky, None)):
         with pytest.raises(PermissionDenied, match="node:write"):

@@ -110,7 +110,7 @@ async def permitted(registry) -> set[str]:
 async def test_a_method_without_declared_permissions_needs_its_feature_permission(
     autojump_clock, name
 ):
-    """That is now a management token, both for the class and for the methods of an agent."""
+    """A management token is required, both for the class and for the methods of an agent."""
     async with protected() as cluster:
         agent = cluster.nodes[name]
         agent.node.offers.add(AgentPart())
@@ -244,7 +244,7 @@ async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
 
 
 async def test_report_only_mode_carries_out_methods_that_declare_nothing(autojump_clock, caplog):
-    """So a registry without any `needs` survives the first step of turning access control on."""
+    """A registry without any `needs` must survive the first step of enabling access control."""
     async with protected(evolve(DENY, report_only=True)) as cluster:
         agent = cluster.nodes["c1"]
         agent.node.offers.add(AgentPart())

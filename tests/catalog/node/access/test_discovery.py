@@ -98,7 +98,7 @@ async def test_a_join_withdraws_the_instances_that_the_agent_would_now_refuse(
 
 
 async def test_a_withheld_instance_returns_once_it_is_permitted(autojump_clock, make_token):
-    """That takes a permission for its token, another token, or a weaker mode."""
+    """A permission for its token, another token or a weaker mode each bring the instance back."""
     async with open_site() as cluster:
         root, late = cluster.nodes["s1"].with_token(ROOT), str(uuid4())
         await root.do(Tokens.set_enforcement, evolve(ENFORCED, report_only=True))

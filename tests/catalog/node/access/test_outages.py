@@ -137,7 +137,7 @@ async def test_a_deleted_token_registers_nothing_after_a_failed_write(
 
 @pytest.mark.long
 async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock, cluster):
-    """So it may write that service with its own token also after a restart."""
+    """The agent may write an accepted service with its own token even after a restart."""
     await create(cluster, WRITE_WEB, "web")
     await user(cluster, "c1", "web").register(Service("web"), keep=True)
     local = cluster.nodes["c1"].node.registrar.local

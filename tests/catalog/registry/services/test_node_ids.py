@@ -38,7 +38,7 @@ def test_a_new_name_for_an_id_removes_the_former_node(before, node_id):
 
 
 def test_a_known_node_that_takes_an_id_removes_its_former_node(before):
-    """That does not happen if the known node is to stay as it is."""
+    """Nothing is removed if the known node is to stay unchanged."""
     register(before, "after", "")
     register(before, "after", update=False)
     assert ["after", "before"] == node_names(before)

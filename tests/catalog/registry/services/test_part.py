@@ -400,7 +400,7 @@ def test_a_node_and_a_service_have_indexes_of_their_own(store: Store) -> None:
 
 
 def test_lookups_reuse_whatever_has_not_changed(store: Store) -> None:
-    """So a large service is not built, compared or encoded again for each reader."""
+    """A large service must not be built, compared or encoded again for each reader."""
     view = store.read(Services.lookup, "web").value
     assert view is store.read(Services.lookup, "web").value
 
@@ -416,7 +416,7 @@ def test_long_check_texts_are_truncated(store: Store) -> None:
 
 
 def test_a_sync_leaves_exactly_the_agents_checks(store: Store) -> None:
-    """Those that others have added go, but the health of the node stays."""
+    """Checks that others have added are deleted, but the node's health check stays."""
     disk = CheckState("disk", Status.WARNING)
     store.do(Services.set_node_health, "n1", Status.PASSING)
     store.do(Services.register_check, "n1", CheckState("x", Status.PASSING), "w")
@@ -431,7 +431,7 @@ def test_a_sync_leaves_exactly_the_agents_checks(store: Store) -> None:
     ("override", "retag", "tag"), [(True, False, "old"), (True, True, "new"), (False, False, "new")]
 )
 def test_a_sync_keeps_tags_that_may_be_overridden(store: Store, override, retag, tag) -> None:
-    """That holds until the service is registered with its agent again."""
+    """The tags are kept until the service is registered with its agent again."""
     store.do(Services.register_service, "n1", evolve(WEB, tags=["old"]))
     ours = evolve(WEB, tags=["new"], enable_tag_override=override)
     store.do(Services.sync, "n1", ours, (), retag=retag)
@@ -440,7 +440,7 @@ def test_a_sync_keeps_tags_that_may_be_overridden(store: Store, override, retag,
 
 
 def test_a_sync_takes_a_check_from_another_service_only_with_its_permission(store: Store) -> None:
-    """So two services of an agent can swap the IDs of their checks, in any order."""
+    """Two services of an agent can swap the IDs of their checks, in any order."""
     arguments = {"node": "n1", "service": DB, "checks": (UP,)}
     wanted = needs_of(Services.sync, store.state.services, arguments)
     store.do(Services.sync, "n1", service=DB, checks=(UP,))

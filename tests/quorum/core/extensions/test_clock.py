@@ -64,7 +64,7 @@ def test_a_candidate_that_has_restarted_takes_the_time_from_its_voters(make_grou
 
 
 def test_an_idle_leader_logs_cluster_time_only_if_configured(make_group):
-    """So a restart of all servers loses only a part of an idle period."""
+    """With the setting, a restart of all servers loses only part of an idle period."""
     silent, stamping = (
         idle_group(make_group),
         make_group(config=Config(tuning=Tuning(stamp_interval=5.0))),

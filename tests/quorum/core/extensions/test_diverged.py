@@ -9,7 +9,6 @@ from tests.quorum.core.extensions.test_comparison import compare, elected
 
 
 def test_a_diverged_server_refuses_commands_and_reads_without_asking_the_leader(make_group):
-    """So its callers learn the reason."""
     group = elected(make_group, "abc")
     compare(group, 10, "xxy")
     group.propose("c", b"x")

@@ -49,7 +49,7 @@ class Cluster:
     scene: Scene
     size: int
     site: Site | None = None
-    """Its data centre, if there are several."""
+    """The cluster's data centre, if there are several."""
     client_names: tuple[str, ...] = ("edge",)
     name: str = field(factory=lambda: f"demo-{os.getpid()}")
     servers: dict[str, AgentProcess] = field(factory=dict)

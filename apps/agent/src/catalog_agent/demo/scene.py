@@ -29,11 +29,11 @@ class ConsumerReport:
     """The consumer's latest counters."""
 
     providers: tuple[str, ...] = ()
-    """Those that the registry reports as healthy, in the nearest data centre that has some."""
+    """The healthy providers in the nearest data centre that has any, according to the registry."""
     reserve: tuple[str, ...] = ()
     """The healthy ones of the other data centres."""
     ejected: tuple[str, ...] = ()
-    """Those that the load balancer has ejected."""
+    """The providers that the load balancer has ejected."""
     calls: int = 0
     wrong: int = 0
     failed: int = 0
