@@ -41,7 +41,7 @@ def field_names(call, source):
 def logged_events(folder):
     """Return the names of the fields of each event that a package logs."""
     package = folder.name
-    first_of_several = {"quorum": "founded", "rumor": "joined"}.get(package)
+    first_of_several = {"quorum": "bootstrapped", "rumor": "joined"}.get(package)
     logged = {}
     for path in sorted(folder.rglob("*.py")):
         source = path.read_text()

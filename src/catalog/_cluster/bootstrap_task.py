@@ -51,9 +51,9 @@ ANNOUNCED_MAX: Final = 16
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
 BOOTSTRAP_MODE_WARNING: Final = (
-    "%(server)s runs with bootstrap_expect=1, so it founds a second cluster if it returns without "
-    "its data while the other servers cannot reach it: remove that setting, and name the others in "
-    "its join"
+    "%(server)s runs with bootstrap_expect=1, so it bootstraps a second cluster if it returns "
+    "without its data while the other servers cannot reach it: remove that setting, and name the "
+    "others in its join"
 )
 
 

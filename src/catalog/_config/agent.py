@@ -269,8 +269,8 @@ class AgentConfig:
             raise ConfigError("bootstrap_expect is for servers only: set server=True, or drop it")
         if self.server and not expect and self.data_dir is None and not self.join:
             raise ConfigError(
-                "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to found a "
-                "cluster with others; or join, with the address of a cluster to join"
+                "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to bootstrap "
+                "a cluster with others; or join, with the address of a cluster to join"
             )
         if self.serverless and (self.server or self.acl.enabled):
             raise ConfigError("a serverless agent can neither be a server nor use access control")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from quorum._core.log import Log
-from quorum.errors import AlreadyFounded, ConfigError, StorageError
+from quorum.errors import AlreadyBootstrapped, ConfigError, StorageError
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import first_segment_header, read_segments
 from quorum.storage._recovery import recover
@@ -28,7 +28,7 @@ def init(directory: str | Path) -> None:
     every start: losing the disk would then create a second cluster. The other servers use `join`.
 
     Raises:
-        AlreadyFounded: the directory already belongs to a cluster; nothing was changed.
+        AlreadyBootstrapped: the directory already belongs to a cluster; nothing was changed.
         ConfigError: the path is empty.
         StorageError: a server is using the directory, or its journal is corrupt.
         OSError: the directory is not writable.
@@ -82,7 +82,7 @@ def _discard_unused_journal(directory: Path) -> None:
     with closing(lock):
         log = _stored_log(directory)
         if log is None or log.last_index or log.members.everyone:
-            raise AlreadyFounded(
+            raise AlreadyBootstrapped(
                 f"{directory} belongs to a cluster already, and was not changed: just start its "
                 f"server. For a new cluster, use an empty directory"
             )

@@ -26,7 +26,7 @@ from quorum._core.messages import Members, NodeId, SnapshotMark
 from quorum._log import log_event
 from quorum._machine.state_machine import SnapshotData
 from quorum.errors import (
-    AlreadyFounded,
+    AlreadyBootstrapped,
     ConfigError,
     CorruptJournal,
     DiskFull,
@@ -178,9 +178,9 @@ class JournalStorage:
         mark = first_mark(members)
         if members is not None and members.everyone and node not in members.everyone:
             raise ConfigError(
-                f"the cluster is to be founded with {', '.join(members.everyone)}, without this "
-                f"server, {node}: correct the names, or leave the members out on a server that is "
-                f"to be added later"
+                f"the cluster is to be bootstrapped with {', '.join(members.everyone)}, without "
+                f"this server, {node}: correct the names, or leave the members out on a server "
+                f"that is to be added later"
             )
         # The application may change its working directory later.
         path = Path(directory).absolute() if disk is None else Path(directory)
@@ -393,7 +393,7 @@ class JournalStorage:
         """Run a call; after an error that may have changed something, accept no more calls."""
         try:
             return call()
-        except (AlreadyFounded, CorruptJournal, DiskFull, UnsupportedFormat, WrongDirectory):
+        except (AlreadyBootstrapped, CorruptJournal, DiskFull, UnsupportedFormat, WrongDirectory):
             raise  # nothing was changed
         except Exception as error:
             raise self._fail(error) from error

@@ -330,7 +330,7 @@ async def carries_a_cluster(make: LinkFactory, config: Config = DEFAULTS) -> Non
         cluster = LinkCluster(make, evolve(config, tail_entries=0), nursery)
         await cluster.start()
         leader = await cluster.write()
-        await cluster.converge("three servers to found a cluster")
+        await cluster.converge("three servers to bootstrap a cluster")
 
         await cluster.stop(leader)
         for _ in range(12):  # more than fits into one message

@@ -30,7 +30,7 @@ def leased(make_group, voters="abc", learners="", config=LEASES):
         group.add(name, members, server_id=f"disk-{name}")
     group.elect("a")
     group.advance_time(2 * LENGTH)
-    group.propose("a", b"first")  # with only configurations in its log, a leader founds again
+    group.propose("a", b"first")  # with only configurations in its log, a leader bootstraps again
     group.advance_time(0.2)
     group.applied = {name: [] for name in group.nodes}
     return group

@@ -191,7 +191,7 @@ async def test_a_second_server_with_a_name_does_not_cut_off_the_first(nursery, c
     await wait_until(lambda: "ann" not in bob._peers)
     async with await call_as_ann("second"):
         await wait_until(lambda: len(mailbox.events) == 2)
-        async with await call_as_ann("first", "founded"):
+        async with await call_as_ann("first", "bootstrapped"):
             await wait_until(lambda: len(mailbox.events) == 3)
 
 

@@ -12,7 +12,7 @@ import trio
 from quorum import Config, ConfigError, aio, blocking, serve
 from quorum._cli.app import main
 from quorum.batteries import Counter
-from quorum.errors import AlreadyFounded, StorageError
+from quorum.errors import AlreadyBootstrapped, StorageError
 from quorum.health import check
 from quorum.storage._journal_storage import JournalStorage
 from quorumkit import free_ports
@@ -61,12 +61,12 @@ def test_a_first_start_with_wrong_members_can_be_corrected(environment, tmp_path
     """Only a directory without data may be emptied."""
     with blocking.serve(Counter(), members="ann=127.0.0.1:0,typo=127.0.0.1:1"):
         pass
-    with pytest.raises(AlreadyFounded, match="empty the directory"):
+    with pytest.raises(AlreadyBootstrapped, match="empty the directory"):
         blocking.serve(Counter()).open()
     shutil.rmtree(tmp_path / "ann")
     with blocking.serve(Counter()) as counter:
         counter.do(Counter.add, 1)
-    with pytest.raises(AlreadyFounded, match="change them by"):
+    with pytest.raises(AlreadyBootstrapped, match="change them by"):
         blocking.serve(Counter(), members="ann=127.0.0.1:0,bob=127.0.0.1:1").open()
 
 

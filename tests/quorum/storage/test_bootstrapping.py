@@ -55,7 +55,7 @@ async def test_all_servers_have_the_same_join_setting_and_one_is_initialized(sit
     assert not list(site.home.glob(f"*/{INIT_FILE}"))
 
     await site.stop(*NAMES)
-    with pytest.raises(quorum.errors.AlreadyFounded):
+    with pytest.raises(quorum.errors.AlreadyBootstrapped):
         quorum.init(site.home / "n2")
     await start(site, "n1", disk="empty")
     assert site.running["n1"].server.statistics().members.voters == ()

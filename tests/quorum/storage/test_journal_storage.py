@@ -17,7 +17,13 @@ from attrs import evolve
 
 from quorum._core.effects import Trim
 from quorum._core.messages import Members, SnapshotMark
-from quorum.errors import AlreadyFounded, ConfigError, SnapshotFailed, StorageError, WrongDirectory
+from quorum.errors import (
+    AlreadyBootstrapped,
+    ConfigError,
+    SnapshotFailed,
+    StorageError,
+    WrongDirectory,
+)
 from quorum.storage import CHUNK_BYTES, SPARE_SNAPSHOTS_MAX
 from quorum.storage import _journal_storage as journal_storage
 from quorum.storage import _segment_writer as segment_writer
@@ -54,7 +60,9 @@ async def test_a_cluster_is_bootstrapped_once(tmp_path: Path) -> None:
     before = RealDisk().names(tmp_path)
     for members in (Members(("n1",)), Members(("n1", "n2"), learners=("n3",)), Members()):
         storage = bootstrapped(tmp_path, members)
-        with pytest.raises(AlreadyFounded, match="was founded with voters n1, n2; one that"):
+        with pytest.raises(
+            AlreadyBootstrapped, match="was bootstrapped with voters n1, n2; one that"
+        ):
             await storage.load()
         await storage.close()
     assert before == RealDisk().names(tmp_path)
@@ -86,7 +94,7 @@ async def test_an_added_server_does_not_bootstrap(tmp_path: Path) -> None:
     storage = bootstrapped(tmp_path, None)
     await storage.load()
     await storage.close()
-    with pytest.raises(AlreadyFounded, match="this server was added to later; one that was"):
+    with pytest.raises(AlreadyBootstrapped, match="this server was added to later; one that was"):
         await bootstrapped(tmp_path, INITIAL_MEMBERS).load()
 
 

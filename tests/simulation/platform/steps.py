@@ -36,7 +36,7 @@ async def start_with_a_loss(cluster: Deployment) -> None:
 
 
 async def start_alone(cluster: Deployment) -> None:
-    """One server founds the cluster, and two others join it. It may keep `bootstrap_expect=1`."""
+    """One server bootstraps the cluster, and two others join. It may keep `bootstrap_expect=1`."""
     initial_voter = cluster.add_server(expect=1)
     initial_voter.start()
     await cluster.wait_ready()

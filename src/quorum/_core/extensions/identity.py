@@ -149,8 +149,8 @@ def bootstrap(state: State) -> None:
         return
     if not members.cluster_id:
         members = evolve(members, cluster_id=_new_cluster_id(state, ids), server_ids=ids.items())
-        text = f"founds the cluster with ID {members.cluster_id}: {', '.join(members.voters)}"
-        state.effects.append(Report("founded", text, warning=False))
+        text = f"bootstraps the cluster with ID {members.cluster_id}: {', '.join(members.voters)}"
+        state.effects.append(Report("bootstrapped", text, warning=False))
     append_configuration(state, members)
 
 

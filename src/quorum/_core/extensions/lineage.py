@@ -39,7 +39,7 @@ def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
     if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
         raise WrongCluster(
             f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
-            f"with ID {ours.cluster_id}: refused. They were founded separately, or one was "
+            f"with ID {ours.cluster_id}: refused. They were bootstrapped separately, or one was "
             f"recovered from the other, and have different data. To move a server to the other "
             f"cluster, stop it, set its data directory aside, and start it again"
         )

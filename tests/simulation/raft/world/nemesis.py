@@ -119,7 +119,7 @@ class Nemesis:
         """Restart a server with an empty disk, if the other disks are a majority."""
         world = self.world
         rest = {name for name, other in world.nodes.items() if other is not node}
-        bootstrapped = {name for name in rest if world.nodes[name].disk.is_founded}
+        bootstrapped = {name for name in rest if world.nodes[name].disk.is_bootstrapped}
         if node.up and is_quorum(world.initial_voters, bootstrapped) and self._is_majority(rest):
             world.crash(node, "wiped disk")
             knows_initial_voters = (

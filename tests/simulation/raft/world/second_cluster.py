@@ -32,7 +32,7 @@ def bootstrap_again(world: World) -> None:
 
 
 def _deliver(world: World, node: Node, event: Received) -> None:
-    if node.disk.is_founded:  # an empty server rightly joins the first cluster that it hears
+    if node.disk.is_bootstrapped:  # an empty server rightly joins the first cluster that it hears
         world.post(node, event)
 
 

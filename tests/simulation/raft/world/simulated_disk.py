@@ -72,7 +72,7 @@ class SimulatedDisk:
         return max(self.first + len(self._terms) - 1, self.mark.index)
 
     @property
-    def is_founded(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """See `quorum._core.log.Log.is_bootstrapped`."""
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
