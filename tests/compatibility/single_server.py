@@ -1,4 +1,4 @@
-"""The program of `test_outdated_data`. It runs with this release and with earlier ones.
+"""The program of `test_outdated_data`. Earlier releases ran it to write `old_data/`.
 
     python single_server.py class|sqlite|registry DIRECTORY ITEM stop|crash|backup
 

@@ -1,7 +1,20 @@
-"""Data of library version 1 is refused, and the advice in each refusal works with the real 0.7."""
+"""Data of library version 1 is refused with its files intact, and converted data still loads.
+
+Real releases ran `single_server.py` to write the archives in `old_data/`, one for each kind:
+
+| Name | History |
+|---|---|
+| `snapshot`, `snapshot.backup` | 0.6 added "a", saved the backup, and stopped |
+| `log` | 0.6 added "a", and crashed |
+| `snapshot-switched`, `log-switched` | then 0.7 switched to version 2, added "b", and crashed |
+| `converted` | then 0.7 added "c", and converted the data as the refusal advises |
+| `resaved.backup` | 0.7 restored `snapshot.backup`, added "b", and saved this backup |
+| `upgraded` | 0.7 crashed at version 2; then 0.8 switched to version 3, added "c", and crashed |
+"""
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,74 +25,81 @@ from quorum.backup import Backup
 from quorum.errors import UnsupportedFormat
 from quorumkit._behaviours import run_at_library_version
 from tests.compatibility import single_server
-from tests.compatibility.releases import NEW, Library, unpack_release
 
-pytestmark = pytest.mark.long
-
-
-@pytest.fixture(scope="module")
-def outdated(tmp_path_factory) -> Library:
-    return unpack_release(tmp_path_factory.mktemp("outdated"), "0.6.0")
+OLD_DATA = Path(__file__).with_name("old_data")
 
 
-def run(library: Library, *arguments: str | Path) -> str:
+def unpack(kind: str, folder: Path) -> None:
+    shutil.unpack_archive(OLD_DATA / f"{kind}.zip", folder)
+
+
+def run(*arguments: str | Path) -> str:
     """Return the output of a Python program, or its errors if it fails."""
-    line, environment = [sys.executable, *arguments], library.environment
-    done = subprocess.run(
-        line, env=environment, capture_output=True, text=True, check=False, timeout=180
-    )
+    line = [sys.executable, *arguments]
+    done = subprocess.run(line, capture_output=True, text=True, check=False, timeout=180)
     return done.stderr if done.returncode else done.stdout.strip()
 
 
-def restore(library: Library, source: Path, target: Path) -> str:
-    """Restore the backup that the server of the directory `source` has saved."""
-    options = "--name", "ann", "--cluster", "shop"
-    return run(library, "-m", "quorum", "backup", "restore", f"{source}.backup", target, *options)
+def add_item(kind: str, directory: Path, item: str) -> str:
+    return run(single_server.__file__, kind, directory, item, "stop")
 
 
-@pytest.mark.parametrize("ending", ["backup", "crash"], ids=["snapshot", "log"])
+def restore(backup: Path, target: Path) -> str:
+    return run(
+        "-m", "quorum", "backup", "restore", backup, target, "--name", "ann", "--cluster", "shop"
+    )
+
+
+def check_is_refused_intact(kind: str, directory: Path) -> None:
+    """The server may win an election first, which appends to its zero-padded journal."""
+    before = {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+    assert "Run quorumkit 0.7" in add_item(kind, directory, "d")
+    for path, data in before.items():
+        if path.name.startswith("journal-"):
+            assert path.read_bytes().startswith(data.rstrip(b"\0")), path
+        elif path.name != "checks":  # a cache, which an agent rewrites when it stops
+            assert data == path.read_bytes(), path
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["snapshot", "log"])
 @pytest.mark.parametrize("kind", single_server.KINDS)
-def test_a_directory_is_refused_until_0_7_has_converted_it(outdated, old, tmp_path, kind, ending):
+def test_a_directory_is_refused_until_0_7_has_converted_it(tmp_path, kind, name):
     """0.7 takes no snapshot at its switch, so a crash leaves the older data in place."""
-    if kind == "sqlite":
-        outdated.compile_sqlite_extension()
-        old.compile_sqlite_extension()
-    server = single_server.__file__, kind, tmp_path / "data"
-    assert "a" == run(outdated, *server, "a", ending)
-    assert "Run quorumkit 0.7" in run(NEW, *server, "d", "stop")
-    assert "ab" == run(old, *server, "b", "crash")
-    assert "Run quorumkit 0.7" in run(NEW, *server, "d", "stop")
-
-    if kind == "sqlite":
-        assert "abc" == run(old, *server, "c", "backup")
-        (tmp_path / "data").rename(tmp_path / "former")
-        assert "Done" in restore(NEW, tmp_path / "data", tmp_path / "data")
-    else:
-        assert "abc" == run(old, *server, "c", "stop")
-    assert "abcd" == run(NEW, *server, "d", "stop")
+    unpack(kind, tmp_path)
+    check_is_refused_intact(kind, tmp_path / name)
+    check_is_refused_intact(kind, tmp_path / f"{name}-switched")
+    assert "abcd" == add_item(kind, tmp_path / "converted", "d")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("kind", single_server.KINDS)
+def test_a_directory_that_0_8_took_over_from_0_7_still_loads(tmp_path, kind):
+    """It contains files that both releases wrote."""
+    unpack(kind, tmp_path)
+    assert "abcd" == add_item(kind, tmp_path / "upgraded", "d")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["class", "registry"])
-def test_a_backup_is_refused_until_0_7_has_saved_it_again(outdated, old, tmp_path, kind):
+def test_a_backup_is_refused_until_0_7_has_saved_it_again(tmp_path, kind):
     """The refusal leaves no directory behind."""
-    first, second, third = (tmp_path / name for name in "123")
-    program = single_server.__file__, kind
-    assert "a" == run(outdated, *program, first, "a", "backup")
-    assert "Restore it with quorumkit 0.7" in restore(NEW, first, second)
-    assert not second.exists()
+    unpack(kind, tmp_path)
+    target = tmp_path / "restored"
+    assert "Restore it with quorumkit 0.7" in restore(tmp_path / "snapshot.backup", target)
+    assert not target.exists()
 
-    assert "Done" in restore(old, first, second)
-    assert "ab" == run(old, *program, second, "b", "backup")
-    assert "Done" in restore(NEW, second, third)
-    assert "abc" == run(NEW, *program, third, "c", "stop")
+    assert "Done" in restore(tmp_path / "resaved.backup", target)
+    assert "abc" == add_item(kind, target, "c")
 
 
-def test_a_restore_that_0_7_has_logged_is_still_replayed(outdated, tmp_path):
+def test_a_restore_that_0_7_has_logged_is_still_replayed(tmp_path):
     """The agent's restore is a command, so it refuses the backup only from version 3 on."""
-    assert "a" == run(outdated, single_server.__file__, "class", tmp_path / "data", "a", "backup")
+    unpack("class", tmp_path)
+    data = (tmp_path / "snapshot.backup").read_bytes()
 
     def load() -> single_server.Shop:
-        return Backup.from_bytes((tmp_path / "data.backup").read_bytes()).load(single_server.Shop())
+        return Backup.from_bytes(data).load(single_server.Shop())
 
     assert "a" in run_at_library_version(2, load).rows
     with pytest.raises(UnsupportedFormat, match=r"Restore it with quorumkit 0\.7"):
