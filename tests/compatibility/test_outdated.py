@@ -1,4 +1,4 @@
-"""Servers of the real previous release that join too late, or are killed before their upgrade."""
+"""Servers of the previous release that join too late, or are killed before their upgrade."""
 
 from __future__ import annotations
 
@@ -17,7 +17,13 @@ import quorum
 from quorum.batteries import Counter
 from quorum.blocking import connect
 from quorumkit import free_ports
-from tests.compatibility.releases import NEW, PREVIOUS
+from tests.compatibility.releases import (
+    NEW,
+    PREVIOUS,
+    Library,
+    unpack_outdated_release,
+    unpack_release,
+)
 from tests.quorum.net.helpers import wait_until
 
 pytestmark = [
@@ -60,14 +66,34 @@ trio.run(main, *sys.argv[1:])
 """
 
 
-async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+class LaterRegistry(catalog.Registry):
+    @quorum.command
+    def added_later(self) -> None:
+        """A command that the previous release lacks."""
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory) -> Library:
+    """The previous release, plus a comment that gives its agent another code identity."""
+    library = unpack_release(tmp_path_factory.mktemp("old"))
+    with (library.folder_of("catalog_agent") / "registry.py").open("a") as file:
+        file.write("# The previous release.\n")
+    return library
+
+
+@pytest.fixture(scope="module")
+def outdated(tmp_path_factory) -> Library:
+    return unpack_outdated_release(tmp_path_factory.mktemp("outdated"))
+
+
+async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(outdated, tmp_path):
     """It exits, writes continue, and it votes once it is upgraded."""
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     async with quorum.serve(Counter(), directory=tmp_path / "n1", listen=first) as counter:
         await counter.do(Counter.add, 1)
         line = "-m quorum serve quorum.batteries:Counter --data-dir n2 --name n2"
         arguments = *line.split(), "--listen", second, "--join", first
-        said = await trio.to_thread.run_sync(run, old, tmp_path, *arguments)
+        said = await trio.to_thread.run_sync(run, outdated, tmp_path, *arguments)
         assert "install the later release" in said
         assert ("n2",) == counter.server.statistics().members.learners
         assert 2 == await counter.do(Counter.add, 1)
@@ -77,11 +103,11 @@ async def test_a_server_of_the_previous_release_that_joins_gets_no_vote(old, tmp
             assert 3 == await counter.do(Counter.add, 1)
 
 
-def test_a_database_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+def test_a_database_of_the_previous_release_that_joins_gets_no_vote(outdated, tmp_path):
     """It exits as a learner, so the only voter keeps writing."""
     import quorum_sqlite  # noqa: PLC0415 - an application
 
-    old.compile_sqlite_extension()
+    outdated.compile_sqlite_extension()
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     with (
         quorum_sqlite.serve(directory=tmp_path / "n1", listen=first),
@@ -90,19 +116,19 @@ def test_a_database_of_the_previous_release_that_joins_gets_no_vote(old, tmp_pat
     ):
         db.executescript("CREATE TABLE t (a)")
         line = f"-m quorum_sqlite serve --data-dir n2 --name n2 --listen {second} --join {first}"
-        assert "install the later release" in run(old, tmp_path, *line.split())
+        assert "install the later release" in run(outdated, tmp_path, *line.split())
         assert ("n2",) == operator.status().members.learners
         db.executescript("INSERT INTO t VALUES (1)")
 
 
-async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(old, tmp_path):
+async def test_a_registry_of_the_previous_release_that_joins_gets_no_vote(outdated, tmp_path):
     """The autopilot does not admit it, and tells it why."""
     config = catalog.AgentConfig(
         "s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=tmp_path / "s1"
     )
-    async with catalog.open_catalog(config) as agent:
+    async with catalog.open_catalog(config, LaterRegistry()) as agent:
         await agent.put("key", b"before")
-        said = await trio.to_thread.run_sync(run, old, tmp_path, "-c", JOINER, agent.address)
+        said = await trio.to_thread.run_sync(run, outdated, tmp_path, "-c", JOINER, agent.address)
         assert "start it with their class and release" in said
         assert ("s1",) == agent.server.statistics().members.voters
         await agent.put("key", b"after")

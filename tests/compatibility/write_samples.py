@@ -1,4 +1,4 @@
-"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.8`.
+"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.9`.
 
 Never do that for a release that is published; see `docs/contributing/compatibility.md`.
 """

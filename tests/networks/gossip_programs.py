@@ -10,6 +10,7 @@ import struct
 import sys
 import time
 from contextlib import suppress
+from unittest.mock import patch
 
 import trio
 
@@ -20,6 +21,8 @@ PORT, HIDDEN_PORT = 7946, 8000
 
 async def member(name, ip, *options):
     """Print all events. Unless it is `impatient`, only crash detection can report a failure."""
+    if "streamless" in options:  # it neither monitors nor is monitored
+        patch("rumor._core.crashes.monitor_successor", lambda _: None).start()
     async with (
         rumor.open_agent(
             name,
@@ -27,7 +30,10 @@ async def member(name, ip, *options):
             bind=(ip, HIDDEN_PORT if "hidden" in options else PORT),
             advertise=(ip, PORT),
             seeds=[] if "unseeded" in options else [("10.9.0.1", PORT)],
-            config=rumor.Config(suspicion_multiplier=4 if "impatient" in options else 1000),
+            config=rumor.Config(
+                suspicion_multiplier=4 if "impatient" in options else 1000,
+                crash_detection="streamless" not in options,
+            ),
         ) as agent,
         agent.subscribe() as events,
     ):

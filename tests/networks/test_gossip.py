@@ -6,7 +6,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from benchmarks.hosts import wait_until
-from tests.compatibility.releases import unpack_release
 from tests.networks.gossip_programs import HIDDEN_PORT, PORT
 from tests.networks.test_networks import SECONDS_MAX, isolated
 
@@ -157,18 +155,16 @@ def test_a_member_returns_after_a_double_fault(site):
 
 @isolated
 def test_probes_detect_the_crashes_that_streams_cannot(site):
-    """A child forked in C keeps the sockets open, and a member of 0.7 holds no stream."""
-    cluster, old = Cluster(site, "impatient"), site.client
-    path = unpack_release(site.folder / "old").environment["PYTHONPATH"]
-    with printing("Joined web", *site.servers), printing("Joined bob", old):
-        program = (sys.executable, "-u", PROGRAMS, "member", old.name, old.ip, "impatient")
-        old.start("env", f"PYTHONPATH={path}", *program)
+    """A child forked in C keeps the sockets open, and the member `web` holds no stream."""
+    cluster, web = Cluster(site, "impatient"), site.client
+    with printing("Joined web", *site.servers), printing("Joined bob", web):
+        start(web, "impatient", "streamless")
     cluster.assert_no_failure()
-    with printing("Failed bob", old):
+    with printing("Failed bob", web):
         cluster.crash_bob()
     cluster.start_bob()
     with printing("forked", cluster.bob):
         cluster.process.send_signal(signal.SIGUSR2)
     with printing("Failed web", *cluster.others):
-        old.kill()
+        web.kill()
         cluster.crash_bob()
