@@ -356,8 +356,8 @@ def gossip_settings(config: AgentConfig, *, wan: bool = False) -> rumor.Config:
     """Return the settings with which an agent joins the LAN pool or the WAN pool.
 
     An agent with a `data_dir` keeps its sessions and services through a quick restart, so it opts
-    out of crash detection. A delay on the leader could not replace that: a leader of 0.7 has none,
-    and each agent drops the gossip services of a failed member by itself.
+    out of crash detection. A delay on the leader could not replace that, because each agent drops
+    the gossip services of a failed member by itself.
     """
     settings = config.gossip_wan if wan else config.gossip
     return settings if config.data_dir is None else evolve(settings, crash_detection=False)

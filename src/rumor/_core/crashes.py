@@ -68,8 +68,8 @@ SKIPPED_MAX = 8
 def monitorable(me: Peer) -> Peer:
     """Return the record of a process that lets others detect its crash.
 
-    The flag is the bit above the random bits of the run ID, which 0.7 passes on but never sets. It
-    is in the record because a check also reaches members to which the monitor never had a stream.
+    The flag is the bit above the random bits of the run ID. It is in the record because a check
+    also reaches members to which the monitor never had a stream.
     """
     return evolve(me, run_id=1 << RUN_ID_BITS | me.run_id % (1 << RUN_ID_BITS))
 

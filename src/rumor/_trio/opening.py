@@ -201,7 +201,7 @@ def _build_keyring(
     if sum(one is not None for one in (keyring, secret, file)) > 1:
         raise ConfigError("give only one of secret, secret_file and keyring")
     if secret is None and file is None:
-        # `QUORUM_SECRET` may be set for Raft. Using it would split a cluster upgrading from 0.7.
+        # `QUORUM_SECRET` may be set for Raft. Using it would split a cluster that has no keys.
         return keyring
     text = read_secret(secret, file, error=ConfigError)
     assert text is not None

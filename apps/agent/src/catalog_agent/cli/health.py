@@ -80,8 +80,6 @@ async def _library_version(via: Anywhere, *, stale: bool) -> tuple[int, str]:
     async with via.connect() as client:
         try:
             return await client.call(Operator.library_version, stale=stale)
-        except catalog.ProtocolError:
-            return 0, "This agent is too old to report the library version: ask an upgraded one."
         except catalog.CatalogError as error:
             return 0, f"The library version is unknown: {error}"
 
