@@ -7,6 +7,7 @@ other parts. A test that no pattern matches is in the gate, so a new test cannot
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
+from functools import cache
 
 import pytest
 
@@ -27,11 +28,6 @@ LONG_TESTS = {
         "apps/agent/tests/acl/",
         "apps/agent/tests/http/test_encodings.py",
         "apps/sqlite/tests/test_connections.py",
-        # Tests that catch a mutation.
-        "tests/simulation/test_catalog_protection.py",
-        "tests/simulation/test_quorum_jobs.py::test_each_scheduled_run_of_a_month*spring",
-        "tests/simulation/test_quorum_simulate.py::test_a_failing_run_says_what_happened",
-        "tests/simulation/test_quorum_versions.py",
     ),
     "mutations": ("*_mutations.py",),
     "simulations": ("*tests/simulation/", "tests/networks/"),
@@ -52,7 +48,9 @@ def part_of(test: pytest.Item) -> str:
         return "gate"
     if not test.get_closest_marker("long"):
         return "quick" if test.nodeid.startswith("tests/") else "gate"
-    if _uses(test, "fresh_seeds") or _uses(test, "autojump_clock"):  # virtual time is cheap
+    if _uses(test, "fresh_seeds") or test.nodeid.startswith(_tests_named_by_mutations()):
+        return "gate"
+    if _uses(test, "autojump_clock"):  # tests in virtual time are cheap
         return "gate"
     for part, patterns in LONG_TESTS.items():
         if any(fnmatchcase(test.nodeid, f"{pattern}*") for pattern in patterns):
@@ -63,6 +61,13 @@ def part_of(test: pytest.Item) -> str:
 def runs_in(part: str, test: pytest.Item) -> bool:
     """Return whether a part runs a test. `simulations` repeats the fresh seeds, to try more."""
     return part == part_of(test) or (part == "simulations" and _uses(test, "fresh_seeds"))
+
+
+@cache
+def _tests_named_by_mutations() -> tuple[str, ...]:
+    from tests.mutation.table import all_mutations  # noqa: PLC0415 - only `--part` needs this
+
+    return tuple(test for mutation in all_mutations().values() for test in mutation.tests)
 
 
 def _uses(test: pytest.Item, fixture: str) -> bool:

@@ -61,7 +61,10 @@ class Procedure:
         "do_nothing",
         "Linearizability|Equal replicas|No unexpected error",
         fault=faults.run_out_of_memory,
-    )
+    ),
+    NamedTest(
+        "tests/quorum/machine/test_local_errors.py::test_a_node_local_error_is_not_a_command_result[memory]"
+    ),
 )
 def api_local_error_is_a_result(patch):
     """A server that runs out of memory skips the command."""
@@ -96,37 +99,65 @@ def api_block_outlives_its_lease(patch):
     patch.setattr(lock, "TRUSTED_FRACTION", 5.0)
 
 
-@caught_by(Procedure("do_nothing", "A cancelled wait takes nothing", "queue"))
+@caught_by(
+    Procedure("do_nothing", "A cancelled wait takes nothing", "queue"),
+    NamedTest(
+        "tests/quorum/batteries/test_waiting.py::test_a_wait_for_an_item_can_be_cancelled_at_any_moment"
+    ),
+)
 def api_cancelled_wait_keeps_its_item(patch):
     """An item that was taken for a cancelled caller is dropped."""
     patch.setattr(UndoableCall, "abandon", lambda _claim: None)
 
 
-@caught_by(Procedure("do_nothing", "No lease ends early", "leases"))
+@caught_by(
+    Procedure("do_nothing", "No lease ends early", "leases"),
+    NamedTest(
+        "tests/quorum/batteries/test_leases.py::test_a_key_expires_in_an_idle_cluster[False]"
+    ),
+)
 def api_key_expires_early(patch):
     """A key expires after half of its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + ttl / 2)
 
 
-@caught_by(Procedure("do_nothing", "No key outlives its process", "leases"))
+@caught_by(
+    Procedure("do_nothing", "No key outlives its process", "leases"),
+    NamedTest(
+        "tests/quorum/batteries/test_leases.py::test_a_key_expires_in_an_idle_cluster[False]"
+    ),
+)
 def api_key_expires_late(patch):
     """A key lasts for twice its time to live."""
     patch.setattr(leases, "_deadline", lambda ttl, at: at.time + 2 * ttl)
 
 
-@caught_by(Procedure("roll_back", "No server stops|Nothing new before|Releases work together"))
+@caught_by(
+    Procedure("roll_back", "No server stops|Nothing new before|Releases work together"),
+    NamedTest(
+        "tests/quorum/calls/test_releases.py::test_nothing_new_is_written_before_the_upgrade"
+    ),
+)
 def api_new_fields_written(patch):
     """The new release writes its new fields before the upgrade."""
     patch.setattr(ActiveSchema, "write", lambda _schema, _key, plain: plain)
 
 
-@caught_by(Procedure("upgrade", "A migration runs once"))
+@caught_by(
+    Procedure("upgrade", "A migration runs once"),
+    NamedTest("tests/quorum/calls/test_releases.py::test_each_migration_runs_once"),
+)
 def api_migration_skipped(patch):
     """The upgrade runs no migration."""
     patch.setattr(Replicated, "migrate", lambda _machine, _version: None)
 
 
-@caught_by(Procedure("restore_backup", "Fencing tokens|Watchers miss nothing", "leases"))
+@caught_by(
+    Procedure("restore_backup", "Fencing tokens|Watchers miss nothing", "leases"),
+    NamedTest(
+        "tests/quorum/cli/test_backup.py::test_two_restores_of_one_backup_reuse_no_index_or_revision"
+    ),
+)
 def api_versions_used_twice(patch):
     """A restored cluster continues with the revision of its backup."""
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
@@ -159,7 +190,10 @@ def api_ready_before_its_vote_counts(patch):
     patch.setattr(readiness, "vote_counts", lambda _state: True)
 
 
-@caught_by(Procedure("change_leader_when_idle", "Idle time counts"))
+@caught_by(
+    Procedure("change_leader_when_idle", "Idle time counts"),
+    NamedTest("tests/quorum/batteries/test_leases.py::test_a_key_expires_in_an_idle_cluster[True]"),
+)
 def api_idle_time_lost(patch):
     """Cluster time continues from the last entry, and an idle leader writes none."""
     patch.setattr(clock, "observe", lambda *_: None)

@@ -21,7 +21,12 @@ def cancelled_call_repeated(patch):
     patch.setattr(CallBatch, "requests", lambda batch: [call.request for call in batch.calls])
 
 
-@caught_by(Procedure("do_nothing", "Nothing was written"))
+@caught_by(
+    Procedure("do_nothing", "Nothing was written"),
+    NamedTest(
+        "tests/quorum/calls/test_batches.py::test_a_call_that_is_cancelled_at_once_is_not_sent[replica]"
+    ),
+)
 def api_cancelled_call_sent(patch):
     """A call stays in its batch although its caller was cancelled before the batch was sent."""
 
@@ -31,7 +36,12 @@ def api_cancelled_call_sent(patch):
     patch.setattr(QueuedCall, "cancel", mutated)
 
 
-@caught_by(Procedure("do_nothing", "Exactly once"))
+@caught_by(
+    Procedure("do_nothing", "Exactly once"),
+    NamedTest(
+        "tests/quorum/calls/test_batches.py::test_an_exception_that_cannot_be_reconstructed_fails_no_other_call[replica]"
+    ),
+)
 def api_results_mixed_up(patch):
     """The callers of a batch get the results in another order."""
     settle = CallBatch.settle

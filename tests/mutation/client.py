@@ -41,7 +41,13 @@ class ClientSeeds:
         return Verdict(f"client simulation: {self.promises}", caught=False, seeds=SEEDS_MAX)
 
 
-@caught_by(ClientSeeds("Exactly once"))
+CLIENT_SWEEP = NamedTest(
+    "tests/simulation/test_quorum_client.py::test_no_client_guarantee_is_violated"
+)
+"""The fixed seeds that the gate runs."""
+
+
+@caught_by(ClientSeeds("Exactly once"), CLIENT_SWEEP)
 def client_renumbers_repetition(patch):
     """Each attempt of a write gets a new sequence number."""
     repeat = ClientCore._retry
@@ -55,7 +61,13 @@ def client_renumbers_repetition(patch):
     patch.setattr(ClientCore, "_retry", mutated)
 
 
-@caught_by(ClientSeeds("Exactly once"), ClientSeeds("Nothing was written"))
+@caught_by(
+    ClientSeeds("Exactly once"),
+    ClientSeeds("Nothing was written"),
+    NamedTest(
+        "tests/quorum/remote/test_client.py::test_a_request_whose_reply_is_lost_takes_effect_once"
+    ),
+)
 def client_forgets_doubt(patch):
     """A write whose connection broke counts as not sent, even when its session has expired."""
     repeat = ClientCore._retry
@@ -70,31 +82,31 @@ def client_ignores_attempt_in_flight(patch):
     patch.setattr(ClientRequest, "may_have_happened", property(lambda request: request.in_doubt))
 
 
-@caught_by(ClientSeeds("No needless doubt"))
+@caught_by(ClientSeeds("No needless doubt"), CLIENT_SWEEP)
 def client_doubts_unsent_write(patch):
     """Each write whose time is over is in doubt."""
     patch.setattr(ClientRequest, "may_have_happened", property(lambda request: request.writes))
 
 
-@caught_by(ClientSeeds("Cancellation"))
+@caught_by(ClientSeeds("Cancellation"), CLIENT_SWEEP)
 def client_sends_cancelled_call(patch):
     """A cancelled call stays in its request."""
     patch.setattr(ClientCore, "cancel", lambda _core, call: setattr(call, "is_done", True))
 
 
-@caught_by(ClientSeeds("Window"))
+@caught_by(ClientSeeds("Window"), CLIENT_SWEEP)
 def client_overruns_window(patch):
     """Any number of writes may be in flight."""
     patch.setattr(SessionWindow, "has_capacity", True)
 
 
-@caught_by(ClientSeeds("Timeout"))
+@caught_by(ClientSeeds("Timeout"), CLIENT_SWEEP)
 def client_has_no_timeout(patch):
     """A request is repeated for as long as the outage lasts."""
     patch.setattr(ClientCore, "_time_out", lambda *_: None)
 
 
-@caught_by(ClientSeeds("Leader"))
+@caught_by(ClientSeeds("Leader"), CLIENT_SWEEP)
 def client_stays_at_follower(patch):
     """A client never moves to the leader."""
     patch.setattr(choice.ServerChoice, "dial_leader", lambda *_: None)

@@ -8,7 +8,12 @@ from quorum._core.effects import Send
 from quorum._core.extensions import confirmation, thrift
 from quorum._core.messages import ConfirmLeader, ConfirmReply
 from quorum._core.raft import Raft
-from tests.mutation.framework import ExhaustiveSearch, Scenario, Seeds, caught_by
+from tests.mutation.framework import (
+    ExhaustiveSearch,
+    Scenario,
+    Seeds,
+    caught_by,
+)
 from tests.mutation.mixes import PAUSES
 
 STALE = "Read linearizability"
@@ -27,6 +32,7 @@ def confirmation_of_an_older_term(patch):
 @caught_by(
     Seeds(STALE, {"faults": PAUSES}),
     ExhaustiveSearch(STALE, 2, 8, {"reads": 1, "instant_disks": True}),
+    Scenario("confirmation", "a_follower_in_a_newer_term_deposes_the_leader"),
 )
 def replaced_leader_confirmed(patch):
     """A follower confirms a leader although it is in a newer term."""

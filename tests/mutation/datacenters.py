@@ -13,7 +13,7 @@ from catalog._servers.servers import Servers
 from catalog._wan.pool import Pool
 from catalog.errors import NoServers
 from catalog.lowlevel import RunningNode
-from tests.mutation.framework import caught_by
+from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.registry_runs import RegistryRuns, named
 
 
@@ -32,13 +32,22 @@ def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(AgentConfig, name, property(lambda config: config.cluster))
 
 
-@caught_by(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"))
+@caught_by(
+    across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"),
+    named("wan/test_datacenters.py::test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down"),
+)
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
     """An agent answers a request for another data centre locally."""
     patch.setattr(RunningNode, "_is_remote_datacenter", lambda *_: False)
 
 
-@caught_by(across("Copy|Order|Convergence|Age|Index"))
+@caught_by(
+    across("Copy|Order|Convergence|Age|Index"),
+    NamedTest(
+        "tests/simulation/test_catalog_datacenters.py::test_invariants_hold_and_all_features_are_exercised[2-2]",
+        table="tests.mutation.registry",
+    ),
+)
 def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     """A subscription to another data centre continues in the local one."""
     following = Servers.following

@@ -12,6 +12,7 @@ from quorum._core.messages import AppendEntries, Members
 from quorum._core.raft import Raft
 from quorum._core.state import State
 from tests.mutation.framework import (
+    RAFT_SWEEP,
     CrashPoints,
     ExhaustiveSearch,
     NamedTest,
@@ -29,6 +30,7 @@ PAPER = "tests/quorum/core/test_paper.py::"
 @caught_by(
     Seeds("Vote durability|Election Safety", {"faults": CRASHES}),
     ExhaustiveSearch("Vote durability", 3, 6),
+    NamedTest("tests/quorum/core/test_paper.py::test_a_vote_is_given_once_in_a_term"),
 )
 def second_vote(patch):
     """A server grants a second vote in a term."""
@@ -42,7 +44,12 @@ def second_vote(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@caught_by(Seeds("Vote durability|Election Safety", {"faults": CRASHES}))
+@caught_by(
+    Seeds("Vote durability|Election Safety", {"faults": CRASHES}),
+    Scenario(
+        "election", "a_vote_stands_when_the_candidate_turns_out_to_be_leader_of_the_same_term"
+    ),
+)
 def vote_cleared(patch):
     """A server forgets its vote when it hears the leader of the same term."""
     follow = roles.become_follower
@@ -57,6 +64,7 @@ def vote_cleared(patch):
 @caught_by(
     Seeds("Vote durability|Election Safety", {"faults": CRASHES}),
     ExhaustiveSearch("Vote durability", 3, 7, {"crashes": 1}),
+    RAFT_SWEEP,
 )
 def vote_forgotten(patch):
     """A server restarts without its vote: the vote was never made durable."""
@@ -64,7 +72,7 @@ def vote_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None))
 
 
-@caught_by(Seeds("Term durability"))
+@caught_by(Seeds("Term durability"), RAFT_SWEEP)
 def term_forgotten(patch):
     """A server restarts with the term of its last entry: the term itself was never made durable."""
     load = SimulatedDisk.load
@@ -77,7 +85,7 @@ def term_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", mutated)
 
 
-@caught_by(CrashPoints())
+@caught_by(CrashPoints(), RAFT_SWEEP)
 def hard_state_forgotten(patch):
     """A server restarts without term and vote."""
     load = SimulatedDisk.load
@@ -103,7 +111,7 @@ def vote_and_term_in_two_writes(patch):
     patch.setattr(SimulatedDisk, "crash", mutated)
 
 
-@caught_by(Seeds("Term durability|Vote durability"))
+@caught_by(Seeds("Term durability|Vote durability"), RAFT_SWEEP)
 def term_written_after_entries(patch):
     """Writes entries at once, and the term that they came with only with the next write."""
     carry_out = SimulatedDisk._execute
@@ -119,7 +127,11 @@ def term_written_after_entries(patch):
     patch.setattr(SimulatedDisk, "_execute", mutated)
 
 
-@caught_by(Seeds("durability|Acknowledgement"), ExhaustiveSearch("Term durability", 2, 1))
+@caught_by(
+    Seeds("durability|Acknowledgement"),
+    ExhaustiveSearch("Term durability", 2, 1),
+    Scenario("paper", "a_vote_is_durable_before_it_is_sent"),
+)
 def sent_before_persisted(patch):
     """The server sends messages before the state behind them is durable."""
 
@@ -160,7 +172,7 @@ def stale_votes_counted(patch):
     patch.setattr(election, "on_vote_reply", mutated)
 
 
-@caught_by(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "config": PLAIN}))
+@caught_by(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "config": PLAIN}), RAFT_SWEEP)
 def refused_vote_granted_later(patch):
     """Notes a candidate that it refused as the one it voted for, and says yes when asked again."""
     handle = election.on_request_vote
@@ -175,7 +187,13 @@ def refused_vote_granted_later(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@caught_by(Seeds(ELECTED), ExhaustiveSearch("Leader Completeness", 3, 8, INSTANT))
+@caught_by(
+    Seeds(ELECTED),
+    ExhaustiveSearch("Leader Completeness", 3, 8, INSTANT),
+    NamedTest(
+        "tests/quorum/core/test_election.py::test_votes_go_to_logs_that_are_at_least_as_up_to_date"
+    ),
+)
 def log_not_compared(patch):
     """A server votes for candidates whose log is behind its own."""
     handle = election.on_request_vote
@@ -212,7 +230,7 @@ def both_must_be_newer(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@caught_by(Seeds(ELECTED), ExhaustiveSearch("Election Safety", 2, 4))
+@caught_by(Seeds(ELECTED), ExhaustiveSearch("Election Safety", 2, 4), RAFT_SWEEP)
 def minority_elects(patch):
     """Half of the votes are enough."""
     patch.setattr(
@@ -235,7 +253,10 @@ def learners_elect(patch):
     )
 
 
-@caught_by(Seeds("Liveness", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Liveness", {"faults": CHANGES}),
+    Scenario("identity", "a_leader_is_elected_while_the_disks_of_new_voters_are_unknown"),
+)
 def newcomers_do_not_vote(patch):
     """A new voter refuses to vote until it learns of its promotion."""
     handle = election.on_request_vote
@@ -247,7 +268,10 @@ def newcomers_do_not_vote(patch):
     patch.setattr(election, "on_request_vote", mutated)
 
 
-@caught_by(Seeds("Liveness"))
+@caught_by(
+    Seeds("Liveness"),
+    Scenario("paper", "a_candidate_increments_its_term_votes_for_itself_and_asks_all"),
+)
 def campaigns_once(patch):
     """A server campaigns in one term only: safe, and stuck after a split vote."""
     expire = election.election_timeout
@@ -331,7 +355,10 @@ def pre_vote_before_a_transfer(patch):
     patch.setattr(election, "campaign", mutated)
 
 
-@caught_by(Seeds("Liveness", {"faults": PAUSES}))
+@caught_by(
+    Seeds("Liveness", {"faults": PAUSES}),
+    Scenario("membership", "proposals_are_refused_only_until_a_transfer_ends"),
+)
 def transfer_never_over(patch):
     """A leadership transfer never times out, so the leader refuses proposals for ever."""
 

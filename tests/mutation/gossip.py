@@ -116,7 +116,10 @@ def nothing(*_: object) -> None:
 # --- which update is newer --------------------------------------------------------------------
 
 
-@caught_by(Chaos("Transition|Walk|Storm"))
+@caught_by(
+    Chaos("Transition|Walk|Storm"),
+    named("test_crashes.py::test_a_dead_message_reaches_a_member_that_missed_the_accusation"),
+)
 def equal_updates_replace(patch: pytest.MonkeyPatch) -> None:
     """An update that is equal to the record counts as newer, and is passed on again."""
 
@@ -139,7 +142,10 @@ def alive_clears_its_suspicion(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "supersedes", mutated)
 
 
-@caught_by(Chaos("Incarnation|Transition|Liveness|Convergence"))
+@caught_by(
+    Chaos("Incarnation|Transition|Liveness|Convergence"),
+    named("test_leave.py::test_a_live_member_refutes_a_force_leave"),
+)
 def health_over_incarnation(patch: pytest.MonkeyPatch) -> None:
     """Health overrides incarnation, so that no member can refute an accusation."""
 
@@ -149,7 +155,7 @@ def health_over_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "supersedes", mutated)
 
 
-@caught_by(Chaos("Convergence"))
+@caught_by(Chaos("Convergence"), named("test_leave.py::test_a_live_member_refutes_a_force_leave"))
 def dead_never_return(patch: pytest.MonkeyPatch) -> None:
     """A dead member cannot return with a larger incarnation: partitions never heal."""
 
@@ -177,13 +183,18 @@ def death_over_leave(patch: pytest.MonkeyPatch) -> None:
 # --- suspicion and refutation -----------------------------------------------------------------
 
 
-@caught_by(Chaos("Liveness"))
+@caught_by(
+    Chaos("Liveness"), named("test_updates.py::test_refutation_does_not_depend_on_the_accuser")
+)
 def accusation_not_refuted(patch: pytest.MonkeyPatch) -> None:
     """A member does not answer an accusation against itself."""
     patch.setattr(updates, "_refute", nothing)
 
 
-@caught_by(Chaos("Liveness"))
+@caught_by(
+    Chaos("Liveness"),
+    named("test_updates.py::test_an_accusation_is_refuted_with_a_larger_incarnation"),
+)
 def refutation_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     """A refutation has the incarnation of the accusation, so that other members ignore it."""
 
@@ -193,7 +204,9 @@ def refutation_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_refute", mutated)
 
 
-@caught_by(Chaos("Liveness|Walk"))
+@caught_by(
+    Chaos("Liveness|Walk"), named("test_updates.py::test_refutation_does_not_depend_on_the_accuser")
+)
 def accusation_accepted(patch: pytest.MonkeyPatch) -> None:
     """A member that is accused marks itself as dead."""
 
@@ -205,13 +218,19 @@ def accusation_accepted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_refute", mutated)
 
 
-@caught_by(Chaos("Completeness|Convergence"))
+@caught_by(
+    Chaos("Completeness|Convergence"),
+    named("test_isolation.py::test_a_member_that_pauses_again_and_again_still_reports_a_failure"),
+)
 def suspicion_without_end(patch: pytest.MonkeyPatch) -> None:
     """A suspicion never ends."""
     patch.setattr(updates, "on_suspicion_expired", nothing)
 
 
-@caught_by(Chaos("Storm|Completeness|Convergence"))
+@caught_by(
+    Chaos("Storm|Completeness|Convergence"),
+    named("test_suspicion.py::test_each_accuser_counts_once"),
+)
 def suspicion_restarted(patch: pytest.MonkeyPatch) -> None:
     """A repeated accusation counts as a new one: it is passed on, and no suspicion ends."""
 
@@ -223,7 +242,10 @@ def suspicion_restarted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Suspicion, "confirm", mutated)
 
 
-@caught_by(Chaos("Refutation|Walk"))
+@caught_by(
+    Chaos("Refutation|Walk"),
+    named("test_updates.py::test_a_restarted_member_learns_the_incarnation_to_beat"),
+)
 def death_believed_at_once(patch: pytest.MonkeyPatch) -> None:
     """The deaths that an isolated member reports when it returns take effect at once."""
 
@@ -235,7 +257,10 @@ def death_believed_at_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_on_dead", mutated)
 
 
-@caught_by(Absences("suspended", 20))
+@caught_by(
+    Absences("suspended", 20),
+    named("test_isolation.py::test_a_suspended_machine_reports_no_failure_when_it_runs_again"),
+)
 def suspicions_end_during_suspension(patch: pytest.MonkeyPatch) -> None:
     """A suspended machine reports failures of members whose answers it could not receive."""
     patch.setattr(isolation, "on_late_step", nothing)
@@ -256,7 +281,9 @@ def accusations_not_withheld(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "replace_record", lambda state, peer, **_: replace_record(state, peer))
 
 
-@caught_by(Chaos("Walk"))
+@caught_by(
+    Chaos("Walk"), named("test_updates.py::test_each_state_change_causes_one_matching_notification")
+)
 def user_not_notified(patch: pytest.MonkeyPatch) -> None:
     """The member list changes without a notification."""
     patch.setattr(updates, "_notify", nothing)
@@ -265,7 +292,7 @@ def user_not_notified(patch: pytest.MonkeyPatch) -> None:
 # --- records and names ------------------------------------------------------------------------
 
 
-@caught_by(Chaos("Transition"))
+@caught_by(Chaos("Transition"), named("test_updates.py::test_new_metadata_is_a_new_incarnation"))
 def metadata_with_old_incarnation(patch: pytest.MonkeyPatch) -> None:
     """New metadata has the old incarnation, so that some members never receive it."""
 
@@ -291,13 +318,13 @@ def name_taken(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "_on_alive", mutated)
 
 
-@caught_by(Chaos("Forgetting"))
+@caught_by(Chaos("Forgetting"), named("test_updates.py::test_a_new_member_replaces_a_tombstone"))
 def tombstones_stay(patch: pytest.MonkeyPatch) -> None:
     """Dead members are never removed: the list grows with each member that is replaced."""
     patch.setattr(updates, "reap", nothing)
 
 
-@caught_by(Chaos("Walk"))
+@caught_by(Chaos("Walk"), named("test_updates.py::test_tombstones_are_reaped_in_time"))
 def reaped_without_notification(patch: pytest.MonkeyPatch) -> None:
     """A member is removed from the list without a notification."""
 
@@ -310,13 +337,19 @@ def reaped_without_notification(patch: pytest.MonkeyPatch) -> None:
 # --- probes -----------------------------------------------------------------------------------
 
 
-@caught_by(Chaos("Completeness|Convergence"))
+@caught_by(
+    Chaos("Completeness|Convergence"),
+    named("test_probe.py::test_a_failed_probe_and_each_missing_nack_worsen_local_health"),
+)
 def failed_probe_ignored(patch: pytest.MonkeyPatch) -> None:
     """A failed probe leads to no suspicion."""
     patch.setattr(probe, "_on_probe_failed", nothing)
 
 
-@caught_by(Chaos("Completeness|Convergence"))
+@caught_by(
+    Chaos("Completeness|Convergence"),
+    named("test_probe.py::test_a_silent_helper_is_probed_next_and_not_asked_again"),
+)
 def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
     """The list of targets is not filled again: each member is probed once."""
 
@@ -330,7 +363,10 @@ def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(probe, "_next_target", mutated)
 
 
-@caught_by(Chaos("Exception|Rest|Leave"))
+@caught_by(
+    Chaos("Exception|Rest|Leave"),
+    named("test_probe.py::test_an_indirect_ack_is_relayed_with_the_original_sequence_number"),
+)
 def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
     """Any ack ends the probe, regardless of its sender and sequence number."""
 
@@ -340,7 +376,7 @@ def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(probe, "on_ack", mutated)
 
 
-@caught_by(Chaos("Bounds"))
+@caught_by(Chaos("Bounds"), named("test_awareness.py::test_score_stays_within_its_bounds"))
 def health_without_bound(patch: pytest.MonkeyPatch) -> None:
     """The health score has no limit: after a bad minute a member hardly probes any more."""
 
@@ -383,7 +419,7 @@ def differences_not_sent(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(anti_entropy, "compare", lambda *_, **__: ([], []))
 
 
-@caught_by(Chaos("Liveness|Walk"))
+@caught_by(Chaos("Liveness|Walk"), named("test_leave.py::test_a_member_that_has_left_stays_left"))
 def leave_as_death(patch: pytest.MonkeyPatch) -> None:
     """A member that leaves tells the others that it is dead."""
 
@@ -393,7 +429,7 @@ def leave_as_death(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(leave, "replace_record", mutated)
 
 
-@caught_by(Chaos("Walk|Leave"))
+@caught_by(Chaos("Walk|Leave"), named("test_leave.py::test_a_leave_completes_after_enough_acks"))
 def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
     """A member leaves without telling the others."""
 
@@ -406,13 +442,16 @@ def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
 # --- user events ------------------------------------------------------------------------------
 
 
-@caught_by(Chaos("Once"))
+@caught_by(
+    Chaos("Once"),
+    named("test_event_ledger.py::test_eviction_of_event_senders_is_independent_of_arrival_order"),
+)
 def event_delivered_twice(patch: pytest.MonkeyPatch) -> None:
     """An event is delivered again each time it arrives."""
     patch.setattr(EventLedger, "is_new", lambda *_: True)
 
 
-@caught_by(Chaos("Delivery"))
+@caught_by(Chaos("Delivery"), named("test_user_events.py::test_two_equal_events_are_two_events"))
 def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     """Two events with the same name and payload count as one."""
     on_event = user_events.on_event
@@ -425,19 +464,27 @@ def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(user_events, "on_event", mutated)
 
 
-@caught_by(Chaos("Loss"))
+@caught_by(
+    Chaos("Loss"),
+    named("test_user_events.py::test_an_event_that_no_member_can_supply_is_reported_lost"),
+)
 def loss_not_reported(patch: pytest.MonkeyPatch) -> None:
     """A member gives up events without telling its user."""
     patch.setattr(user_events, "_report_lost_events", nothing)
 
 
-@caught_by(Chaos("Loss"))
+@caught_by(
+    Chaos("Loss"),
+    NamedTest(
+        "tests/simulation/test_rumor_chaos.py::test_invariants_hold", table="tests.mutation.gossip"
+    ),
+)
 def last_events_not_missed(patch: pytest.MonkeyPatch) -> None:
     """Only a later event of its series reveals a loss, so that of the last ones stays unknown."""
     patch.setattr(user_events, "after_exchange", nothing)
 
 
-@caught_by(Chaos("Loss"))
+@caught_by(Chaos("Loss"), named("test_event_ledger.py::test_only_missing_events_count_as_lost"))
 def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
     """Events that arrived behind a gap are reported as lost together with the gap."""
     skip_to = OriginProgress.skip_to
@@ -450,7 +497,9 @@ def delivered_events_reported(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(OriginProgress, "skip_to", mutated)
 
 
-@caught_by(Chaos("Loss|Once|Delivery"))
+@caught_by(
+    Chaos("Loss|Once|Delivery"), named("test_user_events.py::test_two_equal_events_are_two_events")
+)
 def series_survives_restart(patch: pytest.MonkeyPatch) -> None:
     """A new process numbers its events like the former one, so they count as duplicates."""
     patch.setattr(swim, "crc32", lambda _: 0)
@@ -494,7 +543,9 @@ def all_updates_alike(patch: pytest.MonkeyPatch) -> None:
 # --- the backlog and the clock ----------------------------------------------------------------
 
 
-@caught_by(Chaos("Rest"))
+@caught_by(
+    Chaos("Rest"), named("test_broadcasts.py::test_an_update_is_sent_up_to_the_retransmit_limit")
+)
 def no_transmit_limit(patch: pytest.MonkeyPatch) -> None:
     """Updates have no transmit limit: the backlog is never empty."""
     draw = Backlog.draw
@@ -505,7 +556,10 @@ def no_transmit_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Backlog, "draw", mutated)
 
 
-@caught_by(Chaos("Bounds", partial(run, nodes=12)))  # a few members rarely fill a datagram
+@caught_by(
+    Chaos("Bounds", partial(run, nodes=12)),
+    named("test_paper.py::test_datagrams_stay_within_the_limit"),
+)  # a few members rarely fill a datagram
 def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
     """Datagrams are larger than the limit."""
     draw = Backlog.draw
@@ -516,7 +570,9 @@ def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Backlog, "draw", mutated)
 
 
-@caught_by(Chaos("Exception|Deadline"))
+@caught_by(
+    Chaos("Exception|Deadline"), named("test_schedule.py::test_a_cancelled_deadline_never_fires")
+)
 def replaced_timer_fires(patch: pytest.MonkeyPatch) -> None:
     """A timer that was replaced or cancelled fires all the same."""
 
@@ -526,13 +582,15 @@ def replaced_timer_fires(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Schedule, "_drop_stale", mutated)
 
 
-@caught_by(Chaos("Deadline"))
+@caught_by(
+    Chaos("Deadline"), named("test_swim.py::test_a_step_ends_with_the_next_deadline_in_the_future")
+)
 def deadline_in_the_past(patch: pytest.MonkeyPatch) -> None:
     """The core always asks to be called at once, so that the driver never sleeps."""
     patch.setattr(Swim, "deadline", property(lambda _: 0.0))
 
 
-@caught_by(Twice())
+@caught_by(Twice(), named("test_members.py::test_a_sample_has_no_repeats_and_none_of_the_excluded"))
 def global_randomness(patch: pytest.MonkeyPatch) -> None:
     """Random choices do not come from the seed: no run can be repeated."""
 

@@ -11,7 +11,14 @@ from quorum._core.majority import reached, won
 from quorum._core.messages import Entries, Members
 from quorum._core.progress import Mode, Progress
 from quorum._core.raft import Raft
-from tests.mutation.framework import ExhaustiveSearch, NamedTest, Scenario, Seeds, caught_by
+from tests.mutation.framework import (
+    RAFT_SWEEP,
+    ExhaustiveSearch,
+    NamedTest,
+    Scenario,
+    Seeds,
+    caught_by,
+)
 from tests.mutation.mixes import CHANGES, CRASHES
 
 TESTS = "tests/quorum/core/test_membership.py::"
@@ -20,6 +27,7 @@ TESTS = "tests/quorum/core/test_membership.py::"
 @caught_by(
     Seeds("Commit", {"faults": CHANGES}),
     ExhaustiveSearch("Commit", 3, 12, {"changes": 1, "instant_disks": True}),
+    Scenario("membership", "a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected"),
 )
 def one_majority_commits(patch):
     """In a joint configuration the new majority alone commits."""
@@ -30,13 +38,21 @@ def one_majority_commits(patch):
     patch.setattr("quorum._core.state.reached", mutated)
 
 
-@caught_by(Seeds("Election", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Election", {"faults": CHANGES}),
+    NamedTest(
+        "tests/quorum/core/test_election.py::test_campaigns_at_the_start_keep_all_invariants"
+    ),
+)
 def one_majority_elects(patch):
     """In a joint configuration the new majority alone elects."""
     patch.setattr(election, "won", lambda members, votes: won(evolve(members, outgoing=()), votes))
 
 
-@caught_by(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Configuration", {"faults": CHANGES}),
+    NamedTest("tests/quorum/core/test_membership.py::test_any_set_of_voters_can_follow_any_other"),
+)
 def joint_skipped(patch):
     """A server goes straight from one set of voters to any other."""
     patch.setattr(
@@ -44,7 +60,10 @@ def joint_skipped(patch):
     )
 
 
-@caught_by(Seeds("Liveness", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Liveness", {"faults": CHANGES}),
+    Scenario("membership", "a_crash_of_the_leader_does_not_strand_the_joint_configuration"),
+)
 def joint_left_by_its_author_only(patch):
     """A joint configuration stays for ever when the leader that began it is gone."""
     leave = membership.leave_joint
@@ -56,7 +75,10 @@ def joint_left_by_its_author_only(patch):
     patch.setattr(membership, "leave_joint", mutated)
 
 
-@caught_by(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Configuration", {"faults": CHANGES}),
+    Scenario("membership", "no_change_before_the_leader_has_committed_in_its_term"),
+)
 def change_before_first_commit(patch):
     """A new leader changes members before it has committed an entry of its own term."""
     propose = membership.on_members_proposed
@@ -69,7 +91,7 @@ def change_before_first_commit(patch):
     patch.setattr(membership, "on_members_proposed", mutated)
 
 
-@caught_by(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration", {"faults": CHANGES}), RAFT_SWEEP)
 def changes_overlap(patch):
     """A server begins a change of members while the one before is not committed."""
     propose = membership.on_members_proposed
@@ -98,7 +120,10 @@ def configuration_kept(patch):
     patch.setattr(Log, "truncate", mutated)
 
 
-@caught_by(Seeds("Configuration|Commit|Election", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Configuration|Commit|Election", {"faults": CHANGES}),
+    Scenario("log", "truncation_rolls_back_the_configuration"),
+)
 def active_when_committed(patch):
     """A configuration takes effect when it is committed, instead of when it is appended."""
     states = {}
@@ -119,7 +144,10 @@ def active_when_committed(patch):
     patch.setattr(Log, "members_index", property(lambda log: newest(log)[0]))
 
 
-@caught_by(Seeds("Configuration", {"faults": CHANGES}))
+@caught_by(
+    Seeds("Configuration", {"faults": CHANGES}),
+    Scenario("membership", "a_removed_leader_leads_until_the_change_is_committed_then_steps_down"),
+)
 def removed_leader_stays(patch):
     """A leader stays in office after its own removal is committed."""
     patch.setattr(membership, "is_removed", lambda _: False)
@@ -191,7 +219,7 @@ def expectation_ignored(patch):
     )
 
 
-@caught_by(Seeds("Configuration|Snapshot|Commit|Liveness", {"faults": CHANGES}))
+@caught_by(Seeds("Configuration|Snapshot|Commit|Liveness", {"faults": CHANGES}), RAFT_SWEEP)
 def configuration_lost_in_snapshot(patch):
     """A server leaves the members out of its snapshots."""
     mark_at = Log.mark_at
@@ -230,7 +258,10 @@ def log_kept_under_a_snapshot(patch):
     patch.setattr(Log, "reset", mutated)
 
 
-@caught_by(Seeds("Term durability|No exception|Vote durability", {"faults": CRASHES, "steps": 800}))
+@caught_by(
+    Seeds("Term durability|No exception|Vote durability", {"faults": CRASHES, "steps": 800}),
+    RAFT_SWEEP,
+)
 def term_of_the_snapshot(patch):
     """A server takes over the term of a snapshot's last entry as its own."""
     install = snapshots._install
@@ -243,7 +274,10 @@ def term_of_the_snapshot(patch):
     patch.setattr(snapshots, "_install", mutated)
 
 
-@caught_by(Seeds("Liveness"))
+@caught_by(
+    Seeds("Liveness"),
+    Scenario("snapshots", "a_snapshot_is_sent_to_a_newcomer_when_the_log_is_fully_compacted"),
+)
 def nothing_sent_when_compacted(patch):
     """Has nothing to send to a follower that needs entries which a snapshot has replaced."""
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
@@ -283,7 +317,7 @@ def only_the_report_ends_a_snapshot(patch):
     patch.setattr(Progress, "matched", mutated)
 
 
-@caught_by(Seeds("Snapshot|State Machine Safety|No exception"))
+@caught_by(Seeds("Snapshot|State Machine Safety|No exception"), RAFT_SWEEP)
 def snapshot_of_what_is_not_applied(patch):
     """Marks a snapshot with the commit index, not with what its machine had applied by then."""
     mark_at = Log.mark_at

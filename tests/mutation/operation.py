@@ -9,7 +9,7 @@ from quorum._core.effects import Answer
 from quorum._core.extensions import identity, validation
 from quorum._core.messages import Members
 from quorum._core.state import State
-from tests.mutation.framework import NamedTest, Scenario, Seeds, caught_by
+from tests.mutation.framework import RAFT_SWEEP, NamedTest, Scenario, Seeds, caught_by
 from tests.simulation.raft.world import Faults
 
 WIPES = {"faults": Faults(timed=("wiped disk", "leader cut off"), interval=1.0), "steps": 800}
@@ -27,7 +27,7 @@ def any_disk_counts(patch):
     patch.setattr(Members, "counts", lambda *_: True)
 
 
-@caught_by(Seeds("Configuration", WIPES))
+@caught_by(Seeds("Configuration", WIPES), RAFT_SWEEP)
 def disk_replaced_in_one_step(patch):
     """Replaces a voter's disk in one change, so that two majorities need not share a disk."""
 
@@ -66,7 +66,10 @@ def vote_for_a_name(patch):
     patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3]))
 
 
-@caught_by(Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election|clock", TWICE))
+@caught_by(
+    Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election|clock", TWICE),
+    Scenario("identity", "the_log_of_an_unfinished_bootstrap_is_discarded"),
+)
 def clusters_mix(patch):
     """Accepts messages of any cluster whose servers have the same names."""
     patch.setattr(identity, "is_same_bootstrap", lambda *_: True)
@@ -130,7 +133,7 @@ def log_dropped_during_a_transfer(patch):
     patch.setattr(snapshots, "entries_needed", lambda state, stop, tail: tail)
 
 
-@caught_by(Seeds("Bounded state"))
+@caught_by(Seeds("Bounded state"), RAFT_SWEEP)
 def log_kept_for_ever(patch):
     """Keeps all entries, in case a follower needs them."""
     patch.setattr(snapshots, "entries_needed", lambda state, stop, tail: stop)
@@ -148,7 +151,7 @@ def two_snapshots_at_once(patch):
     patch.setattr(replication, "_send_snapshot", mutated)
 
 
-@caught_by(Seeds("Bounded state"))
+@caught_by(Seeds("Bounded state"), RAFT_SWEEP)
 def every_round_remembered(patch):
     """Keeps the time of every heartbeat round."""
     replicate = replication.replicate

@@ -12,7 +12,14 @@ from quorum._core.raft import Raft
 from quorum._core.state import State
 from quorum._trio.futures import SharedWaiter, Waiter
 from quorum.pending._requests import Pending
-from tests.mutation.framework import ExhaustiveSearch, NamedTest, Scenario, Seeds, caught_by
+from tests.mutation.framework import (
+    RAFT_SWEEP,
+    ExhaustiveSearch,
+    NamedTest,
+    Scenario,
+    Seeds,
+    caught_by,
+)
 
 STALE = "Read linearizability"
 TESTS = "tests/quorum/core/test_reads.py::"
@@ -54,7 +61,7 @@ def read_before_first_commit(patch):
     patch.setattr(reads, "begin", mutated)
 
 
-@caught_by(Seeds(STALE))
+@caught_by(Seeds(STALE), Scenario("reads", "a_read_waits_until_the_machine_has_caught_up"))
 def read_not_waited_for(patch):
     """A server answers a read before the machine has caught up."""
     answer = reads.answer
@@ -225,14 +232,14 @@ def readers_left_waiting(patch):
     patch.setattr(reads, "refuse_all", mutated)
 
 
-@caught_by(Seeds("Liveness|Deadline"))
+@caught_by(Seeds("Liveness|Deadline"), RAFT_SWEEP)
 def lost_read_request_awaited(patch):
     """A server waits for ever for the leader's answer to a ReadIndex request that got lost."""
     patch.setattr(reads, "expire_requests", lambda _: None)
     patch.setattr(reads, "abort_requests", lambda _: None)
 
 
-@caught_by(Seeds("Liveness|Deadline"))
+@caught_by(Seeds("Liveness|Deadline"), RAFT_SWEEP)
 def lost_proposal_awaited(patch):
     """Waits for ever for the leader's answer to a proposal that was passed on and got lost."""
     patch.setattr(forwarding, "expire_requests", lambda *_, **__: None)

@@ -32,7 +32,20 @@ def named(test: str) -> NamedTest:
     )
 
 
-@caught_by(simulated("RecordState"))
+RECORDS_SWEEP = NamedTest(
+    "tests/simulation/test_rumor_records.py::test_no_invariant_of_records_is_violated[0]",
+    table="tests.mutation.records",
+)
+"""The fixed seeds that the gate runs."""
+
+
+@caught_by(
+    simulated("RecordState"),
+    NamedTest(
+        "tests/rumor/core/test_record_set.py::test_a_change_waits_for_its_predecessor",
+        table="tests.mutation.records",
+    ),
+)
 def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
     """A change is applied before its predecessors, so a deletion among them is lost."""
     add = RecordSet.add
@@ -44,7 +57,13 @@ def change_applied_across_a_gap(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RecordSet, "add", mutated)
 
 
-@caught_by(simulated("RecordState"))
+@caught_by(
+    simulated("RecordState"),
+    NamedTest(
+        "tests/rumor/core/test_record_set.py::test_a_delta_has_only_the_missing_values_and_deletes_without_tombstones",
+        table="tests.mutation.records",
+    ),
+)
 def delta_deletes_nothing(patch: pytest.MonkeyPatch) -> None:
     """Keys that a delta does not list are kept."""
     merge = RecordSet.merge
@@ -61,7 +80,7 @@ def version_forgotten_with_the_copy(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "_version_floor", lambda *_: 0)
 
 
-@caught_by(simulated("RecordOwner"))
+@caught_by(simulated("RecordOwner"), RECORDS_SWEEP)
 def records_outlive_a_failure(patch: pytest.MonkeyPatch) -> None:
     """The records of a member that failed or left stay."""
     drop = records.on_member
@@ -84,27 +103,35 @@ def no_anti_entropy_for_records(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "compare", lambda *_: ((), ()))
 
 
-@caught_by(simulated("RecordConvergence"))
+@caught_by(
+    simulated("RecordConvergence"),
+    named("a_change_is_forwarded_once_to_the_successor_and_three_others"),
+)
 def no_eager_push(patch: pytest.MonkeyPatch) -> None:
     """Changes are not forwarded, and arrive later than stated."""
     patch.setattr(records, "_forward", nothing)
 
 
-@caught_by(simulated("RecordEvents"))
+@caught_by(
+    simulated("RecordEvents"), named("a_change_is_forwarded_once_to_the_successor_and_three_others")
+)
 def change_without_an_event(patch: pytest.MonkeyPatch) -> None:
     """Subscribers do not learn of changes."""
     patch.setattr(records, "_emit_changes", nothing)
 
 
 # The run must be long enough to fill the outbox; otherwise only the lack of convergence shows.
-@caught_by(Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)))
+@caught_by(
+    Chaos("RecordMemory", lambda seed, **_: record_chaos.run(seed, nodes=3, periods=300)),
+    RECORDS_SWEEP,
+)
 def outbox_without_a_limit(patch: pytest.MonkeyPatch) -> None:
     """Changes stay in the outbox, which grows with each of them."""
     patch.setattr(records, "WINDOW", 1 << 60)
     patch.setattr(records, "send_batch", nothing)
 
 
-@caught_by(simulated("RecordMemory"))
+@caught_by(simulated("RecordMemory"), RECORDS_SWEEP)
 def floors_outlive_the_member(patch: pytest.MonkeyPatch) -> None:
     """The version of a member that was removed from the list is kept for ever."""
     reap = updates.reap

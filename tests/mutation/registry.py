@@ -36,7 +36,7 @@ from catalog._servers.servers import Results, Servers, nothing
 from quorum._machine.running import RUNNING_COMMAND
 from quorum._objects import replicated_object
 from tests.mutation import api, datacenters
-from tests.mutation.framework import Mutation, caught_by
+from tests.mutation.framework import Mutation, NamedTest, caught_by
 from tests.mutation.registry_runs import RegistryRuns, named
 
 # --- locks and sessions -----------------------------------------------------------------------
@@ -44,6 +44,13 @@ from tests.mutation.registry_runs import RegistryRuns, named
 LOCKS = "registry/keys/test_locks.py::test_"
 SESSIONS = "registry/sessions/test_part.py::test_"
 EXPIRY = named(f"{SESSIONS}a_session_expires_two_ttls_after_its_renewal_which_wakes_no_reader")
+
+
+REGISTRY_SWEEP = NamedTest(
+    "tests/simulation/test_catalog_chaos.py::test_invariants_hold_and_all_features_are_exercised",
+    table="tests.mutation.registry",
+)
+"""The fixed seeds that the gate runs."""
 
 
 @caught_by(named(f"{LOCKS}a_lock_cannot_be_acquired_during_its_delay"))
@@ -65,7 +72,9 @@ def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(replicated_object.Replicated, "_install", mutated)
 
 
-@caught_by(RegistryRuns("Exclusion"))
+@caught_by(
+    RegistryRuns("Exclusion"), named("registry/keys/test_locks.py::test_a_lock_has_one_holder")
+)
 def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
     """Any session can acquire a lock that is already held."""
     require = Keys._require_free
@@ -161,7 +170,7 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("catalog._registry.calls.evolve_unchecked", evolve)
 
 
-@caught_by(RegistryRuns("Replica"))
+@caught_by(RegistryRuns("Replica"), REGISTRY_SWEEP)
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
     now = calls.now
@@ -232,7 +241,7 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(BaseSubscription, "_read", mutated)
 
 
-@caught_by(RegistryRuns("Index"))
+@caught_by(RegistryRuns("Index"), REGISTRY_SWEEP)
 def answered_without_news(patch: pytest.MonkeyPatch) -> None:
     """A blocking query returns immediately, without a change."""
     wait = Servers._blocking_query
@@ -274,7 +283,7 @@ def tags_decoded(patch: pytest.MonkeyPatch) -> None:
 # --- copies and subscriptions -----------------------------------------------------------------
 
 
-@caught_by(RegistryRuns("Order"))
+@caught_by(RegistryRuns("Order"), REGISTRY_SWEEP)
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
     """A subscriber is not told of the first of the changes in an answer."""
     find = BaseSubscription._diff_rows
@@ -307,7 +316,7 @@ def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(quorum.Replica, "read", mutated)
 
 
-@caught_by(RegistryRuns("Copy|Order|Age|Convergence"))
+@caught_by(RegistryRuns("Copy|Order|Age|Convergence"), REGISTRY_SWEEP)
 def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
     """A copy takes the index of a change, but misses its value."""
     step = Results.__anext__

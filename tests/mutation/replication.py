@@ -15,6 +15,7 @@ from quorum._core.raft import Raft
 from quorum._core.state import State
 from quorum._machine.state_machine import CommandMachine, Failed
 from tests.mutation.framework import (
+    RAFT_SWEEP,
     CrashPoints,
     ExhaustiveSearch,
     NamedTest,
@@ -28,7 +29,11 @@ from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 TESTS = "tests/quorum/core/test_replication.py::"
 
 
-@caught_by(Seeds("Acknowledgement"), ExhaustiveSearch("Acknowledgement", 2, 6))
+@caught_by(
+    Seeds("Acknowledgement"),
+    ExhaustiveSearch("Acknowledgement", 2, 6),
+    Scenario("paper", "entries_are_acknowledged_when_they_are_durable"),
+)
 def acknowledged_too_early(patch):
     """A server acknowledges entries that are still on their way to the disk."""
     answer = State.acknowledge
@@ -39,13 +44,20 @@ def acknowledged_too_early(patch):
     )
 
 
-@caught_by(Seeds("Commit|" + LOGS, {"faults": CRASHES, "steps": 800}))
+@caught_by(
+    Seeds("Commit|" + LOGS, {"faults": CRASHES, "steps": 800}),
+    Scenario("durability", "truncation_lowers_the_durable_index"),
+)
 def stale_write_trusted(patch):
     """A write that was overtaken by a truncation still counts when it completes."""
     patch.setattr(DurabilityGate, "truncated", lambda _gate, _start: None)
 
 
-@caught_by(Seeds("Commit"), ExhaustiveSearch("Commit", 2, 8))
+@caught_by(
+    Seeds("Commit"),
+    ExhaustiveSearch("Commit", 2, 8),
+    Scenario("replication", "a_leader_counts_its_own_log_only_as_far_as_it_is_durable"),
+)
 def own_disk_assumed(patch):
     """The leader counts itself for what its own disk does not have yet."""
     advance = replication.advance_commit
@@ -58,7 +70,10 @@ def own_disk_assumed(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@caught_by(Seeds("State Machine Safety", {"faults": CRASHES}))
+@caught_by(
+    Seeds("State Machine Safety", {"faults": CRASHES}),
+    Scenario("replication", "nothing_is_applied_before_it_is_durable_here"),
+)
 def applied_too_early(patch):
     """A server applies what is committed, but not on its own disk yet."""
     apply = Raft._apply
@@ -72,7 +87,11 @@ def applied_too_early(patch):
     patch.setattr(Raft, "_apply", mutated)
 
 
-@caught_by(Seeds("Commit"), ExhaustiveSearch("Commit", 2, 16, {"timeouts": 2, "crashes": 1}))
+@caught_by(
+    Seeds("Commit"),
+    ExhaustiveSearch("Commit", 2, 16, {"timeouts": 2, "crashes": 1}),
+    Scenario("paper", "an_entry_of_an_older_term_is_not_committed_by_counting"),
+)
 def old_term_counted(patch):
     """A server commits an entry of an older term because a majority has it (Figure 8)."""
     advance = replication.advance_commit
@@ -85,7 +104,9 @@ def old_term_counted(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@caught_by(Seeds("Liveness"))
+@caught_by(
+    Seeds("Liveness"), Scenario("paper", "an_entry_of_an_older_term_is_not_committed_by_counting")
+)
 def old_term_stops_commits(patch):
     """Stops at the first entry of an older term instead of committing it with one of its own."""
     advance = replication.advance_commit
@@ -97,7 +118,7 @@ def old_term_stops_commits(patch):
     patch.setattr(replication, "advance_commit", mutated)
 
 
-@caught_by(Seeds("Commit"))
+@caught_by(Seeds("Commit"), RAFT_SWEEP)
 def median_of_the_unsorted(patch):
     """A server takes the middle one of the followers' match indexes without sorting them."""
 
@@ -107,7 +128,7 @@ def median_of_the_unsorted(patch):
     patch.setattr(majority, "_majority_value", mutated)
 
 
-@caught_by(Seeds("Commit", {"faults": CHANGES}))
+@caught_by(Seeds("Commit", {"faults": CHANGES}), RAFT_SWEEP)
 def learners_commit(patch):
     """Learners count for commits."""
 
@@ -120,7 +141,9 @@ def learners_commit(patch):
 
 
 @caught_by(
-    Seeds("Log Matching"), ExhaustiveSearch("Log Matching", 2, 11, {"requests": 1, "repeats": 1})
+    Seeds("Log Matching"),
+    ExhaustiveSearch("Log Matching", 2, 11, {"requests": 1, "repeats": 1}),
+    Scenario("paper", "only_new_entries_are_appended"),
 )
 def matching_truncated(patch):
     """A server truncates whatever follows, although the entries are the same."""
@@ -130,6 +153,7 @@ def matching_truncated(patch):
 @caught_by(
     Seeds(LOGS, {"faults": CRASHES, "steps": 800}),
     ExhaustiveSearch("Acknowledgement", 3, 7, {**INSTANT, "crashes": 1}),
+    RAFT_SWEEP,
 )
 def conflict_kept(patch):
     """A server appends only beyond its log's end, and never looks whether what it has agrees."""
@@ -155,7 +179,12 @@ def consistency_unchecked(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@caught_by(Seeds(LOGS + "|No exception|Persistence"))
+@caught_by(
+    Seeds(LOGS + "|No exception|Persistence"),
+    NamedTest(
+        "tests/quorum/core/test_paper.py::test_entries_after_a_gap_or_a_term_mismatch_are_rejected"
+    ),
+)
 def unknown_past_trusted(patch):
     """A follower appends entries although it cannot check the entry before them."""
     handle = replication.on_append_entries
@@ -175,7 +204,10 @@ def unknown_past_trusted(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@caught_by(Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}))
+@caught_by(
+    Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}),
+    Scenario("paper", "the_commit_index_is_capped_at_the_last_new_entry"),
+)
 def last_index_committed(patch):
     """A follower sets its commit index to min(leaderCommit, last index of its log)."""
     handle = replication.on_append_entries
@@ -187,7 +219,10 @@ def last_index_committed(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@caught_by(Seeds("Commit|State Machine Safety|No exception"))
+@caught_by(
+    Seeds("Commit|State Machine Safety|No exception"),
+    Scenario("replication", "the_commit_index_never_falls"),
+)
 def commit_falls(patch):
     """A follower lowers its commit index after a reordered message."""
     handle = replication.on_append_entries
@@ -199,7 +234,9 @@ def commit_falls(patch):
     patch.setattr(replication, "on_append_entries", mutated)
 
 
-@caught_by(Seeds("Match"), ExhaustiveSearch("Match", 2, 15, {"requests": 1, "heartbeats": 1}))
+@caught_by(
+    Seeds("Match"), ExhaustiveSearch("Match", 2, 15, {"requests": 1, "heartbeats": 1}), RAFT_SWEEP
+)
 def match_falls(patch):
     """The leader lowers matchIndex after a reordered reply."""
     handle = Progress.matched
@@ -242,7 +279,7 @@ def former_incarnation_trusted(patch):
     patch.setattr(Progress, "first_round", property(lambda _: -1, lambda _, __: None))
 
 
-@caught_by(Seeds("Liveness"))
+@caught_by(Seeds("Liveness"), RAFT_SWEEP)
 def refusals_ignored(patch):
     """A server never goes back when a follower refuses: safe, and stuck."""
     handle = replication.on_append_reply
@@ -306,7 +343,7 @@ def old_tail_kept_on_disk(patch):
     patch.setattr(SimulatedDisk, "_write", mutated)
 
 
-@caught_by(CrashPoints())
+@caught_by(CrashPoints(), Scenario("replication", "replaced_entries_do_not_return_after_a_restart"))
 def tail_forgotten(patch):
     """Restarts without the last entry of its log: a write was reported before it was synced."""
     load = SimulatedDisk.load
@@ -321,7 +358,10 @@ def tail_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", mutated)
 
 
-@caught_by(Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}))
+@caught_by(
+    Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}),
+    RAFT_SWEEP,
+)
 def disk_loses_writes(patch):
     """A server reports one write in ten as durable although its entries are lost."""
     carry_out, calls = SimulatedDisk._execute, [0]
@@ -358,7 +398,8 @@ class Raising(CommandMachine):
     Seeds(
         "State Machine Safety",
         {"machine": Raising, "command": lambda chance: chance.choice((b"good", b"good", b"bad"))},
-    )
+    ),
+    NamedTest("tests/quorum/machine/test_state_machine.py::test_a_command_that_raises_fails_alone"),
 )
 def raising_command_ends_the_run(patch):
     """A command that raises takes down those that came with it, differently on every replica."""
@@ -374,7 +415,10 @@ def raising_command_ends_the_run(patch):
     patch.setattr(CommandMachine, "apply", mutated)
 
 
-@caught_by(Seeds("Bounded traffic", NARROW_LINKS))
+@caught_by(
+    Seeds("Bounded traffic", NARROW_LINKS),
+    Scenario("progress", "probing_sends_one_message_at_a_time"),
+)
 def probe_repeated_at_each_heartbeat(patch):
     """A leader sends its probe again at each heartbeat, until the follower has answered."""
     check_timers, sent = Raft._check_timers, Progress.sent
@@ -391,7 +435,10 @@ def probe_repeated_at_each_heartbeat(patch):
     patch.setattr(Progress, "sent", stay)
 
 
-@caught_by(Seeds("Bounded traffic", NARROW_LINKS))
+@caught_by(
+    Seeds("Bounded traffic", NARROW_LINKS),
+    Scenario("snapshots", "a_rejection_from_before_the_snapshot_does_not_cause_another"),
+)
 def probe_repeated_at_each_rejection(patch):
     """A leader sends its probe again for each rejection of a message from before that probe."""
     handle = replication.on_append_reply

@@ -9,13 +9,18 @@ from quorum._core.state import State
 from quorum._machine import session_snapshot
 from quorum._machine.session_requests import Request, parse
 from quorum._machine.sessions import Sessions, _Session
-from tests.mutation.framework import NamedTest, Seeds, caught_by
+from tests.mutation.framework import RAFT_SWEEP, NamedTest, Scenario, Seeds, caught_by
 from tests.mutation.mixes import CRASHES
 
 REPEATED = "Exactly once|State Machine Safety|Linearizability"
 
 
-@caught_by(Seeds("Exactly once"))
+@caught_by(
+    Seeds("Exactly once"),
+    NamedTest(
+        "tests/quorum/machine/test_sessions.py::test_an_acknowledged_result_is_forgotten_and_its_command_never_applied_again"
+    ),
+)
 def repetition_applied(patch):
     """A server applies a command once more when its client asks again."""
     decide = Sessions._deduplicate
@@ -43,7 +48,10 @@ def results_left_out_of_snapshots(patch):
     patch.setattr("quorum._machine.sessions.session_snapshot.pack", mutated)
 
 
-@caught_by(Seeds(REPEATED, {"steps": 800}))
+@caught_by(
+    Seeds(REPEATED, {"steps": 800}),
+    NamedTest("tests/quorum/machine/test_sessions.py::test_a_session_id_is_never_reused"),
+)
 def ended_session_taken_for_new(patch):
     """A server treats a command of an ended session as the start of a new session."""
     receive = Sessions._handle_envelope
@@ -61,7 +69,7 @@ def ended_session_taken_for_new(patch):
     patch.setattr(Sessions, "_handle_envelope", mutated)
 
 
-@caught_by(Seeds("State Machine Safety"))
+@caught_by(Seeds("State Machine Safety"), RAFT_SWEEP)
 def sessions_end_by_local_time(patch):
     """A server ends sessions by how long this server has been up, not by the log's time."""
     apply = Sessions.apply
@@ -75,7 +83,10 @@ def sessions_end_by_local_time(patch):
     patch.setattr(Sessions, "apply", mutated)
 
 
-@caught_by(Seeds("Cluster clock"))
+@caught_by(
+    Seeds("Cluster clock"),
+    Scenario("clock", "the_time_of_a_leader_without_our_last_entry_is_not_used"),
+)
 def cluster_clock_goes_back(patch):
     """A new leader stamps entries by its own clock, whatever the log's last stamp is."""
     patch.setattr(State, "stamp", lambda state: int(state.now * 1000))

@@ -28,8 +28,8 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
     total = Report()
     for seed in range(1, 131):
         total.add(run(seed, steps=400))
+        assert total.violations == [], str(total.violations[0])
 
-    assert total.violations == [], str(total.violations[0])
     for fault in ("loss", "duplicate", "delay", "cut", "crash", "crash between effects", "pause"):
         assert total.faults[fault], fault
     for fault in ("disk error", "slow disk", "unsynced write lost", "transfer", "members"):
