@@ -73,7 +73,7 @@ install_actionlint() {
 }
 
 install_load_generator() {
-    install_program go golang-go
+    command -v go >/dev/null || fail "Install Go 1.26 for the benchmarks, and run this again."
     benchmarks/peers/build consul-load
 }
 

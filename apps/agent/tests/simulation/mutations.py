@@ -27,7 +27,10 @@ def named(test: str) -> NamedTest:
     return NamedTest(f"apps/agent/tests/{test}", table="apps.agent.tests.simulation.mutations")
 
 
-@caught_by(across("Crosstalk"))
+@caught_by(
+    across("Crosstalk"),
+    named("simulation/test_simulation.py::test_events_and_queries_keep_to_their_data_centres[2-2]"),
+)
 def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     """An agent fires an event for another data centre locally."""
     answer = RunningNode._answer
