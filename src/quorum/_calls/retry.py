@@ -112,7 +112,8 @@ def backoff_delays(random: Random) -> Iterator[float]:
 
 def unavailable(seconds: float, last_error: Exception, *, in_doubt: bool) -> ProposalError:
     """Return the error for a request that timed out, quoting its last attempt's error."""
-    what = f"no success within {round(seconds, 1):g} s"
+    rounded = f"{seconds:.2g}" if seconds < 10 else f"{seconds:.0f}"
+    what = f"no success within {rounded} s"
     if in_doubt:
         return indeterminate(what, last_error)
     return Unavailable(f"{what}. The last error: {reason_of(last_error)}")

@@ -76,3 +76,8 @@ async def test_a_late_attempt_is_cancelled_at_the_timeout(autojump_clock):
     """Its outcome is unknown."""
     with trio.fail_after(2), pytest.raises(Indeterminate, match="may have happened"):
         await retry(trio.sleep_forever, random=Random(1), timeout=5.0, waited=4.0)
+
+
+async def test_a_short_timeout_is_not_reported_as_zero(autojump_clock):
+    with pytest.raises(Unavailable, match=r"no success within 0\.\d+ s"):
+        await retry(attempts(NotLeader(None)), random=Random(0), timeout=0.4)
