@@ -14,26 +14,17 @@ import pytest
 LONG_TESTS = {
     "gate": (
         "apps/agent/tests/demo/test_demo.py::test_a_cluster_recovers_from_every_kill",
-        # Compatibility with the previous release.
         "tests/compatibility/test_negotiation.py",
         "tests/compatibility/test_public_api.py",
-        "tests/compatibility/test_replay.py",
         "tests/compatibility/test_samples.py",
-        # The fixed seeds of the cores' simulators, and the simulator of watches.
-        "tests/simulation/test_quorum_runs.py",
-        "tests/simulation/test_rumor_chaos.py",
-        "tests/simulation/test_rumor_records.py::test_no_invariant",
-        "tests/simulation/test_watches.py",
-        # The basics of the applications.
-        "apps/agent/tests/acl/",
-        "apps/agent/tests/http/test_encodings.py",
-        "apps/sqlite/tests/test_connections.py",
+        # This simulator draws its runs with hypothesis, instead of `fresh_seeds`.
+        "tests/simulation/test_watches.py::*encoded_in_a_child_process",
     ),
     "mutations": ("*_mutations.py",),
     "simulations": ("*tests/simulation/", "tests/networks/"),
     "upgrades": ("tests/compatibility/", "*/test_soak.py"),
     "docs": ("tests/docs/", "tests/examples/", "tests/systems/", "tests/project/test_deploy.py"),
-    "benchmarks": ("tests/project/test_benchmarks.py",),
+    "benchmarks": ("tests/project/test_benchmarks.py", "tests/quorum/cli/test_bench.py"),
     "sqlite": ("apps/sqlite/",),
     "apps": ("apps/",),
 }
@@ -48,9 +39,7 @@ def part_of(test: pytest.Item) -> str:
         return "gate"
     if not test.get_closest_marker("long"):
         return "quick" if test.nodeid.startswith("tests/") else "gate"
-    if _uses(test, "fresh_seeds") or test.nodeid.startswith(_tests_named_by_mutations()):
-        return "gate"
-    if _uses(test, "autojump_clock"):  # tests in virtual time are cheap
+    if _has_fresh_seeds(test) or test.nodeid.startswith(_tests_named_by_mutations()):
         return "gate"
     for part, patterns in LONG_TESTS.items():
         if any(fnmatchcase(test.nodeid, f"{pattern}*") for pattern in patterns):
@@ -60,7 +49,7 @@ def part_of(test: pytest.Item) -> str:
 
 def runs_in(part: str, test: pytest.Item) -> bool:
     """Return whether a part runs a test. `simulations` repeats the fresh seeds, to try more."""
-    return part == part_of(test) or (part == "simulations" and _uses(test, "fresh_seeds"))
+    return part == part_of(test) or (part == "simulations" and _has_fresh_seeds(test))
 
 
 @cache
@@ -70,5 +59,5 @@ def _tests_named_by_mutations() -> tuple[str, ...]:
     return tuple(test for mutation in all_mutations().values() for test in mutation.tests)
 
 
-def _uses(test: pytest.Item, fixture: str) -> bool:
-    return fixture in getattr(test, "fixturenames", ())
+def _has_fresh_seeds(test: pytest.Item) -> bool:
+    return "fresh_seeds" in getattr(test, "fixturenames", ())
