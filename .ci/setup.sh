@@ -34,7 +34,9 @@ enter_clean_clone() {
         ln -s /usr/bin/python3 "$scratch/bin/python3"
     fi
     python3 -c "import ensurepip" 2>/dev/null || install_package python3-venv
-    install_program gcc build-essential  # for the extension of apps/sqlite
+    install_program gcc build-essential  # for uWSGI and the extension of apps/sqlite
+    [ -f "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] ||
+        install_package python3-dev
 
     unset PYTHONDONTWRITEBYTECODE  # or each process would compile all that it imports
     export CI=true  # some test tools behave differently on a CI server, and a local run must agree
@@ -54,9 +56,15 @@ install_program() {
 }
 
 install_environment() {
-    echo "+ pip install -r tests/environment.txt"
+    echo "+ uv pip install -r tests/environment.txt"
     python3 -m venv "$scratch/environment"
-    "$python" -m pip install --quiet --no-compile -r tests/environment.txt
+    "$python" -m pip install --quiet uv==0.14.0  # pip alone needs minutes for this list
+    "$python" -m uv pip install --quiet -r tests/environment.txt
+}
+
+# It has no wheels, so tests/requirements.txt leaves it out. This is its quickest build.
+install_uwsgi() {
+    UWSGI_PROFILE=pyonly CFLAGS=-O0 "$python" -m uv pip install --quiet --no-cache uwsgi==2.0.31
 }
 
 # Debian has no package for it.

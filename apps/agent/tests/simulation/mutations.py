@@ -29,7 +29,7 @@ def named(test: str) -> NamedTest:
 
 @caught_by(
     across("Crosstalk"),
-    named("simulation/test_simulation.py::test_events_and_queries_keep_to_their_data_centres[2-2]"),
+    named("test_datacenters.py::test_an_event_is_fired_only_in_the_data_centre_that_it_names"),
 )
 def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     """An agent fires an event for another data centre locally."""
