@@ -20,8 +20,11 @@ run_part() {
 enter_clean_clone() {
     cd "$(dirname "$0")/.."
     [ -z "$(git status --porcelain)" ] || echo "Warning: your uncommitted changes are not tested." >&2
+    [ "$(git rev-parse --is-shallow-repository)" = false ] ||
+        echo "Warning: tests of the previous release may be skipped: run git fetch --unshallow." >&2
     scratch=$(mktemp -d)
-    trap 'rm -rf "$scratch"' EXIT
+    trap 'wait; rm -rf "$scratch"' EXIT  # an installation may still be writing there
+    trap 'exit 130' INT  # pytest turns Ctrl-C into a failure, after which the next part would start
     git clone --quiet . "$scratch/quorumkit"
     cd "$scratch/quorumkit"
     mkdir "$scratch/bin"

@@ -160,7 +160,7 @@ class Deployment:
             if pod.node and (raft := pod.node.raft) and raft.applied_index:
                 origin = raft.statistics().cluster_id.partition("-")[0]
                 self._origin = self._origin or origin
-                require(origin == self._origin, "Founded once", f"{pod} is in another cluster")
+                require(origin == self._origin, "Bootstrapped once", f"{pod} is in another cluster")
 
     async def ask(self, method: Any) -> Any:
         """Return the answer to an operator, who tries one running server after the other."""
