@@ -90,8 +90,11 @@ install_load_generator() {
 
 # apps/sqlite runs Python's and Django's own tests, which their usual packages leave out.
 install_sqlite_test_suites() {
-    python3 -c "import test.test_sqlite3" 2>/dev/null ||
-        install_package "libpython$(python3 -c 'import sys; print(*sys.version_info[:2], sep=".")')-testsuite"
+    local other tests
+    for other in $(type -aP python3); do  # Debian 12 has no package with them, but pyenv has them
+        tests=$("$other" -c "import sysconfig; print(sysconfig.get_path('stdlib'))")/test
+        [ ! -d "$tests/test_sqlite3" ] || export QUORUMKIT_PYTHON_TESTS=$tests
+    done
     "$python" -m pip download --quiet --no-deps --no-binary django --dest "$scratch" \
         "$(grep -o '^django==[0-9.]*' tests/requirements.txt)"
     tar -xf "$scratch"/django-*.tar.gz -C "$scratch"

@@ -7,6 +7,7 @@ instead, and so do all connections to the suite's file.
 from __future__ import annotations
 
 import gc
+import os
 import sqlite3
 import sys
 import unittest
@@ -44,6 +45,8 @@ class Result(unittest.TestResult):
 
 
 if __name__ == "__main__":
+    if folder := os.environ.get("QUORUMKIT_PYTHON_TESTS"):
+        import_module("test").__path__ = [folder]
     vars(sqlite3)["connect"] = redirect
     suite, result = unittest.defaultTestLoader.loadTestsFromName("test.test_sqlite3"), Result()
     gc.freeze()
