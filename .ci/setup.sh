@@ -38,8 +38,6 @@ enter_clean_clone() {
     fi
     python3 -c "import ensurepip" 2>/dev/null || install_package python3-venv
     install_program gcc build-essential  # for uWSGI and the extension of apps/sqlite
-    [ -f "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] ||
-        install_package python3-dev
 
     unset PYTHONDONTWRITEBYTECODE  # or each process would compile all that it imports
     export CI=true  # some test tools behave differently on a CI server, and a local run must agree
@@ -67,6 +65,8 @@ install_environment() {
 
 # It has no wheels, so tests/requirements.txt leaves it out. This is its quickest build.
 install_uwsgi() {
+    [ -f "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] ||
+        install_package python3-dev
     UWSGI_PROFILE=pyonly CFLAGS=-O0 "$python" -m uv pip install --quiet --no-cache uwsgi==2.0.31
 }
 

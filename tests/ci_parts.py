@@ -21,9 +21,25 @@ LONG_TESTS = {
         "tests/simulation/test_watches.py::*encoded_in_a_child_process",
     ),
     "mutations": ("*_mutations.py",),
-    "simulations": ("*tests/simulation/", "tests/networks/"),
+    "simulations": (
+        "*tests/simulation/",
+        "tests/networks/",
+        # The library's slowest tests, for which the gate has no time.
+        "tests/catalog/test_cluster.py::test_thousands_of_blocked_queries",
+        "tests/quorum/batteries/scheduling/test_jobs.py::*waits_for_a_nightly_job",
+        "tests/quorum/replica/test_replica.py::test_an_expired_session_is_replaced",
+        "tests/quorum/storage/test_crashes.py::test_every_flipped_bit",
+        "tests/rumor/trio/test_failures.py::test_all_members_report_a_crash_together",
+        "tests/rumor/trio/test_half_reachable.py",
+    ),
     "upgrades": ("tests/compatibility/", "*/test_soak.py"),
-    "docs": ("tests/docs/", "tests/examples/", "tests/systems/", "tests/project/test_deploy.py"),
+    "docs": (
+        "tests/docs/",
+        "tests/examples/",
+        "tests/systems/",
+        "tests/project/test_deploy.py",
+        "tests/quorum/test_program.py::test_an_edit_takes_effect",  # it needs real web servers
+    ),
     "benchmarks": ("tests/project/test_benchmarks.py", "tests/quorum/cli/test_bench.py"),
     "sqlite": ("apps/sqlite/",),
     "apps": ("apps/",),
