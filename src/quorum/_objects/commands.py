@@ -41,6 +41,7 @@ from quorum._values.cattrs_types import from_other_release
 from quorum._values.column_format import plain_of
 from quorum._values.columns import Columns
 from quorum._values.conversion import TYPES_ADVICE, Form, check_same_types, needs_no_type
+from quorum._values.custom_types import per_annotation
 from quorum._values.interruptible import dumps
 from quorum._values.layouts import NeedsRoundTrip
 from quorum._values.mismatches import TolerantSerializer
@@ -56,6 +57,7 @@ from quorum._values.object_graph import (
 from quorum._values.records import substitute_type_vars
 from quorum._values.schema import Schema
 from quorum._values.shared_objects import restore_sharing, shared_paths
+from quorum._values.table_fields import tables_in
 from quorum._values.translation import (
     Purpose,
     Translator,
@@ -118,10 +120,11 @@ class CommandMethod:
         """The function with which `@command` has replaced the method."""
         self._type_arguments: Mapping[Any, Any] = {}
 
-    def of(self, type_arguments: Mapping[Any, Any]) -> CommandMethod:
+    @per_annotation
+    def of(self, type_arguments: tuple[tuple[Any, Any], ...]) -> CommandMethod:
         """Return a copy of this command, with the type variables of its generic class bound."""
         command = CommandMethod(self.method, self.name, self.version)
-        command._type_arguments, command.wrapper = type_arguments, self.wrapper
+        command._type_arguments, command.wrapper = dict(type_arguments), self.wrapper
         return command
 
     def __str__(self) -> str:
@@ -227,6 +230,11 @@ class CommandMethod:
     def row_location(self) -> RowLocation | None:
         """Where the result has its rows, so that a watch can send only the changed ones."""
         return locate_rows(self._hints.get("return", Any))
+
+    @cached_property
+    def returns_tables(self) -> bool:
+        """True if the result can contain a table."""
+        return bool(tables_in(get_type_hints(self.method).get("return")))
 
     @cached_property
     def has_renamed_fields(self) -> bool:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from hashlib import sha256
 from typing import Any, Final, TypeAlias
 
@@ -64,6 +64,11 @@ def encode_schemas(schemas: Schemas) -> bytes:
     return cbor2.dumps(dict(schemas), default=lambda encoder, schema: encoder.write(schema.encoded))
 
 
+@lru_cache(PARSED_MAX)
+def _decode_schemas(data: bytes) -> Schemas:
+    return {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
+
+
 def describe_unreadable_data(error: Untranslatable, where: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
@@ -95,8 +100,8 @@ class ActiveSchema:
         """The recorded schemas, as `encode_schemas` has returned them."""
         self.is_own: bool = data == encode_schemas(own)
         """True if this release has the same schemas, so that nothing needs a translation."""
-        recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
-        self.recorded: dict[str, Schema] = recorded
+        recorded = _decode_schemas(data)
+        self.recorded: Schemas = recorded
         self._own_schemas = own
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key], Purpose.WRITE) for key in shared}
