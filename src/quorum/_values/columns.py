@@ -41,7 +41,7 @@ from quorum._values.records import (
     substitute_type_vars,
 )
 from quorum._values.shared_objects import has_identity
-from quorum._values.stored_records import column_maker, is_read_only_mapping
+from quorum._values.stored_records import is_read_only_mapping, positional_maker
 from quorum._values.table_fields import is_table_type
 from quorum._values.unions import members_of, tagged, tags_of, wrappers_of
 
@@ -143,7 +143,7 @@ class Columns:
             if isinstance(layout, layouts.Dicts) and is_read_only_mapping(kind, name):
                 fields[name] = evolve(layout, kind=MappingProxyType)
         is_simple = only_stores_fields(kind) or only_checks_fields(kind) or is_table_type(kind)
-        return layouts.Records(*common, is_simple, may_have_extras, column_maker(kind))
+        return layouts.Records(*common, is_simple, may_have_extras, positional_maker(kind))
 
 
 def _union_layout(

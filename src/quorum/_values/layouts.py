@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
-from itertools import chain, filterfalse, repeat
+from itertools import chain, filterfalse, repeat, starmap
 from operator import attrgetter, is_, itemgetter
 from types import MappingProxyType, NoneType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import cbor2
 from attrs import field, frozen
@@ -43,9 +43,6 @@ from quorum._values.pydantic_models import (
 )
 from quorum._values.stored_records import record_maker
 from quorumkit._read_only import PLAIN_CLASSES, plain_class
-
-Make: TypeAlias = Callable[[Sequence[list[Any]]], list[Any]]
-"""Makes records from the values of their fields, with one list for each field."""
 
 _TIMESTAMP_MAX: Final = 2.0**32
 """All systems convert the timestamps from 0 up to this one, with their microseconds."""
@@ -477,7 +474,8 @@ class _Fields(Layout):
 class Records(_Fields):
     """Objects of an attrs class or a dataclass."""
 
-    make: Make
+    make: Callable[..., Any]
+    """Makes a record from the values of its fields."""
 
     def _to_column(self, values: list[Any], *, verify: bool) -> Column:
         columns = {
@@ -491,7 +489,9 @@ class Records(_Fields):
             return super().unpack(column, size)
         found = {name: self.fields[name].unpack(one, size) for name, one in column[1].items()}
         if len(found) == len(self.fields):
-            return self.make([found[name] for name in self.fields])
+            return list(
+                starmap(self.make, zip(*(found[name] for name in self.fields), strict=True))
+            )
         # An older release has written them, so the new fields get their defaults.
         return list(map(record_maker(self.kind), _by_name(found, size)))
 

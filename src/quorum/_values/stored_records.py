@@ -15,10 +15,10 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -29,6 +29,26 @@ from quorum._values.records import field_defaults, only_checks_fields, only_stor
 
 def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     """Return a function that makes a record from its fields. A missing field gets its default."""
+    names, make = field_names(kind) or (), _maker_with_init(kind)
+    if not only_checks_fields(kind):
+        return make
+    complete = _maker_without_init(kind)
+    return lambda it: make(it) if len(it) < len(names) else complete(*map(it.get, names))
+
+
+def positional_maker(kind: Any) -> Callable[..., Any]:
+    """Return a function that makes a record from all of its fields, in their order."""
+    parameters = inspect.signature(kind).parameters.values()
+    is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
+    if is_positional and only_stores_fields(kind):
+        return cast("Callable[..., Any]", kind)
+    if only_checks_fields(kind):
+        return _maker_without_init(kind)
+    names, make = field_names(kind) or (), _maker_with_init(kind)
+    return lambda *values: make(dict(zip(names, values, strict=True)))
+
+
+def _maker_with_init(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
     keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
 
@@ -46,33 +66,21 @@ def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
                 object.__setattr__(record, name, value)
         return record
 
-    if not only_checks_fields(kind):
-        return make
-    converters = _converters(kind)
+    return make
 
-    def make_without_init(values: Mapping[str, Any]) -> Any:
-        if len(values) < len(keywords):
-            return make(values)
+
+def _maker_without_init(kind: Any) -> Callable[..., Any]:
+    converters = _converters(kind)
+    fields = [(name, converters.get(name)) for name in field_names(kind) or ()]
+
+    def make(*values: Any) -> Any:
         record = object.__new__(kind)
-        for name, value in values.items():
-            object.__setattr__(record, name, value)
-        for name, convert in converters.items():
-            object.__setattr__(record, name, convert(values[name]))
+        assign = object.__setattr__.__get__(record)
+        for (name, convert), value in zip(fields, values, strict=True):
+            assign(name, value if convert is None else convert(value))
         return record
 
-    return make_without_init
-
-
-def column_maker(kind: Any) -> Callable[[Sequence[list[Any]]], list[Any]]:
-    """Like `record_maker`, but the function makes many records, from a list for each field."""
-    parameters = inspect.signature(kind).parameters.values()
-    is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
-    if is_positional and only_stores_fields(kind):
-        return lambda columns: list(map(kind, *columns))
-    names, make = field_names(kind) or (), record_maker(kind)
-    return lambda columns: [
-        make(dict(zip(names, values, strict=True))) for values in zip(*columns, strict=True)
-    ]
+    return make
 
 
 def is_read_only_mapping(kind: Any, name: str) -> bool:
