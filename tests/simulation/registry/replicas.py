@@ -51,8 +51,8 @@ class Reference(quorum.lowlevel.Replicated[Any]):
         self._calls.append(self._call_of(found, caller, arguments, at))
         return super()._run(found, caller, arguments, at)
 
-    def _apply(self, payload: bytes, index: int, stamp: int) -> Any:
-        result = super()._apply(payload, index, stamp)
+    def _apply(self, *call: Any) -> Any:
+        result = super()._apply(*call)
         if self._calls:
             self._report(self._calls.pop())
         return result
