@@ -7,6 +7,7 @@ the cost of a local read. This module copies common classes directly and leaves 
 from __future__ import annotations
 
 from copy import deepcopy
+from enum import EnumType
 from typing import Any, Final
 
 from quorum._values.mutability import IMMUTABLE_TYPES
@@ -23,7 +24,7 @@ def copy_of(result: Any) -> Any:
 
 def _copy(value: Any, memo: dict[int, Any]) -> Any:
     kind = type(value)
-    if kind in IMMUTABLE_TYPES:
+    if kind in IMMUTABLE_TYPES or isinstance(kind, EnumType):
         return value
     if id(value) in memo:
         return memo[id(value)]
