@@ -32,7 +32,11 @@ LONG_TESTS = {
         "tests/rumor/trio/test_failures.py::test_all_members_report_a_crash_together",
         "tests/rumor/trio/test_half_reachable.py",
     ),
-    "upgrades": ("tests/compatibility/", "*/test_soak.py"),
+    "upgrades": (
+        "tests/compatibility/",
+        "*/test_soak.py",
+        "tests/catalog/cluster/test_restored.py",
+    ),
     "docs": (
         "tests/docs/",
         "tests/examples/",

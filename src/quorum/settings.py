@@ -37,12 +37,13 @@ from quorum._core.events import Recovered
 from quorum._core.log import Log
 from quorum._core.messages import Members, NodeId, check_name
 from quorum._remote.joining import Joiner, check_seeds
+from quorum._remote.restored import check_restored, is_unchecked_restore
 from quorum._trio.server import Server
 from quorum._variables import PREFIX, TABLES
 from quorum.errors import ConfigError
 from quorum.net._addresses import is_local
 from quorum.net._tcp import TcpLinks
-from quorum.net._tls import Tls, choose_tls
+from quorum.net._tls import BaseTls, Tls, choose_tls
 from quorum.storage._bootstrap import is_bootstrap_requested, is_new, remove_init_file
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import first_segment_header
@@ -210,7 +211,8 @@ class Settings:
     async def check_cluster(self) -> None:
         """Raise `ConfigError` if the server would have no cluster. Call this before `parts`."""
         if self.join:
-            if is_bootstrap_requested(self.directory) and await _check_seeds(self, Members()):
+            is_requested = is_bootstrap_requested(self.directory)
+            if is_requested and await check_seeds(self.join, _tls_of(self), Members()):
                 remove_init_file(self.directory)  # a cluster exists already
         # A server that was given a name may wait to be added.
         elif (
@@ -243,7 +245,7 @@ class Settings:
 
 
 class _CheckedJournal(JournalStorage):
-    """Refuses to load for another cluster than that of `join`, so its server answers nothing."""
+    """Refuses to load data that conflicts with a running cluster, so its server answers nothing."""
 
     def __init__(self, settings: Settings, initial_members: Members | None) -> None:
         super().__init__(
@@ -255,18 +257,26 @@ class _CheckedJournal(JournalStorage):
         self._settings = settings
 
     async def load(self) -> Recovered:
-        """See `JournalStorage.load`. Also raises `ConfigError`."""
-        loaded = await super().load()
-        if self._settings.join:
-            ours = Log(loaded.mark, loaded.entries, loaded.base_term).members
-            if ours.cluster_id:
-                await _check_seeds(self._settings, ours)
+        """See `JournalStorage.load`. Also raises `ConfigError` or `WrongCluster`."""
+        settings, loaded = self._settings, await super().load()
+        log, members = Log(loaded.mark, loaded.entries, loaded.base_term), settings.members
+        if settings.join and log.members.cluster_id:
+            await check_seeds(settings.join, _tls_of(settings), log.members)
+        if is_unchecked_restore(log, settings.directory):
+            advertised = members.get(settings.name, settings.listen)
+            await check_restored(
+                log,
+                settings.directory,
+                own=[parse_address(settings.listen), parse_address(advertised)],
+                seeds=[*settings.join, *(f"{name}={at}" for name, at in members.items())],
+                tls=_tls_of(settings),
+                election_timeout=settings.raft.election_timeout,
+            )
         return loaded
 
 
-async def _check_seeds(settings: Settings, ours: Members) -> bool:
-    tls = choose_tls(settings.tls, settings.secret, settings.secret_file)
-    return await check_seeds(settings.join, tls, ours)
+def _tls_of(settings: Settings) -> BaseTls | None:
+    return choose_tls(settings.tls, settings.secret, settings.secret_file)
 
 
 def load_settings(

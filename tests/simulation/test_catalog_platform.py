@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 from tests.simulation.platform.__main__ import main
+from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.run import run
 from tests.simulation.platform.steps import STARTS, STEPS, upgrade
 
@@ -29,7 +30,7 @@ def test_no_step_breaks_a_guarantee():
         assert report.violation is None, f"seed {seed}: {report.violation}"
         counts += report.counts
 
-    assert counts.keys() >= {f"step: {step.__name__}" for step in STARTS + STEPS}
+    assert counts.keys() >= {f"step: {step.__name__}" for step in STARTS + STEPS + COPIES}
     assert counts.keys() >= {
         "servers stop without leaving",
         "reads",

@@ -143,7 +143,7 @@ class BootstrapTask:
 async def publish(gossip: rumor.Agent, agents: KnownAgents, state: BootstrapState) -> None:
     """Bring an agent's metadata up to date with its cluster and its saved state."""
     agents.read()
-    old, cluster_id = agents.me.metadata, state.cluster_id or agents.identity.id
+    old, cluster_id = agents.me.metadata, state.cluster_id or agents.identity.announced_id
     new = evolve(old, cluster_id=cluster_id, voters_digest=state.digest, in_raft=state.agreed)
     if new != old and agents.me.alive:
         try:

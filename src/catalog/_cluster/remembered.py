@@ -69,7 +69,7 @@ class RememberedMembers:
             await self._rejoin(gossip)
         while self._file.directory is not None:
             agents.read()
-            current = self._choose(agents), agents.identity.id
+            current = self._choose(agents), agents.identity.announced_id
             if current == (self.addresses, self.cluster_id):
                 await agents.wait_change()
                 continue

@@ -29,7 +29,14 @@ class ClusterIdentity:
     on_change: Callable[[], None] = lambda: None
     is_restored_copy: Callable[[str], bool] = lambda _: False
     """Tells a server whether a recovered cluster runs beside its own, instead of replacing it."""
+    is_withheld: bool = False
+    """True while no other agent may learn the ID; see `catalog._cluster.restored`."""
     _changed: trio.Event = field(factory=trio.Event, init=False)
+
+    @property
+    def announced_id(self) -> str:
+        """The ID that other agents may learn."""
+        return "" if self.is_withheld else self.id
 
     async def wait_known(self) -> None:
         """Wait until there is an ID."""

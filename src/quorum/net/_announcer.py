@@ -8,7 +8,7 @@ from random import Random
 
 import trio
 
-from quorum._core.messages import Identity, Index, Members, NodeId, ServerId
+from quorum._core.messages import ClusterId, Index, Members, NodeId, ServerId
 from quorum.errors import ProtocolError
 from quorum.net._addresses import OwnAddress, candidates
 from quorum.net._connection import HANDSHAKE_TIMEOUT, Stream, read_bodies
@@ -45,9 +45,9 @@ class Announcer:
         self._dial, self._open_probe = dial, open_probe
         self._members, self._members_index = Members(), 0
         self._has_probed_itself = False
-        self._report_foreign, self._foreign_reports = trio.open_memory_channel[
-            tuple[NodeId, Identity]
-        ](FOREIGN_REPORTS_MAX)
+        self._report_foreign, self._foreign_reports = trio.open_memory_channel[ClusterId](
+            FOREIGN_REPORTS_MAX
+        )
 
     @property
     def announcement(self) -> Announcement:
@@ -73,7 +73,7 @@ class Announcer:
         voters = self._members.voters if self._members.addresses else ()
         return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
 
-    def note_foreign(self, name: NodeId, address: Address, identity: Identity) -> None:
+    def note_foreign(self, name: NodeId, address: Address, cluster_id: ClusterId) -> None:
         """Report a dialed server of another cluster, if it has a member's name and address.
 
         An address from gossip does not count, because any server can claim a name there.
@@ -82,9 +82,9 @@ class Announcer:
             is_stored = name in dict(self._members.addresses) and address == peer.address
             if is_stored or address == peer.given:
                 with suppress(trio.WouldBlock):
-                    self._report_foreign.send_nowait((name, identity))
+                    self._report_foreign.send_nowait(cluster_id)
 
-    async def wait_foreign_member(self) -> tuple[NodeId, Identity]:
+    async def wait_foreign_member(self) -> ClusterId:
         """Return the next report of `note_foreign`."""
         return await self._foreign_reports.receive()
 

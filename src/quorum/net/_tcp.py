@@ -618,7 +618,7 @@ class TcpLinks(FindsCluster):
 
         def on_hello(hello: Hello) -> None:
             if hello.sender == name and hello.identity.cluster_id != ours.identity.cluster_id:
-                self.announcer.note_foreign(name, address, hello.identity)
+                self.announcer.note_foreign(name, address, hello.identity.cluster_id)
 
         stream, magic = (raw, MAGIC) if self.tls is None else (await self.tls.dial(raw, name), b"")
         hello, reader = await initiate_handshake(

@@ -20,8 +20,3 @@ def succeeds(new: str, old: str) -> bool:
     """Return whether `new` stems from the same bootstrap as `old`, and was recovered later."""
     (new_origin, new_index), (old_origin, old_index) = split_id(new), split_id(old)
     return new_origin == old_origin and new_index > old_index
-
-
-def was_recovered_before(cluster_id: str, time_ns: int) -> bool:
-    """Return whether a recovery preceded this Unix time, by the clock that chose its index."""
-    return split_id(cluster_id)[1] <= time_ns // 1000

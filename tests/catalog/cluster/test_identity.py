@@ -117,12 +117,10 @@ async def test_a_client_connects_at_the_moment_of_the_bootstrap(agents, monkeypa
     await server.put("key", b"value")
     hello = Handshake.hello
 
-    def both(handshake, *purpose, **how):
+    def both(handshake):
         early = Hello(handshake.cluster, handshake.name).to_frame().to_bytes()
-        frame = hello(handshake, *purpose, **how)
-        return (
-            SimpleNamespace(to_bytes=lambda: early + frame.to_bytes()) if handshake.name else frame
-        )
+        frame = hello(handshake)
+        return SimpleNamespace(to_bytes=lambda: early + frame.to_bytes())
 
     monkeypatch.setattr(Handshake, "hello", both)
     async with catalog.connect(server.address) as client:
@@ -334,28 +332,6 @@ async def test_old_servers_that_return_after_a_recovery_stop_serving(agents, eve
         assert b"after" == (await server.get("key")).value
     agent = await agents.start("c1", join=[old[0].address])
     assert ["s3"] == list(agent.node.agents.servers)
-
-
-@pytest.mark.long
-async def test_a_restored_copy_that_joins_stops_no_running_server(agents, eventually):
-    """A staging server was given the `join` of production."""
-    original = await agents.start_server("s1", bootstrap_expect=1)
-    await original.put("key", b"before")
-    backup, place = str(agents.directory / "backup"), str(agents.directory / "staging/raft")
-    await original.server.backup(backup)
-    line = ["backup", "restore", backup, place, "--name", "staging", "--cluster", "default"]
-    assert 0 == await trio.to_thread.run_sync(main, line)
-    staging = await agents.start_server("staging", join=[original.address])
-    await staging.put("key", b"staging")
-
-    async def is_reported() -> bool:
-        return bool((await original.call(Operator.health)).conflicting)
-
-    await eventually(is_reported)
-    assert ("staging",) == (await original.call(Operator.health)).conflicting
-    assert b"before" == (await original.get("key")).value
-    await original.put("key", b"after")
-    assert b"staging" == (await staging.get("key")).value
 
 
 @pytest.mark.long

@@ -17,6 +17,10 @@ from tests.quorum.trio.site import NAMES, Site
 
 pytestmark = pytest.mark.long
 
+STILL_RUNNING = "the original cluster is still running.*directory aside"
+CLOCK_AHEAD = f"--first-index={1 << 59}"
+"""As if the restoring machine's clock were far ahead of the old servers' clocks."""
+
 
 class RecoveredSite(Site):
     def __init__(self, nursery, home):
@@ -43,7 +47,7 @@ class RecoveredSite(Site):
     async def restore(self):
         """Do the same from the backup."""
         place = self.home / "new", "--name", "n3", "--cluster", "counter"
-        await run("backup", "restore", self.home / "backup", *place)
+        await run("backup", "restore", self.home / "backup", *place, CLOCK_AHEAD)
 
 
 async def run(*arguments):
@@ -77,32 +81,56 @@ async def test_servers_from_before_a_recovery_stop_at_boot_and_can_rejoin(site, 
 
 
 async def test_a_superseded_server_stays_stopped_while_the_survivor_is_down(site):
-    """The old majority has even run through the recovery, as behind a partition."""
+    """The old majority has even elected a leader, while the survivor was restarting."""
     await site.bootstrap()
-    await site.stop("n3")
+    await site.stop(*NAMES)
     await site.recover()
+    await site.start("n3", disk="new")
+    await site.stop("n3")
+    await site.start("n1", "n2")
+    await site.wait_converged(site.members)
     await site.start("n3", disk="new")
     await wait_until(lambda: len(site.refusals) == 2)
     await site.stop("n3")
     for name in ("n1", "n2"):
-        with pytest.raises(WrongCluster, match=r"a mistake.*delete .*superseded"):
+        with pytest.raises(WrongCluster, match=r"a mistake.*move .*superseded aside"):
             await site.start(name)
         (site.home / name / "superseded").unlink()
     await site.bootstrap()
 
 
-async def test_a_recovered_copy_at_the_address_of_a_member_stops_no_running_server(site, caplog):
-    """The original member can return afterwards."""
+async def test_a_restored_server_does_not_replace_a_member_of_a_running_cluster(site):
+    """It may run elsewhere. The others restart as usual, and it rejoins with a new directory."""
     await site.bootstrap()
     await site.stop("n3")
     await site.restore()
-    await site.start("n3", disk="new")
-    for name in ("n1", "n2"):
-        await wait_refused(caplog, "unreachable", name)
-    await site.stop("n3")
-    assert {} == site.refusals
-    await site.start("n3")
+    for _ in range(2):
+        with pytest.raises(WrongCluster, match=STILL_RUNNING):
+            await site.start("n3", disk="new", members={}, listen=site.members["n3"])
+        await site.start("n3", disk="new", members={}, listen=site.free.pop())
+        await site.stop("n3")
+    await site.stop("n1")
+    await site.start("n1")
+    await site.start("n3", disk="empty")
     await site.wait_converged(site.members)
+    assert 2 == await site.running["n3"].read(Counter.get)
+
+
+@pytest.mark.parametrize("how", ["recover", "restore"])
+async def test_a_refused_server_starts_once_the_original_has_lost_its_quorum(site, how):
+    """It asks with its own certificate. The last old server stops, although it never restarted."""
+    issuer = Issuer(site.home)
+    site.tls = {name: issuer.issue(name) for name in NAMES}
+    await site.bootstrap()
+    await site.stop("n3")
+    await getattr(site, how)()
+    with pytest.raises(WrongCluster, match=STILL_RUNNING):
+        await site.start("n3", disk="new")
+    await site.stop("n2")
+    await wait_until(lambda: site.running["n1"].server.leader is None)
+    await site.start("n3", disk="new")
+    await wait_until(lambda: "n1" in site.refusals)
+    assert 2 == await site.running["n3"].do(Counter.add, 1)
 
 
 async def test_a_recovered_copy_that_connects_stops_no_server(site, caplog):

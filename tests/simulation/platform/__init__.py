@@ -9,5 +9,6 @@ the files. The clock, the sockets and DNS are simulated.
     pods         a pod with its volume and its probe
     deployment   the pods and the callers of one cluster
     steps        what the platform and the operators do
+    copies       restored copies that meet the running cluster
     run          one run, which its seed determines
 """

@@ -48,8 +48,13 @@ class Network(tcp.Network):
             return self._free.pop(self._free.index(wanted))
         if self._free and (reuse or self._random.random() < self._reuse):
             return self._free.pop(self._random.randrange(len(self._free)))
-        self._addresses.append(f"10.0.0.{len(self._addresses) + 1}")
-        return self._addresses[-1]
+        return self.allocate(wanted=self.spare_address())
+
+    def spare_address(self) -> str:
+        """Return a free address that no pod has had, so that nobody is calling it."""
+        self._addresses.append(host := f"10.0.0.{len(self._addresses) + 1}")
+        self._free.append(host)
+        return host
 
     def release(self, host: str) -> None:
         """Take back the address of a pod."""

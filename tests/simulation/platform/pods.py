@@ -42,6 +42,8 @@ class Pod:
         """What the application does in this process."""
         self.may_fail = False
         """True if the agent has a reason to end with an error."""
+        self.failure = ""
+        """The error with which the agent has last ended."""
         self._network, self._nursery = network, nursery
         self._scope, self._stopped = trio.CancelScope(), trio.Event()
 
@@ -70,9 +72,9 @@ class Pod:
         log.info("* %s loses its volume", self)
         shutil.rmtree(self.volume, ignore_errors=True)
 
-    async def call(self, method: Any) -> Any:
+    async def call(self, method: Any, *arguments: Any) -> Any:
         """Call a method of the agent from within the running process."""
-        return await self._here(self.node.call(method))
+        return await self._here(self.node.call(method, *arguments))
 
     async def read(self, query: Any) -> Any:
         """Run a query from within the running process."""
@@ -111,6 +113,7 @@ class Pod:
                     detail = f"{self}: {group.exceptions[0]!r:.400}"
                     require(self.may_fail, "No agent stops", detail)
                     log.info("* %s", detail)
+                    self.failure = detail
                 self.node = None
                 self._network.unplug(host, silently=False)
                 await trio.sleep(RESTART_SECONDS)

@@ -1,4 +1,4 @@
-"""One run: a first start and two steps, each followed by the checks."""
+"""One run: a first start, two steps and perhaps a restored copy, each followed by the checks."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import quorum
 from tests.simulation.api.checks import require
 from tests.simulation.api.run import Report, play
 from tests.simulation.platform.application import make_release
+from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.deployment import Deployment, Platform
 from tests.simulation.platform.network import Network
 from tests.simulation.platform.steps import STARTS, STEPS
@@ -53,7 +54,9 @@ async def _play(directory: Path, random: Random, report: Report) -> None:
         make_release(faults.append, adds=True),
         make_release(faults.append, adds=True, port=8080),
     ]
-    steps = random.choice(STARTS), STEPS[report.seed % len(STEPS)], random.choice(STEPS)
+    steps = [random.choice(STARTS), STEPS[report.seed % len(STEPS)], random.choice(STEPS)]
+    if report.seed % 3 == 2:
+        steps.append(COPIES[report.seed // 3 % len(COPIES)])
     network = Network(random)
     with network.installed():
         async with trio.open_nursery() as nursery:

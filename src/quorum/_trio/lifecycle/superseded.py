@@ -1,12 +1,8 @@
 """Stops a server whose cluster has been replaced by a recovery or a restore.
 
-Otherwise a majority of the old servers would revive the old cluster just by booting. But a restored
-copy, such as a staging cluster, has the same kind of ID as a real successor (`extensions.lineage`),
-and often the same names and secret. It must not stop the original. So:
-
-1. Only a member that this server has dialed at its configured address counts. A caller never does.
-2. That member must have its original data directory, as after `quorum recover`, or else this server
-   must have started after the restore. A cluster that ran through a restore keeps running.
+Otherwise a majority of the old servers would revive the old cluster just by booting. Only a member
+that this server has dialed at its configured address counts, never a caller: a restored server may
+run anywhere, but takes such an address only if it finds no leader (`quorumkit._net.restores`).
 
 The finding is saved in a file, because the successor may be unreachable at the next start.
 """
@@ -15,12 +11,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from time import time_ns
 from typing import Final
 
 import trio
 
-from quorum._core.messages import ClusterId, Identity, NodeId
+from quorum._core.messages import ClusterId
 from quorum._core.raft import Statistics
 from quorum._trio.loop import Loop
 from quorum.errors import WrongCluster
@@ -28,7 +23,7 @@ from quorum.net._announcer import Announcer
 from quorum.storage import Storage
 from quorum.storage._acceptance import directory_of
 from quorumkit._durable_files import write_durably
-from quorumkit._net.cluster_ids import succeeds, was_recovered_before
+from quorumkit._net.cluster_ids import succeeds
 
 SUPERSEDED_FILE: Final = "superseded"
 """The file in the data directory that contains the successor's cluster ID."""
@@ -36,17 +31,16 @@ SUPERSEDED_FILE: Final = "superseded"
 
 async def stop_when_superseded(loop: Loop, announcer: Announcer) -> None:
     """Raise `WrongCluster` once a member turns out to belong to this cluster's successor."""
-    started_at_ns = time_ns()
     while True:
-        name, theirs = await announcer.wait_foreign_member()
+        theirs = await announcer.wait_foreign_member()
         ours = loop.core.statistics()
-        if _is_successor(ours, name, theirs, started_at_ns):
+        if succeeds(theirs, ours.cluster_id):
             break
     file = _marker_path(loop.storage)
     if file is not None:
         with suppress(OSError):  # the server must stop even if its disk is full
-            write_durably(file, theirs.cluster_id.encode())  # it blocks, so no write gets in
-    raise _superseded_error(ours, theirs.cluster_id, file)
+            write_durably(file, theirs.encode())  # it blocks, so no write gets in
+    raise _superseded_error(ours, theirs, file)
 
 
 async def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
@@ -58,23 +52,16 @@ async def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
             raise _superseded_error(ours, successor, file)
 
 
-def _is_successor(ours: Statistics, name: NodeId, theirs: Identity, started_at_ns: int) -> bool:
-    is_survivor = (name, theirs.server_id) in ours.members.server_ids
-    was_recovered_before_start = was_recovered_before(theirs.cluster_id, started_at_ns)
-    return succeeds(theirs.cluster_id, ours.cluster_id) and (
-        is_survivor or was_recovered_before_start
-    )
-
-
 def _marker_path(storage: Storage) -> Path | None:
     directory = directory_of(storage)
     return directory and directory / SUPERSEDED_FILE
 
 
 def _superseded_error(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
-    undo = f" and delete {file}" if file else ""
+    undo = f" and move {file} aside" if file else ""
     return WrongCluster(
         f"{ours.id} has the data of the cluster with ID {ours.cluster_id}, which was recovered as "
-        f"{successor}, so it stops with its data intact. Move its directory aside, and start it "
-        f"with `join`. If the recovery was a mistake, stop the recovered cluster{undo}"
+        f"{successor}, so it stops with its data intact. Check with `quorum status` that the "
+        f"recovered cluster is the current one. If so, move this directory aside, and start the "
+        f"server with `join`. If the recovery was a mistake, stop the recovered cluster{undo}"
     )

@@ -1,0 +1,138 @@
+"""Applies the rule for restores (`quorumkit._net.restores`) to a server in gossip pools.
+
+A restored server asks the other servers of its data centre, in the LAN and the WAN pool, before it
+serves. A backup contains no addresses, so a server that starts alone may have nobody to ask. It
+then serves programs, but withholds its cluster ID from agents until it has met one and asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+from attrs import Factory, define, frozen
+
+import rumor
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.status import AgentStatus
+from catalog._config.agent import AgentConfig
+from catalog._members import AgentInfo
+from catalog._rpc.network import Network
+from catalog._rpc.offers import call_of
+from catalog.errors import AgentFailed, CatalogError, StartError
+from quorumkit._net.addresses import Address
+from quorumkit._net.cluster_ids import split_id, succeeds
+from quorumkit._net.restores import ANSWER_SECONDS_MAX, Answers, why_refused
+from quorumkit._tasks.nursery import background_tasks
+
+POLL_SECONDS: Final = 0.25
+"""How often a lone server checks for other members. Those of its LAN pool also wake it."""
+
+
+@frozen
+class GossipPool:
+    """A server's gossip agent and transports in one pool."""
+
+    gossip: rumor.Agent
+    network: Network
+    seeds: Sequence[str] = ()
+    """The seeds that the server may not have joined yet."""
+
+    @property
+    def others(self) -> dict[str, Address]:
+        """The other live members, including one that has this server's name."""
+        gossip = self.gossip
+        return {
+            name: member.address
+            for name, member in gossip.members.items()
+            if name != gossip.name and member.health in (rumor.Health.ALIVE, rumor.Health.SUSPECT)
+        } | gossip.conflicts
+
+    async def fetch_members(self) -> None:
+        """Get the whole member list, of which gossip may have brought only a part so far."""
+        with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(rumor.JoinFailed, rumor.AgentClosed):
+            await (self.gossip.rejoin(self.others) if self.others else self.gossip.join(self.seeds))
+
+
+@define(eq=False)
+class RestoreCheck:
+    """Stops a restored server whose original still has a leader."""
+
+    _config: AgentConfig
+    _agents: KnownAgents
+    _pools: Sequence[GossipPool]
+    """The LAN pool, and then the WAN pool if there is one."""
+    _answers: dict[Address, AgentInfo] = Factory(dict)
+
+    async def before_serving(self, cluster_id: str, *, was_member: bool) -> None:
+        """Check the ID in a server's log, if it is restored and has never been announced.
+
+        Raise `StartError` if the original has a leader. If no server answers, withhold the ID,
+        unless this server `was_member` of the original: it has tried the members that it remembers.
+        """
+        identity, (origin, _) = self._agents.identity, split_id(cluster_id)
+        if not succeeds(cluster_id, identity.id or origin):
+            return
+        identity.learn(origin)  # until then, gossip ignores the original's calls to this address
+        while self._is_alone and self._pools[0].network.awaits_former_cluster:  # noqa: ASYNC110
+            await trio.sleep(POLL_SECONDS)
+        if refusal := await self._why_refused(cluster_id, self._config.raft.election_timeout):
+            raise StartError(refusal)
+        self._set_withheld(withheld=not (was_member or self._answers))
+
+    async def before_announcing(self, restored_id: str) -> None:
+        """If the ID is withheld, wait for another member and ask; may raise `AgentFailed`."""
+        if not self._agents.identity.is_withheld:
+            return
+        while self._is_alone:
+            with trio.move_on_after(POLL_SECONDS):
+                await self._agents.wait_change()
+        # This server has taken writes, so old servers that return get no time for an election.
+        if refusal := await self._why_refused(restored_id, election_timeout=0):
+            raise AgentFailed(refusal)
+        self._set_withheld(withheld=False)
+
+    @property
+    def _is_alone(self) -> bool:
+        return not any(pool.others for pool in self._pools)
+
+    def _set_withheld(self, *, withheld: bool) -> None:
+        for pool in self._pools:
+            pool.network.connections.identity.is_withheld = withheld
+
+    async def _why_refused(self, restored_id: str, election_timeout: float) -> str:
+        """Apply the rule. A refused server leaves, so that the original lists no failed member."""
+        for pool in self._pools:
+            await pool.fetch_members()
+        refusal = await why_refused(restored_id, self._ask_servers, election_timeout)
+        # Leaving under the name of one of the original's servers would remove that voter.
+        if refusal and not any(self._config.name in one.peers for one in self._answers.values()):
+            for pool in self._pools:
+                await pool.gossip.leave()
+        return refusal
+
+    async def _ask_servers(self) -> Answers:
+        call = call_of(AgentStatus.info, (), {}, datacenter=self._config.datacenter)
+        self._answers = {}
+
+        async def ask(network: Network, address: Address) -> None:
+            with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(CatalogError):
+                async with background_tasks() as tasks:
+                    connections = network.connections.without_cluster_id(tasks)
+                    self._answers[address] = await connections.send(address, call)
+
+        async with trio.open_nursery() as nursery:
+            for network, address in self._servers():
+                nursery.start_soon(ask, network, address)
+        return {at: (info.epoch or "", info.leader) for at, info in self._answers.items()}
+
+    def _servers(self) -> Iterator[tuple[Network, Address]]:
+        """Yield the other servers of this data centre, which have its name as a WAN suffix."""
+        self._agents.read()
+        for pool in self._pools:
+            for name, address in pool.others.items():
+                known = self._agents.known.get(name)
+                if known.server if known else name.endswith(f".{self._config.datacenter}"):
+                    yield pool.network, address

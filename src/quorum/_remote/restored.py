@@ -1,0 +1,78 @@
+"""Applies the rule for restores (`quorumkit._net.restores`) to a server with fixed addresses.
+
+The original's servers and clients find a restored server only at a former member's address. So it
+may run anywhere else, and is checked until it has once started at such an address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Final
+
+from quorum._core.extensions.lineage import first_index_of
+from quorum._core.log import Log
+from quorum._core.messages import Members
+from quorum._remote.core.cluster import KnownCluster, names_by_address
+from quorum._remote.core.connection import HelloReply
+from quorum._remote.handshakes import handshake_with_all
+from quorum.errors import WrongCluster
+from quorum.net._tls import BaseTls
+from quorumkit._durable_files import write_durably
+from quorumkit._net.addresses import WILDCARDS, Address, is_ip_address
+from quorumkit._net.restores import ANSWER_SECONDS_MAX, Answers, why_refused
+
+ORIGINAL_FILE: Final = "restored-from"
+"""The file that keeps the original's members, because the first start drops them from the log."""
+
+
+def is_unchecked_restore(log: Log, directory: Path) -> bool:
+    """Return whether a restored server has neither passed the check nor rebuilt its cluster."""
+    is_alone = len(log.members.everyone) == 1
+    return _is_first_start(log) or (is_alone and (directory / ORIGINAL_FILE).exists())
+
+
+async def check_restored(
+    log: Log,
+    directory: Path,
+    *,
+    own: Collection[Address],
+    seeds: Sequence[str],
+    tls: BaseTls | None,
+    election_timeout: float,
+) -> None:
+    """Raise `WrongCluster` if a server at the `own` addresses would displace a running original."""
+    file = directory / ORIGINAL_FILE
+    if _is_first_start(log):
+        write_durably(file, log.members_before.to_bytes())
+    former = names_by_address(Members.from_bytes(file.read_bytes()))
+    cluster = KnownCluster(lambda: seeds)  # unlike a list, a function may give no address
+    cluster.refresh()
+    cluster.names |= former
+    occupied: set[Address] = set()
+
+    async def ask() -> Answers:
+        answers = await handshake_with_all(cluster.names, cluster, tls, ANSWER_SECONDS_MAX)
+        replies = {at: reply for at, reply in answers.items() if isinstance(reply, HelloReply)}
+        occupied.update(replies)
+        for reply in replies.values():  # the members may have moved since the backup
+            former.update(names_by_address(reply.members))
+        return {at: (reply.members.cluster_id, reply.leader) for at, reply in replies.items()}
+
+    refusal = await why_refused(log.members.cluster_id, ask, election_timeout)
+    if any(_may_be_same(ours, vacant) for ours in own for vacant in former.keys() - occupied):
+        if refusal:
+            raise WrongCluster(refusal)
+        file.unlink()
+
+
+def _is_first_start(log: Log) -> bool:
+    return first_index_of(log.members.cluster_id) > log.last_index
+
+
+def _may_be_same(one: Address, other: Address) -> bool:
+    """Return false only if two addresses certainly differ. A name or a wildcard may be any host."""
+    known_hosts = {
+        host for host, _ in (one, other) if is_ip_address(host) and host not in WILDCARDS
+    }
+    return one[1] == other[1] and len(known_hosts) <= 1

@@ -1,0 +1,176 @@
+"""A restored registry does not replace a running original. All agents use a secret and tokens."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import pytest
+import trio
+
+import catalog
+from catalog import AccessConfig, AgentFailed, StartError, Unavailable
+from catalog.operator import AgentStatus, Membership, Operator
+from quorumkit._tls.secret import new_secret
+from tests.catalog.test_quorum_command import DENY, QUICK, ROOT, succeeds
+
+pytestmark = pytest.mark.long
+
+SECRET = new_secret()
+SHARED: dict[str, Any] = {"secret": SECRET, "acl": AccessConfig(**DENY), "raft": QUICK}
+ANY_PORT = "127.0.0.1:0"
+STILL_RUNNING = "the original cluster is still running.*directory aside"
+
+
+class Production:
+    """A server and a client agent. The key is "old" in the backup, and "new" in the cluster."""
+
+    def __init__(self, agents):
+        self.agents = agents
+
+    async def start(self, **settings):
+        self.server = await self.agents.start_server("s1", bootstrap_expect=1, **SHARED, **settings)
+        await self.server.with_token(ROOT).put("key", b"old")
+        await self.server.with_token(ROOT).backup(self.agents.directory / "backup")
+        await self.server.with_token(ROOT).put("key", b"new")
+        self.client = await start_client(self.agents, "c1", self.server)
+        return self
+
+    async def restore(self, name="spare", cluster="default"):
+        """Restore the backup, and return a function that opens the copy."""
+        backup, place = self.agents.directory / "backup", self.agents.directory / "copy"
+        assert await succeeds(
+            "backup", "restore", backup, place, f"--name={name}", f"--cluster={cluster}"
+        )
+        usual = SHARED | {"server": True, "data_dir": place, "cluster": cluster}
+        return lambda **settings: self.agents.open(name, **usual, **settings)
+
+    async def check_unharmed(self):
+        """A new program at the client agent finds the current data, even after a restart."""
+        address = self.server.address
+        await self.agents.crash("s1")
+        await self.agents.start_server("s1", bind=address, join=[self.client.address], **SHARED)
+        async with catalog.connect(self.client.address, secret=SECRET) as program:
+            assert b"new" == await read(program)
+            await program.with_token(ROOT).put("other", b"")
+
+
+async def start_client(agents, name, server):
+    return await agents.start(name, join=[server.address], secret=SECRET)
+
+
+async def read(registry):
+    return (await registry.with_token(ROOT).get("key")).value
+
+
+async def join(caller, called):
+    await caller.with_token(ROOT).call(Membership.join_gossip, (called.address,))
+
+
+async def expect_refusal(copy):
+    with pytest.raises(StartError, match=STILL_RUNNING):
+        async with copy:
+            pass
+
+
+async def test_a_copy_with_the_settings_of_production_is_refused(agents):
+    """So is its next start. It leaves no failed member behind."""
+    production = await Production(agents).start()
+    open_copy = await production.restore()
+    await expect_refusal(open_copy(join=[production.client.address]))
+    members = await production.server.with_token(ROOT).members()
+    assert ["left"] == [one.health.value for one in members if one.name == "spare"]
+    await expect_refusal(open_copy(join=[production.server.address]))
+    await production.check_unharmed()
+
+
+@pytest.mark.parametrize("name", ["spare", "s1"])
+async def test_a_lone_copy_stops_when_production_joins_it(agents, name):
+    """It has served the backup and restarted before, perhaps under the name of the only server."""
+    production = await Production(agents).start()
+    open_copy = await production.restore(name)
+    async with open_copy() as copy:
+        assert b"old" == await read(copy)
+    with pytest.raises(AgentFailed, match=STILL_RUNNING):  # noqa: PT012 - the block is cancelled
+        async with open_copy() as copy:
+            assert b"old" == await read(copy)
+            await join(production.client, copy)
+            await trio.sleep(20)
+    await production.check_unharmed()
+
+
+@pytest.mark.parametrize("name", ["spare", "s1"])
+async def test_a_copy_does_not_answer_another_datacenter(agents, eventually, name):
+    """Its `join` was removed, but not its `retry_join_wan`."""
+    far = await agents.start_server(
+        "far", datacenter="dc2", bootstrap_expect=1, bind_wan=ANY_PORT, **SHARED
+    )
+    wan = {"bind_wan": ANY_PORT, "retry_join_wan": [far.address_wan]}
+    production = await Production(agents).start(**wan)
+
+    async def reads_current_value() -> bool:
+        with suppress(Unavailable):
+            async with catalog.connect(far.address, secret=SECRET) as program:
+                assert b"new" == await read(program.at("dc1"))
+                return True
+        return False
+
+    await eventually(reads_current_value)
+    open_copy = await production.restore(name)
+    await expect_refusal(open_copy(**wan))
+    for _ in range(4):
+        assert await reads_current_value()
+
+
+async def test_a_copy_without_seeds_at_a_former_address_is_refused(agents):
+    """The first server has lost its disk, and has never needed `join`. The others call it."""
+    servers = await agents.start_three()
+    backup, place = agents.directory / "backup", agents.directory / "copy"
+    await servers["s1"].backup(backup)
+    await agents.crash("s1")
+    assert await succeeds("backup", "restore", backup, place, "--name=s1", "--cluster=default")
+    await expect_refusal(agents.open("s1", server=True, data_dir=place, bind=servers["s1"].address))
+    assert 3 == len((await servers["s2"].call(Operator.peers)).peers)
+
+
+async def test_a_refused_copy_replaces_the_original_once_that_has_stopped(agents, eventually):
+    """The client agent follows, and the old server does not serve its data again."""
+    production = await Production(agents).start()
+    open_copy, seeds = await production.restore(), [production.client.address]
+    await expect_refusal(open_copy(join=seeds))
+    await agents.crash("s1")
+    async with open_copy(join=seeds):
+        assert b"old" == await read(production.client)
+        old = await agents.start_server("s1", join=seeds, **SHARED)
+
+        async def has_stopped() -> bool:
+            return "was recovered" in await old.call(AgentStatus.ready)
+
+        await eventually(has_stopped)
+
+
+async def test_a_copy_with_its_own_pool_stops_no_server_that_has_a_leader(agents, eventually):
+    """It has announced its ID to its own agent, so it no longer asks. Health reports it."""
+    production = await Production(agents).start()
+    open_copy, operator = await production.restore(), production.server.with_token(ROOT)
+    async with open_copy() as copy:
+        assert b"old" == await read(await start_client(agents, "c2", copy))
+        await join(copy, production.server)
+
+        async def is_reported() -> bool:
+            return bool((await operator.call(Operator.health)).conflicting)
+
+        await eventually(is_reported)
+        assert (b"new", b"old") == (await read(production.server), await read(copy))
+
+
+async def test_a_drill_under_another_cluster_name_runs_beside_production(agents):
+    """It has kept production's `join`, and both sides take writes."""
+    production = await Production(agents).start()
+    open_copy = await production.restore("drill", cluster="drill")
+    async with open_copy(join=[production.server.address]) as drill:
+        await production.client.with_token(ROOT).put("order", b"paid")
+        assert b"old" == await read(drill)
+        await drill.with_token(ROOT).put("key", b"drill")
+        assert await drill.with_token(ROOT).get("order") is None
+    await production.check_unharmed()
