@@ -155,7 +155,7 @@ def _load_config(options: Namespace) -> AgentConfig:
     if (config.data_dir / "applied").exists():
         raise ConfigError(
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
-            f"give this server an empty directory"
+            f"give this server another directory"
         )
     if "name" not in settings and (stored := stored_name(config.data_dir)):
         return evolve(config, name=stored)  # each new container has another host name

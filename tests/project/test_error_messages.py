@@ -25,6 +25,11 @@ OUTCOME = re.compile(
 DRY_RUN = re.compile(r"dry run|--yes")
 """A command that only shows its plan reports that as its result, not as an error."""
 DEFINITIONS = {"src/quorumkit/_errors.py", "src/quorum/errors.py", "src/rumor/_errors.py"}
+DELETION = re.compile(
+    r"\b(delete|empty|wipe|erase) (it\b|$|(the|its|their|this|that) (data|dir|file|disk|journal))"
+    r"|with an empty (data|dir|one)"
+)
+NOT_ABOUT_FILES = re.compile(r"delete it (with a command|before the switch)")
 
 ERRORS = [
     (errors.Unavailable("too few voters answer"), NOT_WRITTEN),
@@ -91,3 +96,15 @@ def test_no_error_message_hardcodes_the_request_outcome():
                 if OUTCOME.search(text.value) and not DRY_RUN.search(text.value)
             ]
     assert not found
+
+
+@pytest.mark.long
+def test_no_message_advises_deleting_data():
+    """The advice may reach the side that has the only current data. Say "move it aside" instead."""
+    assert not [
+        f"{path}:{text.lineno}"
+        for path in SOURCES
+        if re.search(r'"[^"\n]*(delete|empty|wipe|erase) ', source := path.read_text("utf-8"))
+        for text in texts(ast.parse(source))
+        if DELETION.search(text.value) and not NOT_ABOUT_FILES.search(text.value)
+    ]

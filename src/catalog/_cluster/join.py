@@ -143,9 +143,9 @@ async def other_cluster(
             except (CatalogError, trio.TooSlowError) as error:
                 if isinstance(error.__cause__, OtherCluster):
                     return (
-                        f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. To "
-                        f"move an agent to another cluster, restart it with an empty data_dir. "
-                        f"{OTHER_DATACENTERS}"
+                        f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. Check "
+                        f"with `catalog operator peers` which cluster is the current one. To move "
+                        f"an agent there, stop it and move its data_dir aside. {OTHER_DATACENTERS}"
                     )
                 continue  # no agent runs there, or it refuses this one
             if info.datacenter != config.datacenter:

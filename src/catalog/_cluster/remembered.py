@@ -45,7 +45,7 @@ class RememberedMembers:
 
     def __init__(self, config: AgentConfig) -> None:
         self._config = config
-        self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
+        self._file = SavedFile(config.data_dir, FILE, Saved, "move it aside")
         self.addresses: dict[str, rumor.Address] = {}
         self.cluster_id: str = ""
         # An unreadable file is only a lost cache, so start without it.

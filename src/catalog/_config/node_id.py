@@ -27,7 +27,7 @@ def with_node_id(config: AgentConfig) -> AgentConfig:
     """
     if config.node_id:
         return config
-    remedy = "it does not contain a UUID: delete it, and the agent chooses a new node ID"
+    remedy = "it does not contain a UUID: move it aside, and the agent chooses a new node ID"
     file = SavedFile(config.data_dir, FILE, uuid.UUID, remedy)
     node_id = file.load()
     if node_id is None:

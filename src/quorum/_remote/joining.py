@@ -70,9 +70,10 @@ def _replies_from_own_cluster(ours: Members, answers: HelloReplies) -> list[Hell
         if not is_minority or succeeds(theirs.cluster_id, ours.cluster_id):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
-                f"`join` leads to {_describe(theirs)} at {format_address(address)}. To join that "
-                f"cluster, move the directory aside; its data is not merged. Otherwise correct "
-                f"`join`, or stop that server"
+                f"`join` leads to {_describe(theirs)} at {format_address(address)}. Check with "
+                f"`quorum status` which is the current one. To join that cluster, move the "
+                f"directory aside; its data is not merged. Otherwise correct `join`, or stop that "
+                f"server"
             )
     return own_replies
 
@@ -167,7 +168,7 @@ class Joiner:
             for owner in (owner for owner, stored in members.addresses if stored == address):
                 raise ConfigError(
                     f"{address} is the address of the member {owner}. To take its place, start "
-                    f"this server with the name {owner} and an empty directory"
+                    f"this server with the name {owner} and a new directory"
                 )
             await client.add_member(name, address)
         text = "%(server)s has joined the cluster at %(address)s, and votes when it has caught up"

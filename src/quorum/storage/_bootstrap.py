@@ -84,7 +84,7 @@ def _discard_unused_journal(directory: Path) -> None:
         if log is None or log.last_index or log.members.everyone:
             raise AlreadyBootstrapped(
                 f"{directory} belongs to a cluster already, and was not changed: just start its "
-                f"server. For a new cluster, use an empty directory"
+                f"server. For a new cluster, use another directory"
             )
         for segment in directory.glob("journal-*"):
             segment.unlink()

@@ -61,7 +61,7 @@ def test_a_first_start_with_wrong_members_can_be_corrected(environment, tmp_path
     """Only a directory without data may be emptied."""
     with blocking.serve(Counter(), members="ann=127.0.0.1:0,typo=127.0.0.1:1"):
         pass
-    with pytest.raises(AlreadyBootstrapped, match="empty the directory"):
+    with pytest.raises(AlreadyBootstrapped, match="move the directory aside"):
         blocking.serve(Counter()).open()
     shutil.rmtree(tmp_path / "ann")
     with blocking.serve(Counter()) as counter:

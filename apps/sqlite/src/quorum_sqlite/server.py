@@ -145,8 +145,8 @@ def check_directory(directory: Path) -> None:
     if any(directory.glob("state/database-*.sqlite")):
         raise quorum.ConfigError(
             f"{directory} was written by `quorum.sqlite` of quorumkit 0.3. Save the data with "
-            "`quorum backup save` and `quorum sqlite export` of 0.3, start this server with an "
-            "empty directory, and load the file with `quorum-sqlite import`"
+            "`quorum backup save` and `quorum sqlite export` of 0.3, start this server with a "
+            "new directory, and load the file with `quorum-sqlite import`"
         )
     outer = directory.absolute().parent
     if (outer / "state" / "database").exists() and not any(directory.glob("*")):

@@ -57,7 +57,7 @@ class AgentTokens:
         }
         self._fallback_token = config.initial_management if server else ""
         """The token for a server's own work, if there is no other."""
-        remedy = "delete it, and set the tokens again"
+        remedy = "move it aside, and set the tokens again"
         self._file = SavedFile(directory, FILE, dict[str, str], remedy)
         self._save_lock = trio.Lock()
         self._saved_tokens = self._file.load() or {}

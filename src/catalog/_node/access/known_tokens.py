@@ -179,7 +179,7 @@ class SavedTokens:
     """The last known state of tokens; without a directory it is only in memory."""
 
     def __init__(self, directory: Path | None) -> None:
-        self._file = SavedFile(directory, FILE, dict[str, Bearer], "delete it")
+        self._file = SavedFile(directory, FILE, dict[str, Bearer], "move it aside")
         self._bearers: dict[str, Bearer] = {}
         self._changed = trio.Event()
         with suppress(StartError):  # it is only a cache

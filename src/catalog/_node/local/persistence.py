@@ -172,7 +172,7 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
         return None
     path = config.data_dir / REGISTRATIONS
     remedy = (
-        "another version may have written it: restore the file, or delete it and register this "
+        "another version may have written it: restore the file, or move it aside and register this "
         "node's services again"
     )
 

@@ -189,7 +189,8 @@ def on_entries_lost(state: State, name: NodeId, peer: Progress) -> None:
     text = (
         f"finds that {name} lacks entries up to {peer.match} that it had acknowledged, and sends "
         f"them again. Was its data directory restored from a copy? That can lose committed writes: "
-        f"start such a server with an empty directory instead"
+        f"if `quorum status` shows that the others are ready, stop it, move its directory aside, "
+        f"and start it again"
     )
     state.warn("entries_lost", text)
     _reset_progress(state, name, peer.server_id)

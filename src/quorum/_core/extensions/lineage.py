@@ -40,6 +40,7 @@ def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
         raise WrongCluster(
             f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
             f"with ID {ours.cluster_id}: refused. They were bootstrapped separately, or one was "
-            f"recovered from the other, and have different data. To move a server to the other "
-            f"cluster, stop it, set its data directory aside, and start it again"
+            f"recovered from the other, and have different data. Check with `quorum status` which "
+            f"is the current one. To move a server there, stop it, move its directory aside, and "
+            f"start it again"
         )

@@ -69,7 +69,8 @@ def _rejection_reason(state: State, message: AppendEntries | InstallSnapshot) ->
     if message.previous_index <= state.commit and contradicts_commit(state, message):
         return (
             "its log differs from entries that are committed here. Stop the server whose data "
-            "directory was restored or copied, and start it with an empty one"
+            "directory was restored or copied, and check with `quorum status` that the others are "
+            "ready. Then move that directory aside, and start the server again"
         )
     return ""
 

@@ -77,7 +77,8 @@ async def _allow_repair(loop: Loop, divergence: Divergence) -> None:
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             text = (
                 "%(server)s cannot save its diverged state, and is not repaired before that: "
-                "%(error)s. It keeps trying: remove the cause, or start it with an empty directory"
+                "%(error)s. It keeps trying: remove the cause. Or, if `quorum status` shows that "
+                "the others are ready, stop it, move its directory aside, and start it again"
             )
             log_event(ERROR, "state_not_backed_up", text, server=loop.id, error=f"{error!r:.400}")
             await trio.sleep(RETRY_SECONDS)

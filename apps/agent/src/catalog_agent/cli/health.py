@@ -91,7 +91,11 @@ def problem_of(report: HealthReport, tolerance: int | None) -> str:
     joining = [one.name for one in servers if not one.voter]
     if report.conflicting:
         names = ", ".join(report.conflicting)
-        return f"conflict: servers of another Raft cluster are here ({names}); empty their data_dir"
+        return (
+            f"conflict: servers of another Raft cluster are here ({names}). Read a recent write at "
+            f"each side to see which is current, then stop the other side's servers and move their "
+            f"data_dir aside"
+        )
     if report.failure_tolerance < 0:
         return f"no majority of the voters is healthy; unhealthy: {unhealthy}"
     if not any(one.leader for one in servers):

@@ -89,8 +89,8 @@ def create(
     s1.pem, s1.key and so on. The role `client` is for a client agent, and `user` for an application
     or a person.
 
-    To renew a certificate, run the same command again. An existing key is kept; delete it to get a
-    new one.
+    To renew a certificate, run the same command again. An existing key is kept; move it aside to
+    get a new one.
 
     Args:
         names: The names of agents or users.
