@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from random import Random
 
@@ -39,6 +40,8 @@ STORIES = {
 }
 """Runbooks that are followed one after the other, by three servers that are healthy at the
 start."""
+
+needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
 
 
 def commands() -> dict[str, str]:
@@ -146,11 +149,8 @@ def cause_incident(deployment: Deployment, title: str) -> None:
                 shutil.rmtree(library / name)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
-@pytest.mark.parametrize("story", STORIES)
-def test_a_runbook_works_as_documented(deployment, story):
-    """Every command succeeds, and what was written before is there at every server after it."""
+def start_cluster(deployment: Deployment) -> None:
+    """Start three servers, and write the one key that matters."""
     settings = (ROOT / "deploy" / "kv.toml").read_text()
     (deployment.home / "etc" / "kv.toml").write_text(deployment.place(settings))
     deployment.run("quorum secret > /etc/kv/site.key")
@@ -159,6 +159,13 @@ def test_a_runbook_works_as_documented(deployment, story):
     )
     assert "ok\n" == deployment.ask("1", "PUT")
 
+
+@pytest.mark.long
+@needs_curl
+@pytest.mark.parametrize("story", STORIES)
+def test_a_runbook_works_as_documented(deployment, story):
+    """Every command succeeds, and what was written before is there at every server after it."""
+    start_cluster(deployment)
     for title in STORIES[story]:
         cause_incident(deployment, title)
         deployment.run(f"{commands()['Runbooks']}\n{commands()[title]}")
@@ -167,7 +174,31 @@ def test_a_runbook_works_as_documented(deployment, story):
     assert ["green"] * len(hosts) == [deployment.ask(host) for host in hosts]
 
 
+@pytest.mark.long
+@needs_curl
+def test_the_restore_drill_does_not_disturb_a_cluster_under_writes(deployment):
+    """The drill shows the backup. Production keeps every write, and its servers can restart."""
+
+    def follow(title: str) -> str:
+        return str(deployment.run(f"{commands()['Runbooks']}\n{commands()[title]}"))
+
+    deployment.places["127.0.0.1:8399"] = deployment.place("10.0.0.9:8399")
+    start_cluster(deployment)
+    follow("Back up")
+    orders: list[str] = []
+    with ThreadPoolExecutor() as threads:
+        drill = threads.submit(follow, "Restore drill")
+        while wait([drill], timeout=0.1).not_done:
+            orders.append(f"http://10.0.0.2:8080/keys/order-{len(orders)}")
+            deployment.run(f"curl -fsSL -X PUT -d paid {orders[-1]}")
+
+    assert '"color": "green"' in drill.result()
+    assert "order-" not in drill.result()
+    follow("Restart all servers")
+    assert "paid" * len(orders) == deployment.run(f"curl -fsSL {' '.join(orders)}")
+
+
 def test_every_runbook_is_tested():
     """Every command on the page is run by a test."""
     followed = {title for story in STORIES.values() for title in story}
-    assert {"Runbooks", *followed} == {*commands()}
+    assert {"Runbooks", "Restore drill", *followed} == {*commands()}

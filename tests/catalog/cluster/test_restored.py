@@ -73,13 +73,17 @@ async def expect_refusal(copy):
             pass
 
 
-async def test_a_copy_with_the_settings_of_production_is_refused(agents):
+async def test_a_copy_with_the_settings_of_production_is_refused(agents, eventually):
     """So is its next start. It leaves no failed member behind."""
     production = await Production(agents).start()
     open_copy = await production.restore()
     await expect_refusal(open_copy(join=[production.client.address]))
-    members = await production.server.with_token(ROOT).members()
-    assert ["left"] == [one.health.value for one in members if one.name == "spare"]
+
+    async def has_left() -> bool:
+        members = await production.server.with_token(ROOT).members()
+        return ["left"] == [one.health.value for one in members if one.name == "spare"]
+
+    await eventually(has_left)
     await expect_refusal(open_copy(join=[production.server.address]))
     await production.check_unharmed()
 
