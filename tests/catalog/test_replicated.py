@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -350,18 +351,24 @@ async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path):
     line = ["backup", "restore", str(tmp_path / "backup"), str(tmp_path / "new/raft")]
     assert 0 == await trio.to_thread.run_sync(main, [*line, "--name", "b", "--cluster", "default"])
     new = configure("b", "new", bootstrap_expect=1)
+    shutil.copytree(tmp_path / "new", tmp_path / "copy")
 
+    async with catalog.open_replica(old, Counter()) as original:
+        assert 52 == await original.do(Counter.add, 10)
+        with pytest.raises(catalog.AgentFailed, match="still running"):  # noqa: PT012 - it cancels the block
+            async with (
+                catalog.open_replica(copy := configure("b", "copy"), Counter()),
+                catalog.connect(old.bind) as operator,
+            ):
+                await operator.call(Membership.join_gossip, (copy.bind,))
+                await trio.sleep(20)
+        assert 62 == await original.do(Counter.add, 10)
     async with catalog.open_replica(new, Counter()) as recovered:
         assert 43 == await recovered.do(Counter.add, 1)
-        async with catalog.open_replica(old, Counter()) as original:
-            assert 52 == await original.do(Counter.add, 10)
-            async with catalog.connect(old.bind) as operator:
-                await operator.call(Membership.join_gossip, (new.bind,))
-            await trio.sleep(1)
-            assert 62 == await original.do(Counter.add, 10)
         with pytest.raises(catalog.AgentFailed, match="was recovered"):
             async with catalog.open_replica(evolve(old, join=[new.bind]), Counter()):
                 raise AssertionError("the block has begun")
+        assert 44 == await recovered.do(Counter.add, 1)
 
 
 async def test_a_server_outside_loopback_needs_a_secret():

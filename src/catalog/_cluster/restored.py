@@ -66,6 +66,18 @@ class RestoreCheck:
     """The LAN pool, and then the WAN pool if there is one."""
     _answers: dict[Address, AgentInfo] = Factory(dict)
 
+    async def before_restarting_raft(self) -> None:
+        """Wait while another server withholds its ID, because it is about to ask this one.
+
+        Otherwise old servers that return could elect a leader first, and stop their successor.
+        """
+        with trio.move_on_after(2 * ANSWER_SECONDS_MAX):
+            while any(
+                one.alive and one.metadata.in_raft and not one.metadata.cluster_id
+                for one in self._agents.present.values()
+            ):
+                await self._agents.wait_change()
+
     async def before_serving(self, cluster_id: str, *, was_member: bool) -> None:
         """Check the ID in a server's log, if it is restored and has never been announced.
 
