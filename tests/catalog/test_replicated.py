@@ -335,7 +335,7 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
 async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path):
     """Its program and its clients would go on writing to the former cluster.
 
-    But once it has a leader, it takes a cluster without any of its members for a restored copy.
+    But if it has a leader when they meet, the restored server is a copy, and stops instead.
     """
 
     def configure(name, directory, **settings):

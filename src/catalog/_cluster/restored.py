@@ -16,9 +16,9 @@ from attrs import Factory, define, frozen
 
 import rumor
 from catalog._cluster.members import KnownAgents
+from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
-from catalog._members import AgentInfo
 from catalog._rpc.network import Network
 from catalog._rpc.offers import call_of
 from catalog.errors import AgentFailed, CatalogError, StartError
@@ -64,7 +64,8 @@ class RestoreCheck:
     _agents: KnownAgents
     _pools: Sequence[GossipPool]
     """The LAN pool, and then the WAN pool if there is one."""
-    _answers: dict[Address, AgentInfo] = Factory(dict)
+    _voters: set[str] = Factory(set)
+    """The voters that the other servers have reported."""
 
     async def before_restarting_raft(self) -> None:
         """Wait while another server withholds its ID, because it is about to ask this one.
@@ -81,8 +82,8 @@ class RestoreCheck:
     async def before_serving(self, cluster_id: str, *, was_member: bool) -> None:
         """Check the ID in a server's log, if it is restored and has never been announced.
 
-        Raise `StartError` if the original has a leader. If no server answers, withhold the ID,
-        unless this server `was_member` of the original: it has tried the members that it remembers.
+        Raise `StartError` if the original has a leader. If there was nobody to ask, withhold the
+        ID, unless this server `was_member` of the original, and has tried the members it remembers.
         """
         identity, (origin, _) = self._agents.identity, split_id(cluster_id)
         if not succeeds(cluster_id, identity.id or origin):
@@ -90,9 +91,10 @@ class RestoreCheck:
         identity.learn(origin)  # until then, gossip ignores the original's calls to this address
         while self._is_alone and self._pools[0].network.awaits_former_cluster:  # noqa: ASYNC110
             await trio.sleep(POLL_SECONDS)
+        was_alone = self._is_alone
         if refusal := await self._why_refused(cluster_id, self._config.raft.election_timeout):
             raise StartError(refusal)
-        self._set_withheld(withheld=not (was_member or self._answers))
+        self._set_withheld(withheld=was_alone and not was_member)
 
     async def before_announcing(self, restored_id: str) -> None:
         """If the ID is withheld, wait for another member and ask; may raise `AgentFailed`."""
@@ -119,26 +121,32 @@ class RestoreCheck:
         for pool in self._pools:
             await pool.fetch_members()
         refusal = await why_refused(restored_id, self._ask_servers, election_timeout)
-        # Leaving under the name of one of the original's servers would remove that voter.
-        if refusal and not any(self._config.name in one.peers for one in self._answers.values()):
+        # Leaving under the name of a voter would remove that voter from the original.
+        if refusal and self._voters and self._config.name not in self._voters:
             for pool in self._pools:
                 await pool.gossip.leave()
         return refusal
 
     async def _ask_servers(self) -> Answers:
-        call = call_of(AgentStatus.info, (), {}, datacenter=self._config.datacenter)
-        self._answers = {}
+        datacenter = self._config.datacenter
+        get_info = call_of(AgentStatus.info, (), {}, datacenter=datacenter)
+        get_peers = call_of(Operator.peers, (), {"stale": True, "forward": False}, "", datacenter)
+        answers: dict[Address, tuple[str, str | None]] = {}
 
         async def ask(network: Network, address: Address) -> None:
             with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(CatalogError):
                 async with background_tasks() as tasks:
                     connections = network.connections.without_cluster_id(tasks)
-                    self._answers[address] = await connections.send(address, call)
+                    info = await connections.send(address, get_info)
+                    answers[address] = info.epoch or "", info.leader
+                    if info.leader is not None:
+                        report = await connections.send(address, get_peers)
+                        self._voters.update(peer.name for peer in report.peers if peer.voter)
 
         async with trio.open_nursery() as nursery:
             for network, address in self._servers():
                 nursery.start_soon(ask, network, address)
-        return {at: (info.epoch or "", info.leader) for at, info in self._answers.items()}
+        return answers
 
     def _servers(self) -> Iterator[tuple[Network, Address]]:
         """Yield the other servers of this data centre, which have its name as a WAN suffix."""
