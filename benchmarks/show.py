@@ -16,6 +16,8 @@ from typing import Any
 
 from quorum._bench.show import Columns, number, plot_file
 
+RATIO_HEADING = "ratio (95% interval)"
+
 
 def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:
     """Format rows as an aligned Markdown table. `columns` maps each key to its heading."""
@@ -33,10 +35,16 @@ def spread(samples: Iterable[float]) -> str:
     return f"{middle} ({number(ordered[0])} to {number(ordered[-1])})"
 
 
+def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, Any]:
+    """Return a row's `ratios` of paired runs, their geometric mean `ratio`, and its `ratio_cell`."""
+    ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+    mean = statistics.geometric_mean(ratios)
+    cell = f"{number(mean)} ({interval(ratios)})" if len(ratios) > 1 else number(mean)
+    return {"ratios": ratios, "ratio": mean, "ratio_cell": cell}
+
+
 def interval(ratios: Sequence[float]) -> str:
     """Format the 95% confidence interval of the geometric mean of paired ratios (Student's t)."""
-    if len(ratios) == 1:
-        return ""
     logs, freedom = list(map(math.log, ratios)), len(ratios) - 1
     t = {1: 12.7, 2: 4.3, 3: 3.18, 4: 2.78}.get(freedom, 1.96 + 3 / freedom)  # within 1 %
     middle, margin = statistics.mean(logs), t * statistics.stdev(logs) / math.sqrt(len(logs))

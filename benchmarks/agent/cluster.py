@@ -51,7 +51,13 @@ Command = Callable[[Node, list[str], Path, bool], list[str]]
 """Takes a node, the seeds, its directory and whether it has access control."""
 
 
-def our_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[str]:  # noqa: FBT001
+def our_command(
+    node: Node,
+    seeds: list[str],
+    data: Path,
+    acl: bool,  # noqa: FBT001
+    python: str = sys.executable,
+) -> list[str]:
     """Write our settings: the defaults, except that one client may have many connections."""
     settings: dict[str, Any] = {
         "name": node.name,
@@ -72,7 +78,7 @@ def our_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[str
         settings[f"acl.{secret}"] = MANAGEMENT_TOKEN
     path = data.with_suffix(".toml")
     path.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))
-    return [sys.executable, "-m", "catalog_agent", "agent", "--config", str(path)]
+    return [python, "-m", "catalog_agent", "agent", "--config", str(path)]
 
 
 def consul_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[str]:  # noqa: FBT001

@@ -5,7 +5,7 @@
 
 Each round runs the two systems in turn, each with three durable servers and a client agent. The
 same load generator drives both with 16 connections (64 for writes) and verifies every response. A
-wrong response or a leader change fails the workload.
+wrong response or a leader change fails the workload. A ratio is our figure divided by the peer's.
 
 The benchmark needs an idle Linux machine, and includes Consul if `consul` is installed. Each of our
 agents uses one core while Consul uses all of them, so the ratios depend on the number of cores.
@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import resource
 import shutil
-import statistics
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +32,7 @@ from benchmarks.agent.cluster import (
     our_command,
 )
 from benchmarks.agent.workloads import WORKLOADS
-from benchmarks.show import finish, parser_for, spread
+from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
 from quorum._bench.cluster import Failed
 from quorum._bench.show import Bars, Progress, draw_charts
 
@@ -40,12 +40,14 @@ COLUMNS = {
     "workload": "workload",
     "unit": "figure",
     "ours": "ours",
-    "Consul": "Consul",
-    "ratio": "ours / Consul",
+    "peer": "peer",
+    "ratio_cell": RATIO_HEADING,
 }
 UNITS = {"per_s": "requests/s", "last_ms": "ms until the last answer"}
 FULL = Sizes(seconds=3.0, warm=1.0, watchers=1000, changes=9)
 QUICK = Sizes(seconds=0.2, warm=0.05, watchers=50, changes=1)
+Figures = dict[tuple[str, str], dict[int, float]]
+"""For each workload and system, the figure of each round that succeeded."""
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -53,6 +55,7 @@ def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", default="*", help=f"patterns for: {', '.join(WORKLOADS)}")
+    parser.add_argument("--against", metavar="PYTHON", help="another release, instead of Consul")
     options = parser.parse_args(argv)
     patterns = options.only.split(",")
     if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):
@@ -61,22 +64,27 @@ def main(argv: list[str] | None = None) -> None:
         raise SystemExit("the load generator is missing: run benchmarks/peers/build consul-load")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     systems: dict[str, Command] = {"ours": our_command}
-    if shutil.which("consul"):
-        systems["Consul"] = consul_command
+    peer = options.against or consul_version()
+    if options.against:
+        systems["peer"] = partial(our_command, python=options.against)
+    elif peer:
+        systems["peer"] = consul_command
     rounds, sizes = (1, QUICK) if options.quick else (options.rounds, FULL)
     progress = Progress(rounds * len(systems) * len(names))
     failures: dict[str, list[str]] = defaultdict(list)
-    figures: dict[tuple[str, str], list[float]] = defaultdict(list)
+    figures: Figures = defaultdict(dict)
     for number in range(1, rounds + 1):
-        for system in sorted(systems, reverse=number % 2 == 1):
+        for system in sorted(systems, reverse=number % 2 == 0):
             for name, outcome in run(system, systems[system], names, sizes, progress):
                 if isinstance(outcome, Failed):
                     failures[system].append(f"FAILED: {name}, {system}, round {number}: {outcome}")
                 else:
-                    figures[name, system].append(outcome)
+                    figures[name, system][number] = outcome
     progress.close()
-    note = "\n".join([consul_version(), *failures["Consul"]])  # its other rounds still count
-    finish("consul", summary(names, figures), COLUMNS, options, note=note, plot=plot)
+    notes = [f"The peer is {peer}." if peer else "Install consul to compare."]
+    notes += failures["peer"]  # its other rounds still count
+    rows, note = summary(names, figures), "\n".join(notes)
+    finish("consul", rows, COLUMNS, options, note=note, plot=partial(plot, peer or "Consul"))
     if failures["ours"]:
         raise SystemExit("\n".join(failures["ours"]))
 
@@ -99,30 +107,31 @@ def run(
                 yield name, outcome if cluster.leader is leader else Failed("the leader changed")
 
 
-def summary(names: Sequence[str], figures: Mapping[tuple[str, str], list[float]]) -> list[Any]:
-    """Return a row for each workload, with the ratio of the medians."""
+def summary(names: Sequence[str], figures: Figures) -> list[Any]:
+    """Return a row for each workload, with the ratio over the rounds that both completed."""
     rows = []
     for name in names:
         runs = {system: found for (each, system), found in figures.items() if each == name}
         row: dict[str, Any] = {"workload": name, "unit": UNITS[WORKLOADS[name].figure]}
-        row |= {system: spread(found) for system, found in runs.items()}
-        if len(runs) == 2:
-            row["ratio"] = statistics.median(runs["ours"]) / statistics.median(runs["Consul"])
+        row |= {system: spread(found.values()) for system, found in runs.items()}
+        ours, theirs = runs.get("ours", {}), runs.get("peer", {})
+        if paired := sorted(ours.keys() & theirs.keys()):
+            row |= paired_ratio([ours[n] for n in paired], [theirs[n] for n in paired])
         rows.append(row)
     return rows
 
 
-def consul_version() -> str:
+def consul_version() -> str | None:
     if not shutil.which("consul"):
-        return "Install consul to compare."
+        return None
     return subprocess.check_output(["consul", "version"], text=True).splitlines()[0]
 
 
-def plot(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Draw how many times as fast as Consul each workload is."""
+def plot(peer: str, path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Draw how many times as fast as the peer each workload is."""
     groups = {}
     for row in (row for row in rows if "ratio" in row):
         speed = row["ratio"] if row["unit"] == UNITS["per_s"] else 1 / row["ratio"]
         groups[row["workload"].replace("-", "\n")] = {"ours": speed}
-    title = f"Speed beside {consul_version()}"
+    title = f"Speed beside {peer}"
     draw_charts(path, Bars(groups, title, "times as fast; below 1 is slower"))

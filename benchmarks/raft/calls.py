@@ -33,7 +33,7 @@ from functools import partial
 from importlib.util import find_spec
 from itertools import groupby
 from pathlib import Path
-from statistics import geometric_mean, median
+from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -43,7 +43,7 @@ from attrs import evolve, frozen
 from benchmarks.peers.etcd_server import describe_etcd, find_etcd
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
-from benchmarks.show import finish, interval, machine, parser_for, spread
+from benchmarks.show import RATIO_HEADING, finish, machine, paired_ratio, parser_for, spread
 from quorum._bench.cluster import START_SECONDS, Cluster, Program, open_cluster
 from quorum._bench.show import (
     Bars,
@@ -76,10 +76,9 @@ COLUMNS = Columns(
         "p99_ms": "p99 ms",
         "peer": "peer",
         "peer_rate": "per second",
-        "ratio": "ratio",
-        "interval": "95% interval",
+        "ratio_cell": RATIO_HEADING,
     },
-    {"path": 25, "ours": 26, "peer": 9, "interval": 14},
+    {"path": 25, "ours": 26, "peer": 9},
 )
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio. In the rows with "
@@ -331,9 +330,8 @@ def summary(route: Route, ours: Runs, theirs: Sequence[Runs]) -> dict[str, Any]:
     row |= {key: median(run[key] for run in ours) for key in ("ops_s", "p50_ms", "p99_ms")}
     if theirs:
         best = max(([run["ops_s"] for run in runs] for runs in theirs), key=median)
-        ratios = [run["ops_s"] / rate for run, rate in zip(ours, best, strict=True)]
-        row |= {"peer": route.theirs[0].program.name, "peer_rate": median(best), "ratios": ratios}
-        row |= {"ratio": geometric_mean(ratios), "interval": interval(ratios)}
+        row |= {"peer": route.theirs[0].program.name, "peer_rate": median(best)}
+        row |= paired_ratio([run["ops_s"] for run in ours], best)
     return row
 
 

@@ -11,7 +11,6 @@ import argparse
 import os
 import signal
 import sys
-from statistics import geometric_mean
 from time import perf_counter
 from typing import Any
 
@@ -20,7 +19,7 @@ import trio
 from benchmarks.peers.etcd_server import describe_etcd
 from benchmarks.raft import store
 from benchmarks.raft.calls import ETCD, missing_peers
-from benchmarks.show import finish, interval, parser_for, spread
+from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
 from quorum._bench.cluster import Failed, Program, open_cluster
 from quorum._bench.show import Progress
 
@@ -30,8 +29,7 @@ COLUMNS = {
     "writes": "missed writes",
     "quorum": "quorum, seconds",
     "etcd": "etcd, seconds",
-    "ratio": "ratio",
-    "interval": "95% interval",
+    "ratio_cell": RATIO_HEADING,
 }
 
 
@@ -63,8 +61,7 @@ async def measure(programs: list[Program], options: argparse.Namespace) -> dict[
     progress.close()
     row = {"writes": options.writes} | {name: spread(runs) for name, runs in seconds.items()}
     if ETCD in programs:
-        ratios = [theirs / ours for ours, theirs in zip(*seconds.values(), strict=True)]
-        row |= {"ratio": geometric_mean(ratios), "interval": interval(ratios)}
+        row |= paired_ratio(seconds["etcd"], seconds["quorum"])
     return row
 
 

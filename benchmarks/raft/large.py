@@ -100,7 +100,7 @@ async def measure_object(what: str, count: int) -> dict[str, float]:
 
 
 def registry_rows(nodes: int, progress: Progress) -> Rows:
-    systems = {"ours": agents.our_command}
+    systems: dict[str, agents.Command] = {"ours": agents.our_command}
     if shutil.which("consul"):
         systems["Consul"] = agents.consul_command
     else:

@@ -8,6 +8,8 @@ reads an 8 MB table, larger than SQLite's cache, from the server's file. The Dja
 queries on a follower; see `django_page.py`. dqlite is included if `dqlite-benchmark` is installed
 (Debian: go-dqlite), and PostgreSQL if it and psycopg2 are installed.
 
+A ratio is our rate divided by the rate in its row.
+
 The systems do not do the same work: a quorumkit-sqlite transaction begins with a read barrier, and
 its SQL runs outside the server's process.
 """
@@ -33,13 +35,13 @@ from typing import Any
 import trio
 
 import quorum_sqlite
-from benchmarks.show import finish, parser_for, spread
+from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
 from quorum._bench.show import numbers
 from quorumkit import free_ports
 
-COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio": "ours / this"}
+COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio_cell": RATIO_HEADING}
 OURS = {"writes": "writes, threads", "scans": "scans, replicated", "pages": "pages, replicated"}
 """For each kind of work, the row with which the others are compared."""
 NAMES = ("ann", "bob", "cem")
@@ -72,8 +74,8 @@ def rows_of(rates: dict[tuple[str, int], list[float]]) -> Iterator[dict[str, Any
     for (what, callers), runs in rates.items():
         rate, ours = statistics.median(runs), OURS[what.partition(",")[0]]
         row = {"what": what, "callers": callers, "rate": rate, "rates": spread(runs)}
-        if what != ours and rate:
-            row["ratio"] = statistics.median(rates[ours, callers]) / rate
+        if what != ours and all(runs + rates[ours, callers]):
+            row |= paired_ratio(rates[ours, callers], runs)
         yield row
 
 

@@ -15,11 +15,12 @@ import pytest
 
 from benchmarks import picture, report
 from benchmarks.__main__ import BENCHMARKS
+from benchmarks.agent import consul
 from benchmarks.agent.cluster import LOAD
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
-from benchmarks.show import interval, machine
+from benchmarks.show import machine, paired_ratio
 from quorum._bench.cluster import Program
 from quorum._bench.show import Bars, draw_charts
 
@@ -152,9 +153,16 @@ async def test_benchmarked_systems_alternate_and_each_is_preloaded(monkeypatch):
 
 def test_the_confidence_interval_of_a_ratio_narrows_with_more_runs():
     """The expected bounds use a table of Student's t."""
-    assert "" == interval([0.5])
-    assert "0.29 to 0.87" == interval([0.4, 0.5, 0.625])
-    assert "0.46 to 0.54" == interval([0.4, 0.5, 0.625] * 7)
+    assert "0.50" == paired_ratio([5], [10])["ratio_cell"]
+    assert "0.50 (0.29 to 0.87)" == paired_ratio([4, 5, 5], [10, 10, 8])["ratio_cell"]
+    assert "0.50 (0.46 to 0.54)" == paired_ratio([4, 5, 5] * 7, [10, 10, 8] * 7)["ratio_cell"]
+
+
+def test_a_round_that_one_system_failed_is_left_out_of_the_ratio():
+    figures = {("dns-a", "ours"): {1: 9.0, 2: 4.0}, ("dns-a", "peer"): {2: 8.0}}
+    (row,) = consul.summary(["dns-a"], figures)
+
+    assert "0.50" == row["ratio_cell"]
 
 
 def test_a_peer_is_a_name_or_a_command():
