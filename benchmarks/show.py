@@ -17,6 +17,9 @@ from typing import Any
 from quorum._bench.show import Columns, number, plot_file
 
 RATIO_HEADING = "ratio (95% interval)"
+DRIFT_MAX = 1.2
+"""The largest ratio between the speeds of two rounds that counts as a steady machine."""
+DRIFT_WARNING = "Warning: the machine's speed drifted."
 
 
 def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:
@@ -49,6 +52,24 @@ def interval(ratios: Sequence[float]) -> str:
     t = {1: 12.7, 2: 4.3, 3: 3.18, 4: 2.78}.get(freedom, 1.96 + 3 / freedom)  # within 1 %
     middle, margin = statistics.mean(logs), t * statistics.stdev(logs) / math.sqrt(len(logs))
     return f"{number(math.exp(middle - margin))} to {number(math.exp(middle + margin))}"
+
+
+def drift_note(rates: Iterable[Sequence[float]]) -> str:
+    """Say whether the machine's speed was steady, given each measurement's rate in each round.
+
+    A round's speed is the geometric mean of its rates, in which the noise of single rows cancels
+    out. Unlike a separate probe, it reflects the processor, the disk and the scheduler alike.
+    """
+    rounds = zip(*filter(all, rates), strict=True)  # a rate of 0 has no logarithm
+    speeds = list(map(statistics.geometric_mean, rounds))
+    if len(speeds) < 2:
+        return "There are too few rounds to tell whether the machine's speed was steady."
+    drift = max(speeds) / min(speeds)
+    note = f"The fastest of {len(speeds)} rounds was {drift:.2f} times as fast as the slowest."
+    if drift <= DRIFT_MAX:
+        return note
+    advice = "Another run may fall outside these intervals. Repeat it when the machine is idle."
+    return f"{DRIFT_WARNING} {note} {advice}"
 
 
 def machine() -> str:
@@ -89,21 +110,19 @@ def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParse
 def finish(
     name: str,
     rows: Sequence[Mapping[str, Any]],
-    columns: Mapping[str, str] | None,
+    columns: Mapping[str, str],
     options: argparse.Namespace,
     *,
     note: str = "",
     plot: Callable[[Path, Sequence[Mapping[str, Any]]], None] | None = None,
 ) -> None:
-    """Print what was measured, and draw it if a file was asked for.
-
-    `columns` is None if the rows were printed as they came.
-    """
+    """Print what was measured, and draw it if a file was asked for."""
     if options.json:
-        print(json.dumps({"benchmark": name, "machine": machine(), "rows": list(rows)}))
+        print(
+            json.dumps({"benchmark": name, "machine": machine(), "rows": list(rows), "note": note})
+        )
     else:
-        if columns is not None:
-            print(table(rows, columns))
+        print(table(rows, columns))
         if note:
             print(f"\n{note}")
     if plot is not None and options.plot is not None:

@@ -32,7 +32,7 @@ from benchmarks.agent.cluster import (
     our_command,
 )
 from benchmarks.agent.workloads import WORKLOADS
-from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
+from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
 from quorum._bench.cluster import Failed
 from quorum._bench.show import Bars, Progress, draw_charts
 
@@ -83,6 +83,7 @@ def main(argv: list[str] | None = None) -> None:
     progress.close()
     notes = [f"The peer is {peer}." if peer else "Install consul to compare."]
     notes += failures["peer"]  # its other rounds still count
+    notes.append(drift_note(complete_rates(figures, rounds)))
     rows, note = summary(names, figures), "\n".join(notes)
     finish("consul", rows, COLUMNS, options, note=note, plot=partial(plot, peer or "Consul"))
     if failures["ours"]:
@@ -119,6 +120,13 @@ def summary(names: Sequence[str], figures: Figures) -> list[Any]:
             row |= paired_ratio([ours[n] for n in paired], [theirs[n] for n in paired])
         rows.append(row)
     return rows
+
+
+def complete_rates(figures: Figures, rounds: int) -> Iterator[list[float]]:
+    """Yield the rates of the throughput workloads that succeeded in every round."""
+    for (name, _), found in figures.items():
+        if WORKLOADS[name].figure == "per_s" and len(found) == rounds:
+            yield list(found.values())
 
 
 def consul_version() -> str | None:

@@ -1,6 +1,8 @@
-"""Compares `do` and `read` from asyncio with etcd and PySyncObj, then measures raw proposals.
+"""Compares `do` and `read` from asyncio with etcd and PySyncObj.
 
-    python -m benchmarks [--only do,read,propose] [--secret] [--plot calls.svg]
+    python -m benchmarks                           # the main rows, in at most five minutes
+    python -m benchmarks --only do,read,propose    # all rows
+    python -m benchmarks --secret                  # the cost of encryption
 
 Three durable servers on loopback replicate a prefilled dict of 1,000 orders
 (`benchmarks.raft.orders`). A cluster secret encrypts their connections; the peers and `propose` run
@@ -16,9 +18,10 @@ to an empty state machine.
 Two rows run three workers under `quorum serve`, one of which pauses between calls. Their throughput
 excludes the pauses. In `busy application`, the worker on the leader's machine is CPU-bound.
 
-Runs are interleaved, so that changes in the machine's speed affect all systems equally. Each run
-starts a new cluster. Only one cluster runs at a time, because even an idle peer can use a lot of
-CPU. The ratio is the geometric mean over the pairs of runs; more `--runs` narrow its interval.
+Each round runs every row and every system once, so that changes in the machine's speed affect all
+of them alike. Each run starts a new cluster. Only one cluster runs at a time, because even an idle
+peer can use a lot of CPU. The ratio is the geometric mean over the rounds; more `--runs` narrow its
+interval.
 
 A peer is measured if it is installed: `pip install pysyncobj aetcd`, and
 `benchmarks/peers/build etcd hashicorp`. To measure a class of your own, use `quorum bench`.
@@ -28,6 +31,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
@@ -43,11 +47,18 @@ from attrs import evolve, frozen
 from benchmarks.peers.etcd_server import describe_etcd, find_etcd
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
-from benchmarks.show import RATIO_HEADING, finish, machine, paired_ratio, parser_for, spread
-from quorum._bench.cluster import START_SECONDS, Cluster, Program, open_cluster
+from benchmarks.show import (
+    RATIO_HEADING,
+    drift_note,
+    finish,
+    machine,
+    paired_ratio,
+    parser_for,
+    spread,
+)
+from quorum._bench.cluster import Cluster, Program, open_cluster
 from quorum._bench.show import (
     Bars,
-    Columns,
     Progress,
     callers_text,
     draw_charts,
@@ -61,25 +72,33 @@ WARM_UP = 0.5
 """The time before each measurement, as a part of it."""
 SMALL_WARM_UP = 1.0
 """The same for a small state, whose first 70 calls or so are each followed by a digest."""
-PAUSE_SECONDS = 0.1
-"""The usual time until the last calls of a measurement are answered."""
+ROUNDS = 6
+SECONDS_MAX = 300
+"""Without `--runs`, a slow machine runs fewer than `ROUNDS` rounds, to finish within this time."""
+ROUND_MARGIN = 1.25
+"""A round begins only if there is time for this multiple of the longest round so far."""
+MAIN_ROUTES = {
+    "do at the leader",
+    "do through connect",
+    "do through connect, new",
+    "do, client processes",
+    "do, busy application",
+    "read through connect",
+}
 CLIENT_PROCESSES = 6
 """The number of processes in the rows of `client processes`."""
 PROPOSAL_BYTES = 128
 """The size of a command in the row `propose`."""
-COLUMNS = Columns(
-    {
-        "path": "call",
-        "callers": "callers",
-        "ours": "quorum, per second",
-        "p50_ms": "median ms",
-        "p99_ms": "p99 ms",
-        "peer": "peer",
-        "peer_rate": "per second",
-        "ratio_cell": RATIO_HEADING,
-    },
-    {"path": 25, "ours": 26, "peer": 9},
-)
+COLUMNS = {
+    "path": "call",
+    "callers": "callers",
+    "ours": "quorum, per second",
+    "p50_ms": "median ms",
+    "p99_ms": "p99 ms",
+    "peer": "peer",
+    "peer_rate": "per second",
+    "ratio_cell": RATIO_HEADING,
+}
 NOTES = {
     "etcd": "etcd has its default settings, and the client aetcd for asyncio. In the rows with "
     "pauses and with a busy application, the rate leaves the caller's pauses of 10 ms out.",
@@ -91,6 +110,8 @@ NOTES = {
 LABELS = {"PySyncObj": "PySyncObj, which does not sync"}
 """A plot may be shown without the notes."""
 Runs = list[dict[str, Any]]
+Results = dict[tuple[str, int, int], Runs]
+"""The run of each round, by route name, index in `Route.sides` and number of callers."""
 
 
 @frozen
@@ -115,6 +136,17 @@ class Route:
     """How many keys are written before the measurement."""
     warm_up: float = WARM_UP
 
+    @property
+    def sides(self) -> Sequence[Side]:
+        """Our side, followed by the peer's."""
+        return self.ours, *self.theirs
+
+    def is_chosen(self, options: argparse.Namespace) -> bool:
+        """Return whether the command line selects this route."""
+        if not (options.only or options.rows):
+            return self.name in MAIN_ROUTES
+        return self.name.startswith(tuple(options.only) or "") and options.rows in self.name
+
     def callers(self, options: argparse.Namespace) -> list[int]:
         """Return the number of callers in each row of this route."""
         if self.ours.at == "clients":
@@ -125,11 +157,10 @@ class Route:
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Measure, and print each row as it comes."""
+    """Measure, and print the table."""
     options = parse_options(argv)
     missing = missing_peers()
-    chosen = [one for one in routes(missing) if one.name.split()[0].rstrip(",") in options.only]
-    chosen = [one for one in chosen if options.rows in one.name]
+    chosen = [route for route in routes(missing) if route.is_chosen(options)]
     with TemporaryDirectory() as folder:
         file = Path(folder, "site.key")
         file.touch(mode=0o600)
@@ -156,27 +187,32 @@ def report(
     chosen: Sequence[Route], missing: Mapping[str, str], options: argparse.Namespace
 ) -> None:
     """Measure these routes, and print the table."""
-    print(f"This takes about {duration_text(estimate(chosen, options))}.", file=sys.stderr)
+    if not options.runs:
+        print(f"This takes at most {duration_text(SECONDS_MAX)}.", file=sys.stderr)
     for name, advice in missing.items():
         print(f"{name} is left out: {advice}.", file=sys.stderr)
     print(machine(), file=sys.stderr)
-    rows = trio.run(measure, chosen, options)
+    results = trio.run(measure, chosen, options)
+    rows = [summary(route, n, results) for route in chosen for n in route.callers(options)]
     peers = {row.get("peer") for row in rows}
     note = " ".join(text for peer, text in NOTES.items() if peer in peers)
     if "etcd" in peers:
         note = f"{describe_etcd()} {note}"
-    finish("calls", rows, None, options, note=note, plot=draw)
+    drift = drift_note([run["ops_s"] for run in runs] for runs in results.values())
+    finish("calls", rows, COLUMNS, options, note=f"{note}\n\n{drift}".lstrip(), plot=draw)
 
 
 def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser = parser_for(__doc__, plot=True)
-    parser.add_argument("--only", type=lambda text: text.split(","), default="do,read,propose")
-    parser.add_argument("--callers", type=numbers, default=[1, 16, 256], help="comma-separated")
+    parser.add_argument(
+        "--only", type=lambda text: text.split(","), default=[], help="all rows of these calls"
+    )
+    parser.add_argument("--callers", type=numbers, default=[1, 256], help="comma-separated")
     parser.add_argument(
         "--secret", action="store_true", help="compare quorum with and without a secret"
     )
     parser.add_argument("--rows", default="", help="only the calls whose name has this text")
-    parser.add_argument("--runs", type=int, default=3, help="20 make two results agree to a tenth")
+    parser.add_argument("--runs", type=int, help="the number of rounds, with no time limit")
     parser.add_argument("--seconds", type=float, default=0.5, help="duration of each run")
     options = parser.parse_args(argv)
     if not set(options.only) <= {"do", "read", "propose"}:
@@ -240,31 +276,25 @@ def routes(missing: Container[str]) -> Iterator[Route]:
     yield evolve(route("propose (raw, trio)", *raw), records=0)
 
 
-def steps(chosen: Sequence[Route], options: argparse.Namespace) -> list[int]:
-    """Return the number of rows for each cluster that is started."""
-    rows = [len(route.callers(options)) for route in chosen for _ in (route.ours, *route.theirs)]
-    return rows * int(options.runs)
-
-
-def estimate(chosen: Sequence[Route], options: argparse.Namespace) -> float:
-    """Return the seconds that `measure` takes on an idle machine."""
-    window: float = options.seconds * (1 + WARM_UP) + PAUSE_SECONDS
-    return sum(START_SECONDS + rows * window for rows in steps(chosen, options))
-
-
-async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> list[dict[str, Any]]:
-    """Return the rows, and print those of each route when it is measured."""
-    rows, progress = [], Progress(sum(steps(chosen, options)), quiet=not options.json)
-    if not options.json:
-        progress.print(COLUMNS.head())
-    for route in chosen:
-        results = await take_turns(route, options, progress)
-        for callers, ours, *theirs in zip(route.callers(options), *results, strict=True):
-            rows.append({"path": route.name, "callers": callers, **summary(route, ours, theirs)})
-            if not options.json:
-                progress.print(COLUMNS.line(rows[-1]))
+async def measure(chosen: Sequence[Route], options: argparse.Namespace) -> Results:
+    """Run every side of every route once per round."""
+    turns = [(route, index) for route in chosen for index in range(len(route.sides))]
+    rounds = options.runs or ROUNDS
+    progress = Progress(rounds * sum(len(route.callers(options)) for route, _ in turns))
+    results: Results = defaultdict(list)
+    deadline, longest = trio.current_time() + SECONDS_MAX, 0.0
+    for _ in range(rounds):
+        began = trio.current_time()
+        if not options.runs and began + ROUND_MARGIN * longest > deadline:
+            break
+        for route, index in turns:
+            runs = await measure_side(route, route.sides[index], options, progress)
+            for callers, run in zip(route.callers(options), runs, strict=True):
+                results[route.name, index, callers].append(run)
+        turns.reverse()  # so that a steady drift favours no row and no system
+        longest = max(longest, trio.current_time() - began)
     progress.close()
-    return rows
+    return results
 
 
 async def measure_clients(cluster: Cluster, cmd: str, c: int, **fields: object) -> dict[str, Any]:
@@ -280,21 +310,6 @@ async def measure_clients(cluster: Cluster, cmd: str, c: int, **fields: object) 
     results = [await client.hear("result") for client in clients]
     latencies = {key: median(one[key] for one in results) for key in ("p50_ms", "p99_ms")}
     return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
-
-
-async def take_turns(
-    route: Route, options: argparse.Namespace, progress: Progress
-) -> list[list[Runs]]:
-    """Measure the sides in turn; return the runs of each side for each number of callers."""
-    sides = (route.ours, *route.theirs)
-    results: list[list[Runs]] = [[[] for _ in route.callers(options)] for _ in sides]
-    turns = list(zip(sides, results, strict=True))
-    for run_number in range(options.runs):
-        for side, rows in reversed(turns) if run_number % 2 else turns:
-            measured = await measure_side(route, side, options, progress)
-            for runs, run in zip(rows, measured, strict=True):
-                runs.append(run)
-    return results
 
 
 async def measure_side(
@@ -324,9 +339,11 @@ async def fill(cluster: Cluster, side: Side, records: int) -> None:
     await cluster.measure(cmd, c=records, call=call, size=PROPOSAL_BYTES, warm=0, secs=0)
 
 
-def summary(route: Route, ours: Runs, theirs: Sequence[Runs]) -> dict[str, Any]:
+def summary(route: Route, callers: int, results: Results) -> dict[str, Any]:
     """Return the medians of one row, and the ratio to the peer's best settings."""
-    row: dict[str, Any] = {"ours": spread(run["ops_s"] for run in ours)}
+    ours, *theirs = (results[route.name, index, callers] for index in range(len(route.sides)))
+    row: dict[str, Any] = {"path": route.name, "callers": callers}
+    row["ours"] = spread(run["ops_s"] for run in ours)
     row |= {key: median(run[key] for run in ours) for key in ("ops_s", "p50_ms", "p99_ms")}
     if theirs:
         best = max(([run["ops_s"] for run in runs] for runs in theirs), key=median)

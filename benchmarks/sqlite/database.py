@@ -35,7 +35,7 @@ from typing import Any
 import trio
 
 import quorum_sqlite
-from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
+from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
 from quorum._bench.show import numbers
@@ -65,8 +65,8 @@ def main(argv: list[str] | None = None) -> None:
             rates.setdefault((what, callers), []).append(rate)
     rows = list(rows_of(rates))
     peers = {DQLITE: shutil.which(DQLITE), "PostgreSQL and psycopg2": find_postgresql()}
-    note = " ".join(f"Install {name} to compare." for name, found in peers.items() if not found)
-    finish("sqlite", rows, COLUMNS, options, note=note)
+    notes = [f"Install {name} to compare." for name, found in peers.items() if not found]
+    finish("sqlite", rows, COLUMNS, options, note="\n".join([*notes, drift_note(rates.values())]))
 
 
 def rows_of(rates: dict[tuple[str, int], list[float]]) -> Iterator[dict[str, Any]]:

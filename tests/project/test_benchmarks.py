@@ -8,10 +8,13 @@ import re
 import subprocess
 import sys
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from benchmarks import picture, report
 from benchmarks.__main__ import BENCHMARKS
@@ -20,7 +23,7 @@ from benchmarks.agent.cluster import LOAD
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
-from benchmarks.show import machine, paired_ratio
+from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
 from quorum._bench.cluster import Program
 from quorum._bench.show import Bars, draw_charts
 
@@ -123,32 +126,69 @@ def test_a_plot_is_drawn(tmp_path):
     assert "<svg" in path.read_text()
 
 
-def test_the_default_plan_starts_with_writes_and_takes_under_seven_minutes():
-    routes = list(calls.routes(missing=()))
-
-    assert routes[0].name == "do at the leader"
-    assert routes[-1].name.startswith("propose")
-    assert calls.estimate(routes, calls.parse_options([])) < 420
-
-
-async def test_benchmarked_systems_alternate_and_each_is_preloaded(monkeypatch):
-    """Otherwise a row would depend on the order of the systems, and on the rows before it."""
-    orders = []
+@pytest.fixture
+def fake_machine(monkeypatch):
+    """Run `calls` in virtual time, on fake clusters whose rate is a function of that time."""
+    fake = SimpleNamespace(loads=[], start_seconds=1, rate_at=lambda _: 100.0, now=0.0)
 
     @asynccontextmanager
     async def open_cluster(program):
         async def measure(*_, c, **__):
-            orders.append((program.name, c))
-            return {"ops_s": 1.0, "p50_ms": 1.0, "p99_ms": 1.0}
+            fake.loads.append((program.name, c))
+            return {"ops_s": fake.rate_at(fake.now), "p50_ms": 1.0, "p99_ms": 1.0}
 
+        await trio.sleep(fake.start_seconds)
+        fake.now = trio.current_time()
         yield SimpleNamespace(measure=measure)
 
     monkeypatch.setattr(calls, "open_cluster", open_cluster)
-    routes = [one for one in calls.routes(missing=()) if one.name.startswith("do through connect")]
-    await calls.measure(routes, calls.parse_options(["--callers=1", "--runs=2"]))
+    monkeypatch.setattr(calls, "missing_peers", dict)
+    monkeypatch.setattr(calls, "describe_etcd", str)
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=MockClock(autojump_threshold=0)))
+    return fake
 
-    turns, filled, small, new = ("quorum", "etcd", "etcd", "quorum"), (1000, 1), (150, 1), (1,)
-    assert [(name, c) for row in (filled, small, new) for name in turns for c in row] == orders
+
+def test_rows_and_systems_are_interleaved_and_each_cluster_is_preloaded(fake_machine):
+    """Otherwise a row would depend on when it ran, and on the rows before it."""
+    calls.main(["--rows=do through connect", "--callers=1", "--runs=2"])
+
+    filled, small, new = (1000, 1), (150, 1), (1,)
+    turns = [(name, row) for row in (filled, small, new) for name in ("quorum", "etcd")]
+    assert [(name, c) for name, row in turns + turns[::-1] for c in row] == fake_machine.loads
+
+
+@pytest.mark.parametrize(("start_seconds", "rounds"), [(1, 6), (30, 4), (65, 2)])
+def test_a_slow_machine_runs_fewer_rounds_to_finish_in_five_minutes(
+    fake_machine, start_seconds, rounds, capsys
+):
+    fake_machine.start_seconds = start_seconds
+    calls.main(["--rows=read through connect"])
+
+    assert fake_machine.now <= 300
+    assert f" of {rounds} rounds " in capsys.readouterr().out
+
+
+def test_an_explicit_number_of_rounds_has_no_time_limit(fake_machine, capsys):
+    fake_machine.start_seconds = 100
+    calls.main(["--rows=read through connect", "--runs=8"])
+
+    assert " of 8 rounds " in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("later_rate", "warns"), [(95.0, False), (50.0, True), (200.0, True)])
+def test_a_change_in_the_machines_speed_is_reported_and_affects_all_rows_alike(
+    fake_machine, later_rate, warns, capsys
+):
+    fake_machine.rate_at = lambda now: 100.0 if now <= 18 else later_rate  # after three rounds
+    calls.main(["--rows=do through connect", "--json"])
+    result = json.loads(capsys.readouterr().out)
+
+    assert warns == (DRIFT_WARNING in result["note"])
+    assert 1 == len({row["ours"] for row in result["rows"]})
+
+
+def test_the_noise_of_single_rows_is_not_drift():
+    assert DRIFT_WARNING not in drift_note([[100, 150], [9000, 6000], [0, 1]])
 
 
 def test_the_confidence_interval_of_a_ratio_narrows_with_more_runs():
