@@ -83,9 +83,8 @@ install_actionlint() {
     fi
 }
 
-install_load_generator() {
+require_go() {
     command -v go >/dev/null || fail "Install Go 1.26 for the benchmarks, and run this again."
-    benchmarks/peers/build consul-load
 }
 
 # apps/sqlite runs Python's and Django's own tests, which their usual packages leave out.

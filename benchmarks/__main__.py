@@ -7,6 +7,7 @@ import signal
 import sys
 from pathlib import Path
 
+from benchmarks.peers.hints import PIP_INSTALL
 from quorum._bench.cluster import Failed
 from quorumkit._errors import first_error
 
@@ -61,6 +62,10 @@ def main() -> int:
         status = 128 + signal.SIGINT
     except* Failed as errors:
         print(f"error: {first_error(errors)}", file=sys.stderr)
+        status = 1
+    except* ModuleNotFoundError as errors:
+        advice = f"run `{PIP_INSTALL} -r tests/environment.txt`"
+        print(f"error: {first_error(errors)}: {advice}", file=sys.stderr)
         status = 1
     return status
 

@@ -1,7 +1,7 @@
 """Regenerate the tables in benchmarks/results.md, and print the page or write it to a file.
 
     python -m benchmarks report --output benchmarks/results.md    # all tables: about half an hour
-    python -m benchmarks report large consul                    # only these
+    python -m benchmarks report catch_up                        # only these
 
 Each table is delimited by a comment with its command line and by `<!-- end -->`. Install the peers
 first, as the page describes, or the tables will have no ratios.

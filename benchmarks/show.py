@@ -39,7 +39,7 @@ def spread(samples: Iterable[float]) -> str:
 
 
 def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, Any]:
-    """Return a row's `ratios` of paired runs, their geometric mean `ratio`, and its `ratio_cell`."""
+    """Return the `ratios` of paired runs, their geometric mean `ratio`, and its `ratio_cell`."""
     ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
     mean = statistics.geometric_mean(ratios)
     cell = f"{number(mean)} ({interval(ratios)})" if len(ratios) > 1 else number(mean)
@@ -110,19 +110,23 @@ def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParse
 def finish(
     name: str,
     rows: Sequence[Mapping[str, Any]],
-    columns: Mapping[str, str],
+    columns: Mapping[str, str] | None,
     options: argparse.Namespace,
     *,
     note: str = "",
     plot: Callable[[Path, Sequence[Mapping[str, Any]]], None] | None = None,
 ) -> None:
-    """Print what was measured, and draw it if a file was asked for."""
+    """Print what was measured, and draw it if a file was asked for.
+
+    `columns` is None if the rows were printed as they came.
+    """
     if options.json:
         print(
             json.dumps({"benchmark": name, "machine": machine(), "rows": list(rows), "note": note})
         )
     else:
-        print(table(rows, columns))
+        if columns is not None:
+            print(table(rows, columns))
         if note:
             print(f"\n{note}")
     if plot is not None and options.plot is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -104,6 +105,15 @@ def consul_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[
     path = data.with_suffix(".json")
     path.write_text(json.dumps(settings))
     return ["consul", "agent", "-config-file", str(path)]
+
+
+def build_load_generator() -> None:
+    """Compile the program that `Cluster.load` runs, unless it exists."""
+    if LOAD.exists():
+        return
+    if not shutil.which("go"):
+        raise Failed("the load generator is written in Go: install Go, and run this again")
+    subprocess.run([LOAD.parents[1] / "build", LOAD.name], check=True)
 
 
 def at(port: int) -> str:

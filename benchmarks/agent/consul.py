@@ -1,14 +1,14 @@
 """Compares the registry with Consul, through Consul's HTTP API and DNS.
 
-    benchmarks/peers/build consul-load
     python -m benchmarks consul --plot consul.svg
 
 Each round runs the two systems in turn, each with three durable servers and a client agent. The
 same load generator drives both with 16 connections (64 for writes) and verifies every response. A
 wrong response or a leader change fails the workload. A ratio is our figure divided by the peer's.
 
-The benchmark needs an idle Linux machine, and includes Consul if `consul` is installed. Each of our
-agents uses one core while Consul uses all of them, so the ratios depend on the number of cores.
+The benchmark needs an idle Linux machine, and Go to compile the load generator. It includes Consul
+if `consul` is installed. Each of our agents uses one core while Consul uses all of them, so the
+ratios depend on the number of cores.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.agent.cluster import (
-    LOAD,
     Command,
     Sizes,
+    build_load_generator,
     consul_command,
     open_cluster,
     our_command,
 )
 from benchmarks.agent.workloads import WORKLOADS
+from benchmarks.peers.hints import report_missing
 from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
 from quorum._bench.cluster import Failed
 from quorum._bench.show import Bars, Progress, draw_charts
@@ -60,8 +61,7 @@ def main(argv: list[str] | None = None) -> None:
     patterns = options.only.split(",")
     if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):
         parser.error(f"no workload matches {options.only!r}")
-    if not LOAD.exists():
-        raise SystemExit("the load generator is missing: run benchmarks/peers/build consul-load")
+    build_load_generator()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     systems: dict[str, Command] = {"ours": our_command}
     peer = options.against or consul_version()
@@ -69,6 +69,8 @@ def main(argv: list[str] | None = None) -> None:
         systems["peer"] = partial(our_command, python=options.against)
     elif peer:
         systems["peer"] = consul_command
+    else:
+        report_missing("Consul")
     rounds, sizes = (1, QUICK) if options.quick else (options.rounds, FULL)
     progress = Progress(rounds * len(systems) * len(names))
     failures: dict[str, list[str]] = defaultdict(list)
@@ -81,7 +83,7 @@ def main(argv: list[str] | None = None) -> None:
                 else:
                     figures[name, system][number] = outcome
     progress.close()
-    notes = [f"The peer is {peer}." if peer else "Install consul to compare."]
+    notes = [f"The peer is {peer}."] if peer else []
     notes += failures["peer"]  # its other rounds still count
     notes.append(drift_note(complete_rates(figures, rounds)))
     rows, note = summary(names, figures), "\n".join(notes)

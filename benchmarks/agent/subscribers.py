@@ -29,6 +29,7 @@ from attrs import define, field
 import catalog
 from benchmarks.agent import cluster as agents
 from benchmarks.agent.workloads import DNS_A, instance
+from benchmarks.peers.hints import report_missing
 from benchmarks.show import finish, parser_for
 
 RULES = 'service "web" { policy = "read" }\nnode_prefix "" { policy = "read" }'
@@ -228,6 +229,8 @@ def main(argv: list[str] | None = None) -> None:
     options = parser.parse_args(argv)
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     installed = list(SYSTEMS) if shutil.which("consul") else ["ours"]
+    if "Consul" not in installed:
+        report_missing("Consul")
     if options.system not in (None, *installed):
         parser.error("the program `consul` is not on the PATH")
     systems = [options.system] if options.system else installed

@@ -36,8 +36,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from statistics import median
 from typing import Any
+
+from benchmarks import show
+from benchmarks.peers.hints import report_missing
 
 BENCHMARKS = Path(__file__).resolve().parents[1]
 MEMBERLIST = BENCHMARKS / "peers" / "bin" / "memberlist"
@@ -345,19 +347,14 @@ def memberlist(arguments: argparse.Namespace) -> dict[str, list[Any]]:
 
 
 def table(results: dict[str, dict[str, list[Any]]]) -> str:
-    """Format each row as median [min-max] for each library."""
-    rows = dict.fromkeys(row for result in results.values() for row in result)
-    lines = [f"{'':36}" + "".join(f"{name:>28}" for name in results)]
-    for row in rows:
-        texts = []
-        for result in results.values():
-            values = [value for value in result.get(row, []) if value is not None]
-            cell = "-"
-            if values:
-                cell = f"{median(values):.4g} [{min(values):.4g}-{max(values):.4g}]"
-            texts.append(f"{cell:>28}")
-        lines.append(f"{row:36}" + "".join(texts))
-    return "\n".join(lines)
+    """Format the median and the range of each figure for each library."""
+    rows: dict[str, dict[str, str]] = {}
+    for library, result in results.items():
+        for figure, values in result.items():
+            row = rows.setdefault(figure, {"figure": figure})
+            if measured := [value for value in values if value is not None]:
+                row[library] = show.spread(measured)
+    return show.table(list(rows.values()), {name: name for name in ("figure", *results)})
 
 
 def main(words: Sequence[str] | None = None) -> None:
@@ -376,17 +373,20 @@ def main(words: Sequence[str] | None = None) -> None:
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--quick", action="store_true", help="a short smoke test")
     arguments = parser.parse_args(words)
-    if "memberlist" in arguments.of and not MEMBERLIST.exists():
-        parser.error("memberlist's program is missing; run `benchmarks/peers/build memberlist`")
+    libraries = arguments.of.split(",")
+    if "memberlist" in libraries and not MEMBERLIST.exists():
+        report_missing("memberlist")
+        libraries.remove("memberlist")
     if arguments.quick:
         arguments.agents, arguments.rounds, arguments.profile = 4, 1, "local"
         arguments.rest, arguments.settle, arguments.pause = 0.5, 0.5, 1.0
+        arguments.kills = arguments.kills and 1
     options = ["--profile", arguments.profile]
     if arguments.keys:
         options += ["--key", os.urandom(32).hex()]
     pythons = {"rumor": sys.executable, "kinship": arguments.kinship_python}
     results = {}
-    for library in arguments.of.split(","):
+    for library in libraries:
         if library == "memberlist":
             results["memberlist, serf"] = memberlist(arguments)
         else:

@@ -23,8 +23,7 @@ of them alike. Each run starts a new cluster. Only one cluster runs at a time, b
 peer can use a lot of CPU. The ratio is the geometric mean over the rounds; more `--runs` narrow its
 interval.
 
-A peer is measured if it is installed: `pip install pysyncobj aetcd`, and
-`benchmarks/peers/build etcd hashicorp`. To measure a class of your own, use `quorum bench`.
+A peer is measured if it is installed. To measure a class of your own, use `quorum bench`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from itertools import groupby
@@ -45,6 +44,7 @@ import trio
 from attrs import evolve, frozen
 
 from benchmarks.peers.etcd_server import describe_etcd, find_etcd
+from benchmarks.peers.hints import report_missing
 from benchmarks.raft import store
 from benchmarks.raft.cluster import OURS, go_peer, python_peer
 from benchmarks.show import (
@@ -159,15 +159,24 @@ class Route:
 def main(argv: list[str] | None = None) -> None:
     """Measure, and print the table."""
     options = parse_options(argv)
-    missing = missing_peers()
-    chosen = [route for route in routes(missing) if route.is_chosen(options)]
+    chosen = [route for route in routes() if route.is_chosen(options)]
+    chosen = list(map(beside_itself, chosen)) if options.secret else without_missing_peers(chosen)
     with TemporaryDirectory() as folder:
         file = Path(folder, "site.key")
         file.touch(mode=0o600)
         file.write_text(new_secret())
-        if options.secret:
-            chosen, missing = list(map(beside_itself, chosen)), {}
-        report([with_secret(route, file) for route in chosen], missing, options)
+        report([with_secret(route, file) for route in chosen], options)
+
+
+def without_missing_peers(chosen: Sequence[Route]) -> list[Route]:
+    """Return the routes with only the installed peers, and say how to install the others."""
+    missing = missing_peers() & {side.program.name for route in chosen for side in route.theirs}
+    for peer in sorted(missing):
+        report_missing(peer)
+    return [
+        evolve(route, theirs=[side for side in route.theirs if side.program.name not in missing])
+        for route in chosen
+    ]
 
 
 def with_secret(route: Route, file: Path) -> Route:
@@ -183,14 +192,10 @@ def beside_itself(route: Route) -> Route:
     return evolve(route, theirs=[evolve(route.ours, program=plain)])
 
 
-def report(
-    chosen: Sequence[Route], missing: Mapping[str, str], options: argparse.Namespace
-) -> None:
+def report(chosen: Sequence[Route], options: argparse.Namespace) -> None:
     """Measure these routes, and print the table."""
     if not options.runs:
         print(f"This takes at most {duration_text(SECONDS_MAX)}.", file=sys.stderr)
-    for name, advice in missing.items():
-        print(f"{name} is left out: {advice}.", file=sys.stderr)
     print(machine(), file=sys.stderr)
     results = trio.run(measure, chosen, options)
     rows = [summary(route, n, results) for route in chosen for n in route.callers(options)]
@@ -222,19 +227,17 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     return options
 
 
-def missing_peers() -> dict[str, str]:
-    """Return the peers that cannot run here, each with the way to get it."""
-    missing = {}
-    if not (find_spec("aetcd") and find_etcd()):
-        missing["etcd"] = "run `benchmarks/peers/build etcd` and `pip install aetcd`"
-    if not find_spec("pysyncobj"):
-        missing["PySyncObj"] = "run `pip install pysyncobj`"
-    if not Path(go_peer("hashicorp").argv[0]).exists():
-        missing["hashicorp"] = "run `benchmarks/peers/build hashicorp`"
-    return missing
+def missing_peers() -> set[str]:
+    """Return the peers that cannot run here."""
+    installed = {
+        "etcd": find_spec("aetcd") and find_etcd(),
+        "PySyncObj": find_spec("pysyncobj"),
+        "hashicorp": Path(go_peer("hashicorp").argv[0]).exists(),
+    }
+    return {peer for peer, found in installed.items() if not found}
 
 
-def routes(missing: Container[str]) -> Iterator[Route]:
+def routes() -> Iterator[Route]:
     """Yield the routes in the order of the table."""
     write, read = ({"cmd": cmd, "size": PROPOSAL_BYTES} for cmd in ("load", "lread"))
     put, get = ({"cmd": "load", "call": call} for call in (store.PUT, store.GET))
@@ -247,7 +250,7 @@ def routes(missing: Container[str]) -> Iterator[Route]:
         )
 
     def route(name: str, ours: Side, *theirs: Side) -> Route:
-        return Route(name, ours, [side for side in theirs if side.program.name not in missing])
+        return Route(name, ours, theirs)
 
     ours = partial(Side, store.PROGRAM)
     # These settings were the fastest of those with periods from 0.5 ms to 100 ms.

@@ -10,13 +10,13 @@ from __future__ import annotations
 import argparse
 import os
 import signal
-import sys
 from time import perf_counter
 from typing import Any
 
 import trio
 
 from benchmarks.peers.etcd_server import describe_etcd
+from benchmarks.peers.hints import report_missing
 from benchmarks.raft import store
 from benchmarks.raft.calls import ETCD, missing_peers
 from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
@@ -42,8 +42,8 @@ def main(argv: list[str] | None = None) -> None:
     if options.quick:
         options.writes, options.runs = CALLERS, 1
     programs, note = [store.PROGRAM], ""
-    if advice := missing_peers().get("etcd"):
-        print(f"etcd is left out: {advice}.", file=sys.stderr)
+    if "etcd" in missing_peers():
+        report_missing("etcd")
     else:
         programs.append(ETCD)
         note = f"The ratio is etcd's time divided by ours. {describe_etcd()}"

@@ -51,7 +51,7 @@ def measure(trials: int) -> tuple[list[dict[str, Any]], str]:
     if problem := obstacle():
         raise Failed(problem)
     programs = ["quorum"]
-    note = "To compare with etcd, install it and run `benchmarks/peers/build etcd-probe`."
+    note = "To compare with etcd, run `benchmarks/peers/build etcd etcd-probe`, which needs Go."
     if (etcd := find_etcd()) and ETCD_PROBE.exists():
         programs.append("etcd")
         version = subprocess.check_output([etcd, "--version"], text=True).splitlines()[0]

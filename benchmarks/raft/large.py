@@ -25,6 +25,7 @@ from typing import Any
 import trio
 
 from benchmarks.agent import cluster as agents
+from benchmarks.peers.hints import report_missing
 from benchmarks.raft import store
 from benchmarks.show import finish, parser_for
 from quorum._bench.cluster import Failed, open_cluster
@@ -104,7 +105,7 @@ def registry_rows(nodes: int, progress: Progress) -> Rows:
     if shutil.which("consul"):
         systems["Consul"] = agents.consul_command
     else:
-        print("Consul is left out: put `consul` on the PATH.", file=sys.stderr)
+        report_missing("Consul")
     found = {}
     for name, command in systems.items():
         progress.step(f"{name}: {nodes * PER_NODE:,} instances")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import json
-import shutil
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -19,6 +18,7 @@ from typing import Any
 
 import trio
 
+from benchmarks.peers.etcd_server import find_etcd
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import Browser, Loop, Request
 from quorum._bench.cluster import run_node
@@ -98,9 +98,9 @@ async def etcd(*, callers: int, seconds: float) -> dict[str, dict[str, float]]:
 @asynccontextmanager
 async def open_etcd() -> AsyncIterator[int]:
     """Start three of etcd's servers on disks of their own; give the port of the leader."""
-    program = shutil.which("etcd")
+    program = find_etcd()
     if program is None:
-        raise SystemExit("--against etcd: there is no program of that name")
+        raise SystemExit("--against etcd: first run `sudo apt install etcd-server`")
     ports = free_ports(6)
     names = [f"e{number}" for number in range(3)]
     urls = [f"http://127.0.0.1:{port}" for port in ports]

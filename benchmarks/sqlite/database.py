@@ -35,6 +35,7 @@ from typing import Any
 import trio
 
 import quorum_sqlite
+from benchmarks.peers.hints import report_missing
 from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
@@ -59,14 +60,15 @@ def main(argv: list[str] | None = None) -> None:
     options = parser.parse_args(argv)
     if options.quick:
         options.callers, options.runs, options.seconds = [2], 1, 1
+    if not shutil.which(DQLITE):
+        report_missing("dqlite")
+    if not find_postgresql():
+        report_missing("PostgreSQL")
     rates: dict[tuple[str, int], list[float]] = {}
     for _ in range(options.runs):
         for what, callers, rate in measure(options.callers, options.seconds):
             rates.setdefault((what, callers), []).append(rate)
-    rows = list(rows_of(rates))
-    peers = {DQLITE: shutil.which(DQLITE), "PostgreSQL and psycopg2": find_postgresql()}
-    notes = [f"Install {name} to compare." for name, found in peers.items() if not found]
-    finish("sqlite", rows, COLUMNS, options, note="\n".join([*notes, drift_note(rates.values())]))
+    finish("sqlite", list(rows_of(rates)), COLUMNS, options, note=drift_note(rates.values()))
 
 
 def rows_of(rates: dict[tuple[str, int], list[float]]) -> Iterator[dict[str, Any]]:

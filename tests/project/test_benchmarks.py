@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import shlex
+import shutil
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -19,7 +21,6 @@ from trio.testing import MockClock
 from benchmarks import picture, report
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.agent import consul
-from benchmarks.agent.cluster import LOAD
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
@@ -30,19 +31,64 @@ from quorum._bench.show import Bars, draw_charts
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 
 ROOT = Path(__file__).resolve().parents[2]
+COMMAND = r"(?:python -m benchmarks(?![.\w])|quorum bench )"
+PRINTED = re.compile(
+    rf"`({COMMAND}[^`]*)`|^(?: *|<!-- )({COMMAND}.*?)(?= \[| #| -->|$)", re.MULTILINE
+)
+"""A command in backticks, or on its own line up to a comment or to options in brackets."""
+
+
+def printed_commands() -> list[str]:
+    """Return the benchmark commands in performance.md, all other pages, and the help texts."""
+    pages = ("README.md", "CONTRIBUTING.md", "docs/**/*.md", "apps/**/*.md", "benchmarks/**/*.md")
+    commands = {f"python -m benchmarks {name}" for name in BENCHMARKS}
+    for pattern in (*pages, "benchmarks/**/*.py", "src/quorum/_cli/bench.py"):
+        for path in ROOT.glob(pattern):
+            for inline, line in PRINTED.findall(path.read_text("utf-8")):
+                commands.add(" ".join((inline or line).split()))
+    return sorted(command for command in commands if not command.endswith(("NAME", "}")))
+
+
+@pytest.fixture
+def clone(tmp_path):
+    """A copy of the tracked files, without compiled peers. Commands may overwrite its pages."""
+    if not (ROOT / ".git").exists():
+        pytest.skip("this needs a Git clone")
+    for name in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name, follow_symlinks=False)
+    return tmp_path
+
+
+def output_of(line: list[str], directory: Path) -> str:
+    done = subprocess.run(
+        line, cwd=directory, capture_output=True, text=True, timeout=900, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", sorted(BENCHMARKS.keys() - {"report", "picture"}))
-def test_a_benchmark_runs_and_prints_its_ratios(name):
-    """It runs in its quick mode and prints a table."""
-    if name == "consul" and not LOAD.exists():
-        pytest.skip("its load generator needs Go: run benchmarks/peers/build consul-load")
-    line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
+@pytest.mark.parametrize("command", printed_commands())
+def test_a_printed_command_works_on_a_fresh_clone(command, clone):
+    words = shlex.split(command.removeprefix("python -m "))
+    if {"consul", "report"} & set(words) and not shutil.which("go"):
+        pytest.skip("the load generator needs Go")
+    if "--clients" in words and (problem := obstacle()):
+        pytest.skip(problem)
+    shortest = ["--callers=1", "--seconds=0.05"] if words[0] == "quorum" else ["--quick"]
 
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.strip()
+    assert output_of([sys.executable, "-W", "error", "-m", *words, *shortest], clone).strip()
+
+
+@pytest.mark.long
+def test_the_readmes_command_installs_all_that_it_needs(clone, monkeypatch):
+    monkeypatch.setenv("PIP_CONSTRAINT", str(clone / "tests" / "requirements.txt"))
+    readme = (clone / "README.md").read_text()
+    (command,) = re.findall(r"<!-- commands: benchmark -->\n```sh\n(.*)", readme)
+    table = output_of(["sh", "-c", f"{command} --quick"], clone)
+
+    assert [] == [name for name in calls.MAIN_ROUTES if f" {name} |" not in table]
 
 
 @pytest.mark.long
@@ -142,7 +188,7 @@ def fake_machine(monkeypatch):
         yield SimpleNamespace(measure=measure)
 
     monkeypatch.setattr(calls, "open_cluster", open_cluster)
-    monkeypatch.setattr(calls, "missing_peers", dict)
+    monkeypatch.setattr(calls, "missing_peers", set)
     monkeypatch.setattr(calls, "describe_etcd", str)
     monkeypatch.setattr(trio, "run", partial(trio.run, clock=MockClock(autojump_threshold=0)))
     return fake
@@ -185,6 +231,18 @@ def test_a_change_in_the_machines_speed_is_reported_and_affects_all_rows_alike(
 
     assert warns == (DRIFT_WARNING in result["note"])
     assert 1 == len({row["ours"] for row in result["rows"]})
+
+
+def test_a_missing_peer_is_left_out_with_a_hint_for_this_environment(
+    fake_machine, monkeypatch, capsys
+):
+    monkeypatch.setattr(calls, "missing_peers", lambda: {"etcd", "hashicorp"})
+    calls.main(["--rows=read through connect", "--quick"])
+    hints = capsys.readouterr().err
+
+    assert {"quorum"} == {name for name, _ in fake_machine.loads}
+    assert f"{shlex.quote(sys.executable)} -m pip install aetcd" in hints
+    assert "hashicorp" not in hints  # no chosen row needs it
 
 
 def test_the_noise_of_single_rows_is_not_drift():
