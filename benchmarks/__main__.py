@@ -30,7 +30,7 @@ BENCHMARKS = {
     "balancer": "the load balancer: overhead, and latency and failures compared with round robin",
     "wan": "two data centres: forwarding, failover and idle traffic",
     "report": "regenerate the tables in benchmarks/results.md",
-    "picture": "draw the README's chart from the recorded results",
+    "publish": "copy the recorded results to the README, the performance page and their chart",
 }
 MODULES = {
     "sqlite": "sqlite.database",

@@ -1,20 +1,12 @@
-"""Draw a chart of benchmarks/results.md for the README and the performance page.
-
-Run this after `python -m benchmarks report`; it measures nothing itself. The output is
-deterministic, so a test can check that the chart is up to date.
-"""
+"""Draws the chart of the README and the performance page, for `benchmarks.publish`."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
-from benchmarks import report
-from benchmarks.show import parser_for
+from benchmarks.report import Row
 
-PICTURE: Final = report.PAGE.parent.parent / "docs" / "pictures" / "speed.svg"
 PANELS: Final = {"1": "One caller", "256": "256 callers at once"}
 """The titles of the panels, by the number of callers. Each panel has its own scale."""
 
@@ -34,17 +26,6 @@ STYLE: Final = """<style>
   .title { font-weight: 600; font-size: 16px }
   .paper { fill: var(--paper) } .ours { fill: var(--ours) } .peer { fill: var(--peer) }
 </style>"""
-
-Row = dict[str, str]
-
-
-def compared_calls(page: str) -> list[Row]:
-    """Return the recorded rows of `do` and `read` that have a peer, as cells by their headings."""
-    table = next(table[0] for table in report.TABLE.finditer(page) if table["name"] == "calls")
-    lines = [line.strip("|").split("|") for line in table.splitlines() if line.startswith("|")]
-    headings, _rule, *cells = [[cell.strip() for cell in line] for line in lines]
-    rows = [dict(zip(headings, line, strict=True)) for line in cells]
-    return [row for row in rows if row["peer"] and row["call"].startswith(("do ", "read "))]
 
 
 def rates(row: Row) -> tuple[int, int]:
@@ -67,16 +48,16 @@ def panel(rows: list[Row], calls: list[str], left: int) -> Iterator[str]:
             yield f'<text x="{left + width + 6}" y="{y + 14}">{rate:,} {name}</text>'
 
 
-def draw(page: str) -> str:
-    """Return the picture of a page of results, as SVG."""
-    rows = compared_calls(page)
+def draw(recorded: list[Row]) -> str:
+    """Return a picture of the recorded calls that are compared with etcd, as SVG."""
+    rows = [row for row in recorded if row.get("peer") == "etcd"]
     calls = list(dict.fromkeys(row["call"] for row in rows))
     height = HEAD_HEIGHT + ROW_HEIGHT * len(calls)
     size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} role="img">',
-        "<!-- Written by `python -m benchmarks picture`. -->",
-        "<title>Calls per second of quorum and its peers</title>",
+        "<!-- Written by `python -m benchmarks publish`. -->",
+        "<title>Calls per second of quorum and etcd</title>",
         STYLE,
         '<rect width="100%" height="100%" rx="8" class="paper"/>',
     ]
@@ -88,17 +69,3 @@ def draw(page: str) -> str:
         parts.append(f'<text x="{left}" y="50">calls per second; longer is better</text>')
         parts += panel([row for row in rows if row["callers"] == callers], calls, left)
     return "\n".join([*parts, "</svg>\n"])
-
-
-def main(argv: list[str] | None = None) -> None:
-    """Write the picture."""
-    parser = parser_for(__doc__)
-    parser.add_argument("--output", type=Path, default=PICTURE, help="default: in docs/pictures")
-    options = parser.parse_args(argv)
-    options.output.write_text(draw(report.PAGE.read_text()))
-    written = {"benchmark": "picture", "written": str(options.output)}
-    print(json.dumps(written) if options.json else f"written: {options.output}")
-
-
-if __name__ == "__main__":
-    main()

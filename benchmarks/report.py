@@ -1,10 +1,10 @@
 """Regenerate the tables in benchmarks/results.md, and print the page or write it to a file.
 
-    python -m benchmarks report --output benchmarks/results.md    # all tables: about half an hour
-    python -m benchmarks report catch_up                        # only these
+    python -m benchmarks report --output benchmarks/results.md    # all tables
+    python -m benchmarks report catch_up                          # only this one
 
 Each table is delimited by a comment with its command line and by `<!-- end -->`. Install the peers
-first, as the page describes, or the tables will have no ratios.
+first, as benchmarks/README.md describes, or the tables will have no ratios.
 """
 
 from __future__ import annotations
@@ -16,8 +16,11 @@ import shlex
 import subprocess
 import sys
 import textwrap
+from importlib.metadata import version
 from pathlib import Path
 from typing import Final
+
+from attrs import frozen
 
 from benchmarks.show import machine, parser_for
 
@@ -25,6 +28,30 @@ PAGE: Final = Path(__file__).resolve().with_name("results.md")
 TABLE: Final = re.compile(
     r"<!-- python -m benchmarks (?P<command>(?P<name>\w+)[^\n]*) -->\n.*?<!-- end -->", re.DOTALL
 )
+Row = dict[str, str]
+
+
+@frozen
+class Recorded:
+    """The text that `measure` wrote for one benchmark."""
+
+    text: str
+
+    @property
+    def release(self) -> str:
+        """The release that was measured, such as `0.9`."""
+        return self.text.rpartition("*Release ")[2].partition(",")[0]
+
+    @property
+    def rows(self) -> list[Row]:
+        """The cells of each row by their headings, except for empty cells."""
+        lines = [line.split("|") for line in self.text.splitlines() if line.startswith("|")]
+        keys, _rule, *rows = [[cell.strip() for cell in line] for line in lines]
+        return [{key: cell for key, cell in zip(keys, row, strict=True) if cell} for row in rows]
+
+    def row(self, *cells: str) -> Row:
+        """Return the row that begins with these cells, or raise `KeyError`."""
+        return {tuple(row.values())[: len(cells)]: row for row in self.rows}[cells]
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -57,7 +84,8 @@ def measure(command: str, *, quick: bool) -> str:
     if done.returncode:
         raise SystemExit(f"{done.stdout}`{command}` failed, so its table was not replaced.")
     today = dt.datetime.now(tz=dt.UTC).date()
-    source = f"*`python -m benchmarks {command}`, {today}, {machine()}.*"
+    release = ".".join(version("quorumkit").split(".")[:2])
+    source = f"*Release {release}, {today}, {machine()}: `python -m benchmarks {command}`.*"
     lines = map(wrapped, [*done.stdout.strip().splitlines(), "", source])
     return "\n".join([f"<!-- python -m benchmarks {command} -->", *lines, "<!-- end -->"])
 

@@ -18,14 +18,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from benchmarks import picture, report
+from benchmarks import publish, report
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.agent import consul
 from benchmarks.hosts import obstacle
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
 from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
-from quorum._bench.cluster import Program
+from quorum._bench.cluster import Failed, Program
 from quorum._bench.show import Bars, draw_charts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
@@ -141,26 +141,22 @@ def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     assert page.read_text().endswith(f".*\n<!-- end -->\nBetween.\n{other}\n")
 
 
-def test_the_picture_shows_the_recorded_results(tmp_path):
-    """After measuring, draw it again with `python -m benchmarks picture`."""
-    picture.main([f"--output={tmp_path / 'speed.svg'}"])
+def test_the_published_figures_are_the_recorded_results():
+    """After measuring, run `python -m benchmarks publish`."""
+    for path, text in publish.render(report.PAGE.read_text()).items():
+        assert text == path.read_text()
 
-    assert picture.PICTURE.read_text() == (tmp_path / "speed.svg").read_text()
+
+def test_a_drift_warning_is_published_with_the_figures():
+    results = report.PAGE.read_text().replace("<!-- end -->", f"{DRIFT_WARNING}\n<!-- end -->")
+    files = publish.render(results)
+
+    assert all("drifted," in files[page] for page in publish.PAGES)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/explanations/performance.md"])
-def test_documented_throughput_matches_the_benchmark_report(page):
-    """Each ratio on the page, with its interval, comes from a measured table."""
-    measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
-    _, heading, rows = (ROOT / page).read_text().partition("| Ratio (95% interval) |\n")
-    ratios = re.findall(r"\| \**([\d.,]+)\**(?: \((.+)\))? \|$", rows, re.MULTILINE)
-    cells = [
-        f" {ratio} | {interval} |" if interval else f" {ratio} |" for ratio, interval in ratios
-    ]
-
-    assert heading
-    assert any(interval for _, interval in ratios)
-    assert not [cell for cell in cells if cell not in re.sub(" +", " ", measured)]
+def test_results_that_lack_a_peer_are_not_published():
+    with pytest.raises(Failed, match="with all peers installed"):
+        publish.render(report.PAGE.read_text().replace(" etcd |", " |"))
 
 
 @pytest.mark.long
