@@ -13,6 +13,10 @@
 
 The registry is one replicated class, `Registry`. Subclass it or `BaseRegistry` to add your own
 tables, commands and queries; see docs/tutorials/your-own-registry.md.
+
+The package has two layers. The *composition* (`_cluster`, `_rpc` and `_config`, about 7,000 lines)
+forms and repairs a Raft cluster by gossip, and is all that `open_replica` needs. The *registry*
+above it (about 18,000 lines) adds services, keys, sessions and policies.
 """
 
 from catalog._callers import needs as needs

@@ -16,6 +16,7 @@ from catalog._config.agent import AgentConfig
 from catalog._config.node_id import with_node_id
 from catalog._config.open_ports import check_protection
 from catalog._config.tls import Trust
+from catalog._lookup_codec.deltas import LOOKUP_DELTAS
 from catalog._node.compose import compose
 from catalog._node.control import Reloader
 from catalog._node.running import NodeOptions
@@ -70,10 +71,12 @@ async def open_catalog(
     registry = Registry() if registry is None else registry
     async with AsyncExitStack() as stack:
         data_dir = await stack.enter_async_context(open_data_directory(config))
-        network = await stack.enter_async_context(open_network(config, trust))
+        network = await stack.enter_async_context(open_network(config, trust, deltas=LOOKUP_DELTAS))
         wan = None
         if config.bind_wan is not None:
-            wan = await stack.enter_async_context(open_network(config, trust, config.bind_wan))
+            wan = await stack.enter_async_context(
+                open_network(config, trust, config.bind_wan, deltas=LOOKUP_DELTAS)
+            )
             config = evolve(config, advertise_wan=format_address(wan.address))
         node = await stack.enter_async_context(
             compose(

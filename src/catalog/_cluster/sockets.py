@@ -18,6 +18,7 @@ from catalog._cluster.wan_names import certified, wan_name
 from catalog._config.addresses import parse_address
 from catalog._config.agent import AgentConfig
 from catalog._config.tls import AGENT_ROLES, AnyTrust, SecretTrust, Trust, role_name, server_role
+from catalog._rpc.codec import DeltaCodec
 from catalog._rpc.connections import Connections
 from catalog._rpc.handshake import MAGIC, Handshake, Hello
 from catalog._rpc.listener import SharedListener, open_listener
@@ -122,7 +123,10 @@ class SocketNetwork:
 
 @asynccontextmanager
 async def open_network(
-    config: AgentConfig, trust: AnyTrust | None, wan: str | None = None
+    config: AgentConfig,
+    trust: AnyTrust | None,
+    wan: str | None = None,
+    deltas: DeltaCodec | None = None,
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
     if config.server:  # importing blocks, so do it before gossip starts
@@ -167,8 +171,8 @@ async def open_network(
         network = SocketNetwork(
             listener=listener,
             address=_advertise_address(listener, config.advertise_wan if wan else config.advertise),
-            connections=Connections(nursery, handshake, source=source),
-            serving=Serving(handshake, config.connections_per_host_max),
+            connections=Connections(nursery, handshake, source=source, deltas=deltas),
+            serving=Serving(handshake, config.connections_per_host_max, deltas),
             config=config,
             trust=trust,
         )

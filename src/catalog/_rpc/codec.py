@@ -7,13 +7,11 @@ from functools import cache
 from typing import Any, Final, get_type_hints
 
 import cbor2
+from attrs import frozen
 
 import quorum
-from catalog._registry.calls import Reply
-from catalog._registry.services.values import Instance, View
-from catalog._rpc.instances import decode_instances, encode_instances
 from catalog._rpc.offers import AgentCall, Offer, not_offered
-from catalog._unchecked import evolve_unchecked, validate
+from catalog._unchecked import validate
 from catalog.errors import ProtocolError
 from quorumkit._net.strict_cbor import options_for_values
 
@@ -21,6 +19,15 @@ CALL_BYTES_MAX: Final = 2 << 20
 RESULT_BYTES_MAX: Final = 64 << 20
 FRAMING_BYTES: Final = 1024
 """A frame may be so much larger than its call or its result."""
+
+
+@frozen
+class DeltaCodec:
+    """Encodes the results of some methods as deltas. Both ends keep state for each connection."""
+
+    new_encoder: Callable[[], Callable[[AgentCall, Any], bytes | None]]
+    """An encoder returns `None` for the results of other methods."""
+    new_decoder: Callable[[], Callable[[bytes], object]]
 
 
 def encode_call(call: AgentCall) -> bytes:
@@ -46,35 +53,16 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
 
 def encode_result(offer: Offer, result: Any) -> bytes:
     """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
-    form = _serializers(offer.method)["return"]
-    if not is_lookup(offer.method):
-        return dumps(form.plain(result), RESULT_BYTES_MAX)
-    parts = encode_instances(result.value.name, result.value.instances)
-    return dumps([form.plain(with_instances(result, ())), parts], RESULT_BYTES_MAX)
+    return dumps(_serializers(offer.method)["return"].plain(result), RESULT_BYTES_MAX)
 
 
 def decode_result(offer: Offer, body: bytes) -> Any:
     """Return a result, or raise `ProtocolError`."""
     form = _serializers(offer.method)["return"]
     try:
-        plain = cbor2.loads(body, **options_for_values(len(body)))
-        if not is_lookup(offer.method):
-            return form.typed(plain)
-        reply, parts = form.typed(plain[0]), plain[1]
-        return with_instances(reply, decode_instances(reply.value.name, parts))
+        return form.typed(cbor2.loads(body, **options_for_values(len(body))))
     except Exception as error:
         raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
-
-
-@cache
-def is_lookup(method: Callable[..., Any]) -> bool:
-    """Return whether an offered method returns the instances of a service."""
-    return bool(get_type_hints(method).get("return") == Reply[View])
-
-
-def with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
-    """Return the same reply with other instances."""
-    return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
 
 
 @cache

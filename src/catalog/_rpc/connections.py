@@ -20,7 +20,6 @@ import trio
 from attrs import Factory, define, evolve
 
 from catalog._log import log_event
-from catalog._registry.calls import Reply
 from catalog._rpc import codec
 from catalog._rpc.channel import (
     CALL,
@@ -33,7 +32,6 @@ from catalog._rpc.channel import (
     Frame,
     FrameStream,
 )
-from catalog._rpc.deltas import ReceivedLookups
 from catalog._rpc.errors import ConnectionLost, Unreachable, error_of
 from catalog._rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._rpc.identity import ClusterIdentity
@@ -72,7 +70,8 @@ NO_SERVER: Final = (
 @define(eq=False)
 class _PendingCall:
     ended: trio.Event = Factory(trio.Event)
-    answer: Frame | Reply[Any] | None = None
+    answer: object = None
+    """A `Frame`, or the result that a delta was decoded to."""
 
 
 @define(eq=False)
@@ -87,13 +86,18 @@ class Connection:
     """One connection to an agent, after its handshake."""
 
     def __init__(
-        self, stream: trio.abc.Stream, address: str, identity: ClusterIdentity, cluster_id: str
+        self,
+        stream: trio.abc.Stream,
+        address: str,
+        identity: ClusterIdentity,
+        cluster_id: str,
+        deltas: codec.DeltaCodec | None = None,
     ) -> None:
         self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
         self._address, self._identity, self._peer_cluster_id = address, identity, cluster_id
         self._call_numbers = count(1)
         self._pending: dict[int, _PendingCall] = {}
-        self._lookups = ReceivedLookups()
+        self._decode_delta = deltas.new_decoder() if deltas else None
         self._is_retired = False
         self.ended = trio.Event()
 
@@ -107,7 +111,7 @@ class Connection:
         """When the agent last sent anything; `inf` if no call waits for it."""
         return self._channel.last_contact if self._pending else inf
 
-    async def call(self, name: str, body: bytes) -> bytes | Reply[Any]:
+    async def call(self, name: str, body: bytes) -> object:
         """Send an encoded call, and return its result: encoded, unless it came as a difference."""
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
@@ -130,7 +134,7 @@ class Connection:
             )
             lost.last_contact = self._channel.last_contact
             raise lost
-        if isinstance(pending.answer, Reply):
+        if not isinstance(pending.answer, Frame):
             return pending.answer
         if pending.answer.kind == FAILURE:
             raise error_of(pending.answer)
@@ -183,7 +187,8 @@ class Connection:
             self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
             # Gossip may not have reported a recovery yet.
             self._identity.follow(self._peer_cluster_id)
-        answer = self._lookups.decode(frame.body) if frame.kind == DELTA else frame
+        decode = self._decode_delta
+        answer = decode(frame.body) if decode and frame.kind == DELTA else frame
         if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
             pending.answer = answer
             pending.ended.set()
@@ -203,11 +208,12 @@ class Connections:
         random: Random | None = None,
         source: str | None = None,
         open_stream: on_trio.OpenStream | None = None,
+        deltas: codec.DeltaCodec | None = None,
     ) -> None:
         self.identity: ClusterIdentity = handshake.identity
         """The cluster of this end. No call goes to an agent of another one."""
         self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
-        self._source, self._open_stream = source, open_stream
+        self._source, self._open_stream, self._deltas = source, open_stream, deltas
         self._open_connections: dict[Address, Connection] = {}
         self._dialers: dict[Address, Dialer] = {}
         self._attempts: dict[Address, _DialAttempt] = {}
@@ -236,7 +242,7 @@ class Connections:
         body = codec.encode_call(call)
         connection = self._open_connections[await self.reach([address])]
         result = await connection.call(call.offer.name, body)
-        return result if isinstance(result, Reply) else codec.decode_result(call.offer, result)
+        return codec.decode_result(call.offer, result) if isinstance(result, bytes) else result
 
     async def send_to_any(
         self,
@@ -326,7 +332,9 @@ class Connections:
         # An agent also calls peers of other clusters, and must not adopt their ID.
         if not self._handshake.name:
             self.identity.learn(hello.cluster_id)
-        connection = Connection(stream, format_address(address), self.identity, hello.cluster_id)
+        connection = Connection(
+            stream, format_address(address), self.identity, hello.cluster_id, self._deltas
+        )
         self._open_connections[address] = connection
         await connection.run()
         if self._open_connections.get(address) is connection:

@@ -25,6 +25,7 @@ import quorum
 import quorum.net
 import rumor
 import rumor.testing
+from catalog._lookup_codec.deltas import LOOKUP_DELTAS
 from catalog._rpc.connections import Connections
 from catalog._rpc.handshake import Handshake
 from catalog._rpc.offers import Offers
@@ -80,7 +81,9 @@ class Network:
     def connections(self, name: str, handshake: Handshake, nursery: trio.Nursery) -> Connections:
         """Return the connections of the node or the client with a name."""
         random, open_stream = Random(self._random.getrandbits(64)), partial(self._connect, name)
-        return Connections(nursery, handshake, random=random, open_stream=open_stream)
+        return Connections(
+            nursery, handshake, random=random, open_stream=open_stream, deltas=LOOKUP_DELTAS
+        )
 
     async def _connect(self, source: str, where: str) -> trio.abc.Stream:
         """Open a stream. After data was lost in one direction, no more arrives."""
@@ -147,7 +150,7 @@ class Transports:
     ) -> None:
         self._network, self._address, self._name = network, address, network.name_at(address)
         self.connections = network.connections(self._name, handshake, nursery)
-        self.serving = Serving(handshake)
+        self.serving = Serving(handshake, deltas=LOOKUP_DELTAS)
 
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
         """Open the gossip agent."""

@@ -135,12 +135,26 @@ async def test_servers_with_and_without_access_control_do_not_bootstrap_together
     assert "s2 has no access control, unlike s1" in caplog.text
 
 
-@pytest.mark.long
-def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
-    code = "import sys, catalog._cluster.open_replica; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+RUN_A_REPLICA = """
+import sys, catalog, trio
+from quorum.batteries import Counter
 
-    assert [] == [one for one in loaded if one.startswith("catalog._registry.base")]
+async def main():
+    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+    async with catalog.open_replica(config, Counter()) as counter:
+        await counter.do(Counter.add, 1)
+
+trio.run(main)
+print(*sys.modules)
+"""
+
+
+@pytest.mark.long
+def test_a_running_replica_loads_nothing_of_the_registry():
+    line = [sys.executable, "-c", RUN_A_REPLICA]
+    loaded = subprocess.check_output(line, text=True, timeout=60).split()
+
+    assert [] == [one for one in loaded if one.startswith(("catalog._registry", "catalog._node"))]
 
 
 @pytest.mark.long

@@ -3,12 +3,13 @@
 import pytest
 
 from catalog import Node, Reply, Service
+from catalog._lookup_codec import instances
+from catalog._lookup_codec.deltas import ReceivedLookups, SentLookups
 from catalog._node.lookups import Lookups
 from catalog._registry.services.values import Instance, View
-from catalog._rpc import instances
-from catalog._rpc.codec import decode_result, encode_result
+from catalog._rpc.offers import call_of
 
-OFFER = Lookups.lookup.__dict__["offer"]
+CALL = call_of(Lookups.lookup, ("web",), {})
 
 
 @pytest.fixture(autouse=True)
@@ -24,9 +25,9 @@ def test_only_the_instances_that_have_changed_are_decoded_again():
     """Successive replies share the others."""
     same = instance("a")
     replies = [Reply(View(n, "web", (same, instance("b", n))), n, age=0.5) for n in (1, 2)]
-    bodies = [encode_result(OFFER, reply) for reply in replies]
+    bodies = [SentLookups().encode(CALL, reply) for reply in replies]
     instances._cache.clear()  # as in another process
-    first, second = (decode_result(OFFER, body) for body in bodies)
+    first, second = (ReceivedLookups().decode(body) for body in bodies if body)
     assert [first, second] == replies
     assert first.value.instances[0] is second.value.instances[0] is not same
 

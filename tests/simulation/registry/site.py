@@ -23,6 +23,7 @@ from catalog import AgentConfig, BaseRegistry
 from catalog._cluster.bootstrap import BootstrapState
 from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.wan_names import wan_name
+from catalog._lookup_codec.deltas import LOOKUP_DELTAS
 from catalog._node.compose import compose
 from catalog._node.local.registrar import Registrar
 from catalog._rpc.connections import Connections
@@ -123,8 +124,10 @@ class Sockets:
         if is_public(address):
             name = wan_name(config.name, config.datacenter)
             handshake = Handshake(config.pool_wan, name, config.datacenter)
-        self.connections = Connections(nursery, handshake, random=random, open_stream=self._dial)
-        self.serving = Serving(handshake)
+        self.connections = Connections(
+            nursery, handshake, random=random, open_stream=self._dial, deltas=LOOKUP_DELTAS
+        )
+        self.serving = Serving(handshake, deltas=LOOKUP_DELTAS)
         self._site = site
         self._port = Port(site.network, site, address)
 

@@ -11,19 +11,20 @@ Permissions are applied before this, and spans reveal nothing (`quorumkit._delta
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import cache
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_type_hints
 
 import cbor2
 
 import quorum
+from catalog._lookup_codec.instances import decode_instances, encode_instances
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import Instance, View
 from catalog._rpc import codec
-from catalog._rpc.instances import decode_instances, encode_instances
 from catalog._rpc.offers import AgentCall
+from catalog._unchecked import evolve_unchecked
 from catalog.errors import ProtocolError
 from quorumkit._deltas import apply_spans, new_items, spans_between
 from quorumkit._net.strict_cbor import options_for_values
@@ -55,8 +56,10 @@ class SentLookups:
         self._slots: dict[Hashable, _Slot] = {}
         self._numbers, self._size = count(), 0
 
-    def encode(self, call: AgentCall, reply: Reply[View]) -> bytes:
-        """Return the body of a frame, which must be sent next; raise if it is too large."""
+    def encode(self, call: AgentCall, reply: Reply[View]) -> bytes | None:
+        """Return the body of a lookup's frame, which must be sent next; raise if too large."""
+        if not _is_lookup(call.offer.method):
+            return None
         view, arguments = reply.value, call.arguments
         selection = bool(arguments.get("healthy")), arguments.get("tag")
         key = call.token, call.datacenter, view.name, selection
@@ -69,7 +72,7 @@ class SentLookups:
             spans = spans_between(old.parts, parts)
         new = _Slot(old.number, view.instances, parts)
         ended = self._slots_to_evict(key, new.size - (old.size if key in self._slots else 0))
-        frame = _serializer().plain(codec.with_instances(reply, ()))
+        frame = _serializer().plain(_with_instances(reply, ()))
         numbers = [self._slots[one].number for one in ended]
         fields = [frame, new.number, spans, new_items(spans, parts), numbers]
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
@@ -119,9 +122,24 @@ class ReceivedLookups:
                 self._slots.pop(one, None)
         except Exception as error:
             raise ProtocolError(f"the result of a lookup is not valid: {error!r:.300}") from error
-        return codec.with_instances(reply, instances)
+        return _with_instances(reply, instances)
+
+
+def _with_instances(reply: Reply[View], instances: tuple[Instance, ...]) -> Reply[View]:
+    return evolve_unchecked(reply, value=evolve_unchecked(reply.value, instances=instances))
+
+
+@cache
+def _is_lookup(method: Callable[..., Any]) -> bool:
+    """Return whether an offered method returns the instances of a service."""
+    return bool(get_type_hints(method).get("return") == Reply[View])
 
 
 @cache
 def _serializer() -> quorum.Form:
     return quorum.Form(Reply[View])
+
+
+LOOKUP_DELTAS: Final = codec.DeltaCodec(
+    lambda: SentLookups().encode, lambda: ReceivedLookups().decode
+)
