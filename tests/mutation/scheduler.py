@@ -1,0 +1,48 @@
+"""Mutations of `examples/scheduler`, whose rules users copy."""
+
+from __future__ import annotations
+
+import inspect
+
+from examples.scheduler import registry
+from tests.mutation.framework import NamedTest, caught_by
+
+TEST = "tests/examples/test_scheduler.py::test_"
+
+
+def edit_lead(patch, old, new):
+    """Replace some text in `lead`, whose rules are single lines."""
+    source, names = inspect.getsource(registry.lead), {}
+    assert old in source
+    exec(source.replace(old, new), vars(registry), names)
+    patch.setattr(registry, "lead", names["lead"])
+
+
+@caught_by(NamedTest(f"{TEST}restarted_servers_wait_for_gossip_to_find_the_workers"))
+def scheduler_has_no_grace_period(patch):
+    """After an outage of all servers, the leader evicts every worker."""
+    patch.setattr(registry, "GRACE_SECONDS", 0)
+
+
+@caught_by(NamedTest(f"{TEST}a_new_leader_distrusts_the_failures_that_it_saw_while_cut_off"))
+def scheduler_waits_only_for_unknown_workers(patch):
+    """After a partition, the leader evicts the workers that were on the other side."""
+    edit_lead(patch, "gone &= seen_alive", "gone &= seen_alive | health.keys()")
+
+
+@caught_by(NamedTest(f"{TEST}an_outage_of_all_servers_evicts_only_the_workers_that_died"))
+def scheduler_waits_for_ever(patch):
+    """A worker that died during an outage keeps its job."""
+    patch.setattr(registry, "GRACE_SECONDS", float("inf"))
+
+
+@caught_by(NamedTest(f"{TEST}a_suspected_worker_keeps_its_job"))
+def scheduler_evicts_suspects(patch):
+    """One missed ping costs a worker its job."""
+    edit_lead(patch, "health.get(worker) is not Health.SUSPECT", "True")
+
+
+@caught_by(NamedTest(f"{TEST}a_former_leader_evicts_nobody"))
+def scheduler_outlives_its_term(patch):
+    """A deposed leader evicts the workers that it cannot reach."""
+    edit_lead(patch, "not replica.server.is_leader or replica.server.term != term", "False")
