@@ -25,6 +25,7 @@ BENCHMARKS = {
     "gossip": "gossip libraries on real sockets: joins, events, crashes, pauses and idle cost",
     "gossip_services": "serverless agents: convergence time and traffic",
     "registry": "the registry: discovery, blocking queries, size, cache and key-value throughput",
+    "eviction": "the time to evict a killed worker: gossip compared with a `KeptTable`",
     "consul": "the registry compared with Consul, through its HTTP API and DNS",
     "subscribers": "update latency and traffic of a large service, compared with Consul",
     "balancer": "the load balancer: overhead, and latency and failures compared with round robin",
