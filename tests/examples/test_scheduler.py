@@ -7,6 +7,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from examples.scheduler.registry import Scheduler, Worker
+from rumor import Health
 from tests.examples.scheduler_world import JOBS, SERVERS, WORKERS, World, simulate
 
 FAULTS = st.sampled_from(["crash", "start", "restart", "isolate", "heal"])
@@ -116,8 +117,11 @@ def test_a_former_leader_evicts_nobody():
 
 def test_a_suspected_worker_keeps_its_job():
     async def history(world: World):
+        leader = world.agents[str(world.leader)]
         await world.isolate("w1")
-        await world.wait(3)
+        while leader.members["w1"].health is Health.ALIVE:
+            await world.wait(1)
+        await world.wait(1)
         await world.heal()
         await world.wait(5)
         assert [] == evicted(world)
