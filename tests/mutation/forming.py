@@ -101,17 +101,6 @@ def lost_voter_removed(patch):
     patch.setattr(autopilot, "_remove_departed", remove_silent)
 
 
-@caught_by(NamedTest(AUTOPILOT + "test_dead_voters_are_removed_down_to_the_minimum"))
-def voters_removed_below_the_minimum(patch):
-    """The autopilot removes dead voters however few remain."""
-    remove = autopilot._remove_dead_voters
-
-    def remove_all(members, states, config):
-        return remove(members, states, evolve(config, voters_min=min(config.voters_min, 1)))
-
-    patch.setattr(autopilot, "_remove_dead_voters", remove_all)
-
-
 @caught_by(NamedTest(FORMING + "test_a_new_server_is_ready_only_when_it_votes"))
 def ready_without_a_vote(patch):
     """A learner of the autopilot counts as one that is not meant to vote."""

@@ -221,6 +221,8 @@ def five_pods_and_back(cluster: Cluster) -> None:
     cluster.scale(5)
     wait_until("there are five voters", lambda: voters() == 5)
     cluster.scale(3)
+    for pod in ("catalog-3", "catalog-4"):
+        cluster.kubectl("exec", "catalog-0", "--", "catalog", "operator", "remove", pod)
     wait_until("there are three voters", lambda: voters() == 3)
 
 

@@ -15,6 +15,7 @@ from attrs import evolve
 from apps.agent.tests.cli.parsing import parse
 from apps.agent.tests.containers import DEPLOY
 from catalog import AgentConfig
+from catalog.operator import Operator
 from catalog.testing import open_cluster
 from catalog_agent.cli.config_file import load_settings
 from catalog_agent.cli.interfaces import start_interfaces
@@ -53,11 +54,15 @@ async def test_three_pods_tolerate_a_failure_after_there_were_five(autojump_cloc
     rules = settings_of_a_pod().config.autopilot
     async with open_cluster(clients=0, configure=lambda it: evolve(it, autopilot=rules)) as cluster:
         first = cluster.nodes["s1"]
-        for voters in (5, 3, 5, 3):
+        for _ in range(2):
+            for scale in (cluster.start, cluster.crash):
+                for name in ("s4", "s5"):
+                    await scale(name)
+                await trio.sleep(20)
+                assert 5 == len(await voters_of(first))
             for name in ("s4", "s5"):
-                await (cluster.start(name) if voters == 5 else cluster.crash(name))
-            await trio.sleep(20)
-            assert voters == len(await voters_of(first))
+                await first.call(Operator.remove_peer, name)
+            assert (await first.call(Operator.health)).healthy
 
         await cluster.crash("s3")
         await trio.sleep(20)

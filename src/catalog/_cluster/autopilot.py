@@ -11,9 +11,8 @@ time, and each is safe by itself (joint consensus):
   health, by the rules of `quorum.health`.
 * If a voter is silent at that time, the new one takes its place, in the same change. So the
   promotion waits until each voter is silent, or has answered since the learner became healthy.
-* If `voters_min` is set, *dead* voters are removed down to that number (Consul's dead server
-  cleanup with `MinQuorum`). One that returns is added like a new server. Without a minimum they
-  stay, because the quorum would shrink with each failure.
+* Otherwise a *dead* voter stays until an operator removes it, as in etcd. No timeout can tell it
+  from one that will return, and whose vote may then be needed.
 * Servers that have *left*, even the leader, are removed immediately in a single change: they wait
   only briefly, and may be a majority. A learner that gossip has lost is removed, too.
 
@@ -71,14 +70,6 @@ class ServerState:
             and not self.is_missing_commands
         )
 
-    def is_dead_for(self, seconds: float) -> bool:
-        """Return whether gossip has lost this voter, and Raft has had no answer for this long."""
-        return (
-            self.status is not GossipStatus.ALIVE
-            and self.silent
-            and self.seconds_since_contact >= seconds
-        )
-
 
 @define
 class HealthTracker:
@@ -129,7 +120,6 @@ def decide(
         _remove_departed(members, states)
         or _remove_learners(members, states, config)
         or _promote(members, states, config)
-        or _remove_dead_voters(members, states, config)
         or _add_learner(members, states)
     )
 
@@ -188,21 +178,6 @@ def _promote(
             )
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return promoted, reason
-    return None
-
-
-def _remove_dead_voters(
-    members: quorum.lowlevel.Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[quorum.lowlevel.Members, str] | None:
-    surplus = len(members.voters) - config.voters_min
-    if not (config.remove_lost and config.voters_min and surplus > 0):
-        return None
-    dead = [name for name in members.voters if states[name].is_dead_for(config.stable_seconds)]
-    remaining = without(members, *dead[:surplus])
-    if dead and _has_healthy_majority(remaining.voters, states):
-        return remaining, "; ".join(
-            f"{name} is lost: the voter is removed" for name in dead[:surplus]
-        )
     return None
 
 

@@ -65,6 +65,7 @@ class Autopilot:
     _change_lock: trio.Lock = Factory(trio.Lock)
     _leader_lost_at: float | None = None
     """When this server last lost its leader; `None`: it has not had one."""
+    _logged_dead_voters: set[str] = Factory(set)
 
     def __attrs_post_init__(self) -> None:
         self._server.amend_statistics = self._amend_statistics
@@ -213,6 +214,8 @@ class Autopilot:
         now, since = trio.current_time(), self._tracker.since(name)
         match = {**dict(statistics.match), self._server.id: statistics.last_index}
         contact_times = {**dict(statistics.contacts), self._server.id: now}
+        if problem and self._is_dead_voter(name):
+            problem = _describe_dead_voter(name)
         return ServerHealth(
             name=name,
             address=self._address(name),
@@ -311,7 +314,16 @@ class Autopilot:
                 text = "autopilot: %(change)s"
                 log_event(WARNING if removes_lost else INFO, "autopilot", text, change=reason)
                 await self._change_members(members)
+        self._log_dead_voters()
         return (await self.active()).config.interval
+
+    def _log_dead_voters(self) -> None:
+        """Warn once of each voter's failure, because only an operator can tell if it is final."""
+        dead = set(filter(self._is_dead_voter, self._members.voters))
+        for name in sorted(dead - self._logged_dead_voters):
+            text = "autopilot: the voter %(peer)s %(reason)s"
+            log_event(WARNING, "voter_dead", text, peer=name, reason=_describe_dead_voter(name))
+        self._logged_dead_voters = dead
 
     async def _probe_servers(self) -> dict[str, str]:
         """Ask all servers whether they are ready; return the problem of each, or "", by name."""
@@ -422,6 +434,9 @@ class Autopilot:
     def _is_alive(self, name: str) -> bool:
         return name in self._servers and self._servers[name].alive
 
+    def _is_dead_voter(self, name: str) -> bool:
+        return name in self._members.voters and name != self._server.id and not self._is_alive(name)
+
     def _address(self, name: str) -> str:
         known = self._agents.known.get(name)
         return "" if known is None else format_address(known.address)
@@ -444,6 +459,10 @@ class Autopilot:
             raise quorum.Indeterminate(
                 f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s"
             ) from None
+
+
+def _describe_dead_voter(name: str) -> str:
+    return f"{NO_RESPONSE}: start it, or run `catalog operator remove {name}` if it will not return"
 
 
 def _describe_missing_commands(name: str, commands: set[str]) -> str:

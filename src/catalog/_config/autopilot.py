@@ -28,14 +28,12 @@ class AutopilotConfig:
     interval: float = field(default=2.0, converter=_float, validator=SECONDS)
     """Seconds between server health checks."""
     stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
-    """How long a learner must stay healthy before it is promoted to voter, in seconds. With
-    `voters_min`, also how long a lost voter must be silent before it is removed."""
+    """How long a learner must stay healthy before it is promoted to voter, in seconds."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
-    """Replace lost voters with new ones, and remove lost learners. With `voters_min`, also remove
-    lost voters."""
+    """Replace lost voters with new ones, and remove lost learners."""
     voters_min: int = field(default=0, validator=check_count)
-    """The minimum number of voters. If set, lost voters are removed as long as this many remain.
-    With fewer, lost voters are not replaced, and `operator health` expects more servers."""
+    """The expected number of voters. With fewer, a new voter does not replace a lost one, and
+    `operator health` expects more servers."""
 
 
 @frozen

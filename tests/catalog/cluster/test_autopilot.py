@@ -24,7 +24,7 @@ YOUNG = ServerState(GossipStatus.ALIVE, healthy=True, stable=9.9)
 ILL = ServerState(GossipStatus.ALIVE)
 SILENT = ServerState(GossipStatus.ALIVE, silent=True)
 LOST = ServerState(GossipStatus.LOST, silent=True)
-DEAD = evolve(LOST, seconds_since_contact=10.0)
+DEAD = evolve(LOST, seconds_since_contact=86400.0)
 LEFT = ServerState(GossipStatus.LEFT)
 UNKNOWN = ServerState(GossipStatus.UNKNOWN)
 
@@ -95,27 +95,12 @@ def test_autopilot_makes_one_safe_membership_change_at_a_time(voters, learners, 
     assert after == decided(members(voters, learners), seen)
 
 
-@pytest.mark.parametrize(
-    ("settings", "seen", "voters"),
-    [
-        ({"voters_min": 3}, {"d": DEAD, "e": DEAD}, "abc"),
-        ({"voters_min": 4}, {"d": DEAD, "e": DEAD}, "abce"),
-        ({"voters_min": 5}, {"d": DEAD, "e": DEAD}, None),
-        ({"voters_min": 6}, {"d": DEAD, "e": DEAD}, None),
-        ({}, {"d": DEAD, "e": DEAD}, None),
-        ({"voters_min": 3, "remove_lost": False}, {"e": DEAD}, None),
-        ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.UNKNOWN)}, "abcd"),
-        ({"voters_min": 3}, {"e": evolve(DEAD, status=GossipStatus.ALIVE)}, None),
-        ({"voters_min": 3}, {"e": evolve(DEAD, silent=False)}, None),
-        ({"voters_min": 3}, {"e": evolve(DEAD, seconds_since_contact=9.9)}, None),
-        ({"voters_min": 3}, {"c": ILL, "d": ILL, "e": DEAD}, None),
-    ],
-)
-def test_dead_voters_are_removed_down_to_the_minimum(settings, seen, voters):
-    """Gossip and Raft must agree that they are dead, and most of the rest must be healthy."""
-    after = decided(members("abcde"), FIVE | seen, rules=AutopilotConfig(**settings))
+@pytest.mark.parametrize("voters_min", [0, 3, 5])
+def test_dead_voters_are_not_removed_without_a_replacement(voters_min):
+    """Not even after a day, when gossip has forgotten one of them."""
+    seen = FIVE | {"d": DEAD, "e": evolve(DEAD, status=GossipStatus.UNKNOWN)}
 
-    assert (voters and (voters, "")) == after
+    assert decided(members("abcde"), seen, rules=AutopilotConfig(voters_min=voters_min)) is None
 
 
 def test_nothing_is_decided_while_a_change_is_under_way():

@@ -114,8 +114,8 @@ async def test_a_grown_cluster_keeps_its_voters_until_one_is_replaced(autojump_c
 
 @pytest.mark.long
 @pytest.mark.parametrize("one_way", [False, True])
-async def test_partitioned_servers_are_voters_again_without_an_operator(autojump_clock, one_way):
-    """They are removed meanwhile, unless gossip can still reach them. One was the leader."""
+async def test_partitioned_servers_remain_voters(autojump_clock, one_way):
+    """One was the leader. After the partition, two others can fail."""
 
     def configure(config):
         return evolve(config, autopilot=AutopilotConfig(voters_min=3))
@@ -126,7 +126,7 @@ async def test_partitioned_servers_are_voters_again_without_an_operator(autojump
         follower, *majority = sorted(cluster.nodes.keys() - {leader.name})
         cluster.partition(leader.name, follower, one_way=one_way)
         await trio.sleep(30)
-        assert (5 if one_way else 3) == len(await voters_of(cluster.nodes[majority[0]]))
+        assert 5 == len(await voters_of(cluster.nodes[majority[0]]))
 
         cluster.heal()
         await trio.sleep(50)

@@ -68,8 +68,7 @@ class Flags:
         serverless: Run a cluster without servers: services spread by gossip, and there are no keys,
             sessions or locks.
         bootstrap_expect: The number of servers that bootstrap a new cluster together: 1, 3 or 5.
-        voters_min: Remove dead servers automatically, as long as this many voters remain. Default:
-            a dead server stays a voter until it is replaced.
+        voters_min: The expected number of voters. With fewer, a lost voter is not replaced.
         data_dir: The directory for the Raft log and registrations. Default: keep them in memory.
         bind: The address to listen on, which other agents must be able to reach.
         advertise: The address at which other agents reach this one. Set it behind NAT, or when
