@@ -18,6 +18,7 @@ from quorum.batteries import Counter, Dict, LeaseLost, Lock, Locks, Queue, Set, 
 from quorum.lowlevel import Replicated
 from quorum.testing import Client, simulate
 from tests.simulation.raft.world import run
+from tests.simulation.settings import draw_seconds
 
 
 @frozen
@@ -74,7 +75,7 @@ def test_a_lock_has_one_holder_at_a_time_and_tokens_rise():
 
     def draw(history, random):
         (token, _) = history.newest("acquire") or (0, 0)
-        lease = random.choice((0.5, 20.0))
+        lease = draw_seconds(random, 20.0)
         return random.choice(
             (
                 encode(Lock.acquire, random.choice("abc"), lease),
@@ -111,7 +112,7 @@ async def work_alone(client: Client[Any], name: str | None = None) -> None:
     """Hold the lock for a while, and check that no other client does."""
     notes = client.notes
     with suppress(LeaseLost):
-        async with hold(client.replica, name=name, lease=0.3) as token:
+        async with hold(client.replica, name=name, lease=draw_seconds(client.random, 2.0)) as token:
             assert token > notes["token"], "tokens rise"
             assert not notes["inside"], "two holders"
             notes["token"], notes["inside"] = token, 1

@@ -14,24 +14,23 @@ from tests.simulation.api.world import World
 OWNER = "c2"
 """The client, and also its key."""
 
-TTL = 6.0
-
 MARGIN = 1.0
 """Seconds for the messages in flight, and for the interval at which we look."""
 
 
-async def stay_present(shop: Any) -> None:
+async def stay_present(ttl: float, shop: Any) -> None:
     """Keep the owner's key alive."""
-    async with keep_alive(shop.part(lambda shop: shop.leases), OWNER, 0, ttl=TTL):
+    async with keep_alive(shop.part(lambda shop: shop.leases), OWNER, 0, ttl=ttl):
         await trio.sleep_forever()
 
 
 async def check_presence(world: World) -> None:
     """After the faults, the key returns and stays. Then its owner dies, often with the leader."""
-    await trio.sleep(TTL)  # a key from before the last outage may still expire
+    ttl = world.presence_ttl
+    await trio.sleep(ttl)  # a key from before the last outage may still expire
     await world.wait_until(lambda: OWNER in _keys(world), "the kept key is back")
     version = _keys(world)[OWNER].version
-    await trio.sleep(TTL + world.random.uniform(0, TTL / 3))
+    await trio.sleep(ttl + world.random.uniform(0, ttl / 3))
     found = _keys(world).get(OWNER)
     require(found and found.version == version, "No lease ends early", f"the kept key is {found}")
 
@@ -44,8 +43,8 @@ async def check_presence(world: World) -> None:
     await world.wait_until(lambda: not _keys(world), "all keys have expired")
     lasted = trio.current_time() - died
     detail = f"the last key expired after {lasted:.2f} s, with an election of {election:.2f} s"
-    require(lasted >= TTL * 2 / 3 - MARGIN, "No lease ends early", detail)
-    require(lasted <= TTL + election + MARGIN, "No key outlives its process", detail)
+    require(lasted >= ttl * 2 / 3 - MARGIN, "No lease ends early", detail)
+    require(lasted <= ttl + election + MARGIN, "No key outlives its process", detail)
     world.note("kept key expired")
 
 

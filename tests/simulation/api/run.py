@@ -189,7 +189,7 @@ def _start_clients(world: World, extra: str, second_release: Release) -> None:
             if extra == "leases" and name == "c1":
                 nursery.start_soon(watch_keys, world, client)
             if extra == "leases" and name == presence.OWNER:
-                nursery.start_soon(presence.stay_present, client)
+                nursery.start_soon(presence.stay_present, world.presence_ttl, client)
             caller = Caller(world, name, client, release)
             await caller.run(_actions(extra, is_client=True), world.pause)
             await trio.sleep_forever()

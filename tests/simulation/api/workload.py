@@ -29,6 +29,7 @@ from tests.simulation.api.faults import isolate_holder
 from tests.simulation.api.hosts import TIMEOUT
 from tests.simulation.api.network import TICK
 from tests.simulation.api.world import World
+from tests.simulation.settings import draw_seconds
 
 FAILURES = (Stopped, StorageError, MachineFailed)
 """The errors of calls in the process of a server that fails. `Host` checks that it had a reason."""
@@ -150,7 +151,7 @@ async def read_last_order(caller: Caller) -> None:
 async def hold_lock(caller: Caller, *, wait: bool = True) -> None:
     """Wait some time for the lock, and keep it for up to three leases, often while cut off."""
     world, random = caller.world, caller.world.random
-    lock, lease = caller.shop.part(lambda shop: shop.lock), world.lease
+    lock, lease = caller.shop.part(lambda shop: shop.lock), draw_seconds(random, 6.0)
     with trio.move_on_after(random.choice((0.02, 0.1, 8.0, 8.0))) as waiting:
         async with hold(lock, holder=caller.name, lease=lease, wait=wait) as token:
             waiting.relative_deadline = random.uniform(0, 3 * lease)
@@ -169,7 +170,7 @@ async def try_lock(caller: Caller) -> None:
 async def keep_key(caller: Caller) -> None:
     """Keep a key alive for a while. The block may be cancelled, or its process killed."""
     world, leases = caller.world, caller.shop.part(lambda shop: shop.leases)
-    key, ttl = f"kept {next(world.numbers)}", world.random.uniform(1.0, 4.0)
+    key, ttl = f"kept {next(world.numbers)}", draw_seconds(world.random, 4.0)
     began, cluster = trio.current_time(), world.cluster
     with trio.move_on_after(world.random.choice((0.02, 0.1, 8.0, 8.0))):
         async with keep_alive(leases, key, 0, ttl=ttl):
@@ -182,7 +183,7 @@ async def keep_key(caller: Caller) -> None:
 async def put_key(caller: Caller) -> None:
     """Store a key, and look whether it is still there shortly before it may expire."""
     world, leases = caller.world, caller.shop.part(lambda shop: shop.leases)
-    key, ttl = f"key {next(world.numbers)}", world.random.uniform(0.5, 4.0)
+    key, ttl = f"key {next(world.numbers)}", draw_seconds(world.random, 4.0)
     began, cluster = trio.current_time(), world.cluster
     world.keys.requested.add(key)
     world.keys.stored(key, await caller.timed(leases.do(Leases.put, key, 0, ttl)))

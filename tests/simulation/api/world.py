@@ -16,6 +16,7 @@ from quorum._config import tuned
 from tests.simulation.api.checks import Holders, Items, Keys, Orders, require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, TIMEOUT, Host
 from tests.simulation.api.network import HERE, Network
+from tests.simulation.settings import draw_seconds
 
 CLIENTS = ("c1", "c2", "operator")
 
@@ -41,8 +42,8 @@ class World:
         )
         self.pause = random.choice((0.2, 0.8, 1.5, 1.5))
         """The mean time between two calls of a client, in seconds."""
-        self.lease = random.choice((1.0, 4.0))
-        """The lease of all holders of the lock, in seconds."""
+        self.presence_ttl = draw_seconds(random, 15.0, least=4.0)
+        """The TTL of the key in `presence`, which must outlast an election."""
         self.network = Network(random)
         self.hosts = {
             name: Host(name, self.network, self.config, random, nursery) for name in NAMES

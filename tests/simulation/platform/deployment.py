@@ -32,6 +32,8 @@ PROBE_SECONDS = 0.25
 """Much shorter than on a real platform, so that a probe which passes too early is noticed."""
 GOSSIP = evolve(rumor.Config.lan(), probe_interval=2.0, gossip_interval=0.5)
 """Slower than the default, like the other intervals here, because each message costs CPU time."""
+AUTOPILOT = AutopilotConfig(interval=3.0, stable_seconds=4.0)
+"""The rules of the other clusters. The one under test draws its own."""
 
 
 @frozen
@@ -56,9 +58,11 @@ class Platform:
 class Deployment:
     """A cluster with the default name. Its servers are `s1`, `s2` and so on, like anybody's."""
 
-    def __init__(self, name: str, platform: Platform, *, voters_min: int = 0) -> None:
+    def __init__(
+        self, name: str, platform: Platform, autopilot: AutopilotConfig = AUTOPILOT
+    ) -> None:
         self.name, self.platform, self.random = name, platform, platform.random
-        self.voters_min = voters_min
+        self.autopilot = autopilot
         self.release = platform.first
         """The release of new pods."""
         self.servers: list[Pod] = []
@@ -93,7 +97,7 @@ class Deployment:
             insecure=True,
             gossip=GOSSIP,
             raft=self._raft,
-            autopilot=AutopilotConfig(interval=3.0, stable_seconds=4.0, voters_min=self.voters_min),
+            autopilot=self.autopilot,
             **settings,
         )
         self._pods.append(Pod(config, self.release, platform.network, platform.nursery))

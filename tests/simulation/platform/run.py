@@ -20,6 +20,7 @@ from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.deployment import Deployment, Platform
 from tests.simulation.platform.network import Network
 from tests.simulation.platform.steps import STARTS, STEPS
+from tests.simulation.settings import draw_autopilot
 
 
 def run(seed: int) -> Report:
@@ -62,8 +63,8 @@ async def _play(directory: Path, random: Random, report: Report) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(network.run)
             platform = Platform(random, network, nursery, directory, report.counts, *releases)
-            voters_min = 3 if report.seed // len(STEPS) % 2 else 0  # each step runs with both
-            cluster = Deployment("shop", platform, voters_min=voters_min)
+            autopilot = draw_autopilot(Random(f"autopilot {report.seed}"), seconds_max=15.0)
+            cluster = Deployment("shop", platform, autopilot)
             for step in steps:
                 report.procedure = f"{report.procedure} {step.__name__}".strip()
                 platform.note(f"step: {step.__name__}")

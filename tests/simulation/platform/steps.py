@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 from attrs import evolve
 
+from catalog import Indeterminate, Unavailable
 from catalog.operator import Operator
 from quorum._cli import recover
 from quorum.lowlevel import Members
 from quorum.storage._disk import RealDisk
 from tests.simulation.api.checks import require
-from tests.simulation.platform.deployment import Deployment
+from tests.simulation.platform.deployment import WAIT_MAX, Deployment
 from tests.simulation.platform.ledger import RECOVERY_INDEXES, Caller
 from tests.simulation.platform.pods import Pod
-
-CLEANUP_SECONDS = 60.0
-"""The time in which gossip must detect stopped servers, and the autopilot remove them."""
 
 # The first start.
 
@@ -33,6 +33,7 @@ async def start_with_a_loss(cluster: Deployment) -> None:
     await trio.sleep(cluster.random.uniform(0, 3))
     await cluster.stop([second])
     await cluster.start([_emptied(cluster, second), *([] if third in early else [third])])
+    await _remove_unless_replaced(cluster)
 
 
 async def start_alone(cluster: Deployment) -> None:
@@ -65,6 +66,7 @@ async def drain(cluster: Deployment) -> None:
         await cluster.stop([pod])
         await trio.sleep(cluster.random.choice((0.0, 3.0)))
         _emptied(cluster, pod).start()
+        await _remove_unless_replaced(cluster)
 
 
 async def lose_server(cluster: Deployment) -> None:
@@ -83,9 +85,9 @@ async def lose_server(cluster: Deployment) -> None:
 
 
 async def scale(cluster: Deployment) -> None:
-    """The cluster grows to five servers. Then any two leave, or with `voters_min` just stop."""
+    """The cluster grows to five servers. Then any two leave, or stop and are removed."""
     await cluster.start([cluster.add_server() for _ in range(2)])
-    await (_shrink_without_leaving if cluster.voters_min else _shrink)(cluster)
+    await cluster.random.choice((_shrink, _shrink_without_leaving))(cluster)
 
 
 async def start_others_in_an_outage(cluster: Deployment) -> None:
@@ -227,9 +229,25 @@ async def _shrink_without_leaving(cluster: Deployment) -> None:
         pod = cluster.choose()
         await cluster.stop([pod])
         cluster.servers.remove(pod)
-    deadline = trio.current_time() + CLEANUP_SECONDS
-    while len(await _voters(cluster)) > 3:
-        require(trio.current_time() < deadline, "Progress", "the stopped servers are still voters")
+    await trio.sleep(cluster.random.choice((0.0, 30.0)))
+    voters = await _voters(cluster)
+    require(len(voters) == 5, "A lost voter stays", f"only {voters} are left")
+    await _remove_dead_voters(cluster)
+
+
+async def _remove_unless_replaced(cluster: Deployment) -> None:
+    """Remove a new server's predecessor if the settings leave that to the operator."""
+    if not cluster.autopilot.remove_lost or cluster.autopilot.voters_min > len(cluster.servers):
+        await cluster.wait_ready()
+        await _remove_dead_voters(cluster)
+
+
+async def _remove_dead_voters(cluster: Deployment) -> None:
+    deadline = trio.current_time() + WAIT_MAX
+    while dead := set(await _voters(cluster)) - {pod.name for pod in cluster.servers}:
+        require(trio.current_time() < deadline, "Progress", f"{sorted(dead)} are still voters")
+        with suppress(Indeterminate, Unavailable):
+            await cluster.choose().call(Operator.remove_peer, min(dead))
         await trio.sleep(1.0)
 
 

@@ -29,7 +29,7 @@ from typing import Self
 from zlib import crc32
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 import quorum
 import rumor
@@ -45,8 +45,9 @@ from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of
 from tests.simulation.registry.replicas import Replicas
 from tests.simulation.registry.site import Agent, Lan, Site
-from tests.simulation.registry.workload import TTL, Workload
+from tests.simulation.registry.workload import TTL_MAX, Workload
 from tests.simulation.registry.world import World
+from tests.simulation.settings import draw_autopilot
 
 __all__ = ["Report", "Trial", "quiet", "report_of", "run"]
 
@@ -98,9 +99,14 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
 
 def run(seed: int, *, seconds: float = 60.0) -> Report:
     """Run a seed, and return a report with any violation."""
+    autopilot = draw_autopilot(Random(f"autopilot {seed}"), seconds_max=10.0)
+
+    def config(name: str, datacenter: str) -> AgentConfig:
+        return evolve(config_of(name, datacenter), autopilot=autopilot)
+
     with deterministic(seed), quiet():
         observer = Invariants(lambda: world.now)
-        world = World(Random(seed), config=config_of, watchers={Lan(): observer})
+        world = World(Random(seed), config=config, watchers={Lan(): observer})
         trial = Trial.of(world, Lan(), observer)
         return report_of(seed, world, [observer], lambda: trial.play(seconds))
 
@@ -319,7 +325,7 @@ class Trial:
             self.check_node(agent)
         left = list(self.observer.truth.sessions.rows.scan())
         if left:
-            raise Violation("Abandoned", f"{left} are {CALM_SECONDS} s old, with {TTL} s to live")
+            raise Violation("Abandoned", f"{left} are {CALM_SECONDS} s old; TTL <= {TTL_MAX} s")
         key = unexplained(self.workload.history)
         if key is not None:
             raise Violation("Linearizability", f"nothing explains what was seen of {key}")

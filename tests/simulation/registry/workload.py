@@ -32,8 +32,9 @@ from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.world import World
+from tests.simulation.settings import draw_lock_delay, draw_seconds
 
-__all__ = ["LOCK_DELAY", "SERVICES", "TTL", "Workload"]
+__all__ = ["SERVICES", "TTL_MAX", "Workload"]
 
 SERVICES = ("web", "db")
 IDS = 3
@@ -43,8 +44,8 @@ OPERATIONS_PER_KEY = 60
 WAIT = 2.0
 """The timeout of blocking queries, in seconds."""
 LOCKS = ("lock/a", "lock/b")
-TTL = 6.0
-LOCK_DELAY = 3.0
+TTL_MAX = 10.0
+"""The longest TTL with which a session expires before the end of a run."""
 
 
 @define
@@ -101,7 +102,9 @@ class Workload:
                     if not agent.leaving:  # it deregisters everything
                         self.observer.acknowledged(node, service, index, there=False)
                 else:
-                    checks = [TtlCheck(4.0)] if random.random() < 0.5 else []
+                    checks = (
+                        [TtlCheck(draw_seconds(random, TTL_MAX))] if random.random() < 0.5 else []
+                    )
                     port = random.randrange(1, 9999)
                     service = Service(random.choice(SERVICES), which, port=port, checks=checks)
                     here[which] = service
@@ -249,8 +252,9 @@ class Workload:
         random = agent.random
         mine = f"{agent.site.id}-{next(self._numbers)}"
         checks = ("serfHealth",) if random.random() < 0.3 else ()
+        ttl, delay = draw_seconds(random, TTL_MAX), draw_lock_delay(random)
         session = SessionRecord(
-            mine, agent.site.name, ttl=TTL, lock_delay=LOCK_DELAY, node_checks=checks
+            mine, agent.site.name, ttl=ttl, lock_delay=delay, node_checks=checks
         )
         try:
             await agent.do(Sessions.create, session)
@@ -260,7 +264,7 @@ class Workload:
             token = await agent.acquire(key, mine)
             for _ in range(random.randrange(8)):
                 self.observer.touched(key, token.lock_index, mine)
-                await trio.sleep(TTL / 4)
+                await trio.sleep(ttl / 4)
                 asked = self.world.now
                 if not await agent.renew_session(mine):
                     return
