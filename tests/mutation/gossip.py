@@ -610,6 +610,10 @@ def crash_test(name: str) -> NamedTest:
     return named(f"test_crashes.py::test_{name}")
 
 
+EARLY_FORK = (
+    "tests/catalog/rpc/test_forks.py"
+    "::test_a_worker_does_not_inherit_a_connection_that_has_sent_nothing_yet"
+)
 HELD_STREAMS = NamedTest(
     "tests/rumor/trio/test_sockets.py"
     "::test_crash_detection_streams_have_no_keepalives_and_close_on_fork",
@@ -684,7 +688,7 @@ def unlimited_redials(patch: pytest.MonkeyPatch) -> None:
     _falsify_monitor(patch, "on_stream_ended", "redialed_at", -inf)
 
 
-@caught_by(HELD_STREAMS)
+@caught_by(HELD_STREAMS, NamedTest(EARLY_FORK, "tests.mutation.gossip"))
 def held_stream_is_inherited(patch: pytest.MonkeyPatch) -> None:
     """A forked child keeps the stream open after the member has crashed."""
     patch.setattr(stream_transport, "close_in_children", lambda _: None)

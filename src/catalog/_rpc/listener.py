@@ -22,6 +22,7 @@ from catalog.errors import StartError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import peer_host
+from quorumkit._system import close_in_children
 from quorumkit._tasks.outage import Outage
 
 MAGIC_BYTES: Final = 4
@@ -110,6 +111,7 @@ class SharedListener:
                     log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
+                close_in_children(stream)  # gossip gets it only after its first bytes
                 nursery.start_soon(self._dispatch, stream)
 
     async def _dispatch(self, stream: trio.SocketStream) -> None:
