@@ -61,9 +61,9 @@ def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = LEASE) -> Any:
     again, with a new version. With `quorum.blocking`, use a plain `with`.
 
     This is not a lock. A later `put` or block takes the key over, and this block leaves the key
-    alone until it is absent again. Give each process its own key. To change the value, enter a new
-    block and then exit the old one: nothing renews a plain `put`, and once that has expired, this
-    block writes its own value again.
+    alone until it is absent again. Give each process its own key. To change the value, start a new
+    block in another task or thread, and then let the old one exit. Nothing renews a plain `put`,
+    and once that has expired, this block writes its own value again.
 
     Args:
         leases: a replica or a client of `Leases`, for trio, asyncio or threads.

@@ -65,6 +65,19 @@ async def test_keep_alive_leaves_the_key_of_its_successor_alone(autojump_clock):
             scope.cancel()
 
 
+async def test_a_block_in_another_task_changes_the_value_without_a_gap(autojump_clock):
+    """This is the advice of the docstring."""
+    async with (
+        open_replica("ann", Leases[str](), **alone()) as leases,
+        trio.open_nursery() as nursery,
+    ):
+        async with keep_alive(leases, "key", "idle", ttl=3):
+            new = await nursery.start(keep, leases, "busy")
+        await trio.sleep(10)
+        assert ["put idle", "put busy"] == await history(leases)
+        new.cancel()
+
+
 async def test_the_work_queue_of_the_guide_survives_a_restart_of_everything(autojump_clock):
     """The worker dies with the servers, so nobody sees it fail."""
     page = (Path(__file__).parents[3] / "docs/raft/batteries.md").read_text()
