@@ -23,9 +23,11 @@ from catalog._node import reconcile
 from catalog._node.local import anti_entropy
 from catalog._node.local.anti_entropy import AntiEntropy
 from catalog._node.local.sync_interval import SyncInterval
+from catalog._node.reconciler import Reconciler
 from catalog._registry import calls
 from catalog._registry.keys.part import Keys
 from catalog._registry.services import tables
+from catalog._registry.services.checks import GOSSIP_CHECK
 from catalog._registry.services.part import Services
 from catalog._registry.sessions import part as sessions
 from catalog._registry.timers import Timers
@@ -42,6 +44,7 @@ from tests.mutation.registry_runs import RegistryRuns, named
 # --- locks and sessions -----------------------------------------------------------------------
 
 LOCKS = "registry/keys/test_locks.py::test_"
+HOLDERS = "client/test_partitioned_holders.py::test_"
 SESSIONS = "registry/sessions/test_part.py::test_"
 EXPIRY = named(f"{SESSIONS}a_session_expires_two_ttls_after_its_renewal_which_wakes_no_reader")
 
@@ -58,6 +61,25 @@ def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     """A lock can be acquired during its lock-delay."""
     ended = Keys._on_session_ended
     patch.setattr(Keys, "_on_session_ended", lambda it, one: ended(it, evolve(one, lock_delay=0)))
+
+
+@caught_by(named(f"{HOLDERS}a_lock_is_taken_over_after_its_holder_has_stopped"))
+def long_session_ends_with_its_node(patch: pytest.MonkeyPatch) -> None:
+    """Gossip ends a session whose holder relies on it for longer than the lock delay."""
+    patch.setattr(
+        "catalog._api.LiveSession",
+        lambda catalog, one: LiveSession(catalog, evolve(one, node_checks=[GOSSIP_CHECK])),
+    )
+
+
+@caught_by(named(f"{HOLDERS}a_long_ttl_outlasts_a_node_that_gossip_has_forgotten"))
+def forgotten_node_loses_long_session(patch: pytest.MonkeyPatch) -> None:
+    """A restarted leader deregisters the node of a partitioned holder."""
+
+    async def never(*_: object) -> bool:
+        return False
+
+    patch.setattr(Reconciler, "_has_long_session", never)
 
 
 @caught_by(named(f"{LOCKS}the_delay_survives_a_snapshot"))

@@ -64,7 +64,8 @@ async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
     """Lead whenever this instance is elected.
 
     If the process is killed, its check fails within a second, which ends its leadership. The next
-    leader starts after `lock_delay`, which gives the old leader time to notice and stop.
+    leader starts after `lock_delay`, which gives the old leader time to notice and stop. If its
+    check may fail while it is cut off from the servers, `lock_delay` must be at least the `ttl`.
     """
     while True:
         try:

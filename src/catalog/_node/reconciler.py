@@ -27,6 +27,7 @@ from catalog._node.reconcile import (
 )
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import NodeView
+from catalog._registry.sessions.part import Sessions
 from catalog._servers.servers import Servers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, Refused
@@ -48,9 +49,11 @@ class Reconciler:
         gossip: rumor.Agent,
         agents: KnownAgents,
         knows_all_members: Callable[[], bool],
+        *,
+        has_sessions: bool,
     ) -> None:
         self._raft, self._servers, self._gossip, self._agents = raft, servers, gossip, agents
-        self._knows_all_members = knows_all_members
+        self._knows_all_members, self._has_sessions = knows_all_members, has_sessions
         self._first_index = raft.statistics().last_index
         """The entries up to this one were in the log when the server started."""
         self._is_restored = False
@@ -74,10 +77,23 @@ class Reconciler:
                     members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
                 elif name not in self._agents.known:
                     del nodes[name]
+        for name in sorted(nodes.keys() - members.keys()):
+            if nodes[name].health is not None and await self._has_long_session(name):
+                members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
         for operations in reconcile(nodes, members, leader=self._gossip.name):
             for start in range(0, len(operations), WRITES_MAX):
                 await self._write_all(operations[start : start + WRITES_MAX])
         return RECONCILE_SECONDS
+
+    async def _has_long_session(self, node: str) -> bool:
+        """Return whether deregistering a node could free a lock that its holder still relies on.
+
+        Gossip forgets a partitioned node when the servers restart, which a long TTL outlasts.
+        """
+        if not self._has_sessions:
+            return False
+        sessions = (await self._servers.read(Sessions.all, node)).value
+        return any(not one.node_checks and (one.ttl or 0) > one.lock_delay for one in sessions)
 
     async def _nodes(self) -> dict[str, NodeView]:
         """Return the nodes. Of their instances they have only those of `SERVERS`."""

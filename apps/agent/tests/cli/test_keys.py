@@ -154,6 +154,24 @@ async def test_a_program_runs_under_a_lock(agent: Agent) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [("", (10, 15, True)), ("--ttl 55 --slots 2", (55, 60, True)), ("--ttl 56", (56, 15, False))],
+)
+async def test_a_lock_ends_with_its_node_only_if_its_delay_outlasts_the_program(
+    agent: Agent, flags: str, expected: tuple[int, int, bool]
+) -> None:
+    """A partitioned program may run for the TTL, and for five more seconds until SIGKILL."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lock, agent, *flags.split(), "jobs/1", "sleep", "60")
+        while not (sessions := await agent.sessions()):  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()
+
+    assert [expected] == [(one.ttl, one.lock_delay, bool(one.node_checks)) for one in sessions]
+
+
+@pytest.mark.long
 async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_path: Path) -> None:
     """The command prints one line and exits with status 5."""
     async with agent.lock("jobs/1"):

@@ -22,6 +22,7 @@ from typing import Final
 import trio
 
 import catalog
+from catalog.limits import LOCK_DELAY_SECONDS_MAX
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.parameters import Count, Delay, Seconds
 from catalog_agent.exit_status import (
@@ -35,7 +36,7 @@ from catalog_agent.exit_status import (
 from quorumkit import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group, first_error
 
 END_SECONDS: Final = 5.0
-"""The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
+"""The time between SIGTERM and SIGKILL."""
 SIGNALS: Final = (
     *STOP_SIGNALS,
     *RELOAD_SIGNALS,
@@ -54,7 +55,7 @@ async def lock(
     *program: str,
     slots: Count = 1,
     timeout: Delay | None = None,  # noqa: ASYNC109 - a flag
-    ttl: Seconds = 15.0,
+    ttl: Seconds = 10.0,
     value: str = "",
     pass_stdin: bool = False,
     via: Anywhere = ANYWHERE,
@@ -88,9 +89,9 @@ async def lock(
     content = (value or f"{socket.gethostname()} {os.getpid()}").encode()
     async with via.connect() as client:
         if slots == 1:
-            place = client.lock(key, content, ttl=ttl)
+            place = client.lock(key, content, ttl=ttl, lock_delay=_lock_delay(ttl))
         else:
-            place = client.semaphore(key, slots, content, ttl=ttl)
+            place = client.semaphore(key, slots, content, ttl=ttl, lock_delay=_lock_delay(ttl))
         status = await _until_signal(
             partial(_run_with_lock, place, program, timeout, pass_stdin=pass_stdin)
         )
@@ -107,6 +108,13 @@ def with_delimiter(words: Sequence[str]) -> Sequence[str]:
     if at >= len(words) or "--" in words[at : at + 2]:
         return words
     return [*words[: at + 1], "--", *words[at + 1 :]]
+
+
+def _lock_delay(ttl: float) -> float:
+    """Return a lock delay after which the program of a partitioned holder has been killed."""
+    if ttl + END_SECONDS <= LOCK_DELAY_SECONDS_MAX:
+        return ttl + END_SECONDS
+    return 3 * END_SECONDS  # below the TTL, so the failure of its node does not end the session
 
 
 def _check(program: Sequence[str]) -> None:
