@@ -135,3 +135,15 @@ async def test_an_agent_without_acl_follows_the_gossip_services_of_the_servers(
         for name in ("c1", "s1"):
             await cluster.crash(name)
         assert "here" in await found_at(await cluster.start("c1"))
+
+
+async def test_the_rules_decide_whether_an_empty_lookup_is_denied(autojump_clock, make_token):
+    """A rule for nodes counts even if no such node exists yet."""
+    async with open_site() as cluster:
+        root = cluster.nodes["s1"].with_token(ROOT)
+        without_nodes = await make_token(root, READS_DB)
+        with_future_nodes = await make_token(root, READS_DB | READS_RACK)
+        for agent in (root, await cluster.start("c1")):
+            assert () == (await agent.with_token(with_future_nodes).lookup("db")).instances
+            with pytest.raises(PermissionDenied):
+                await agent.with_token(without_nodes).lookup("db")
