@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -38,7 +39,7 @@ class Owners(Registry):
         self.owners.hold(key, key, holder, ttl=ttl)
 
 
-KINDS = {
+KINDS: dict[str, Any] = {
     "lock": lambda agent, key, **settings: agent.lock(key, **settings),
     "slot": lambda agent, key, **settings: agent.semaphore(key, 1, **settings),
     "election": lambda agent, key, **settings: agent.elected(key, **settings),

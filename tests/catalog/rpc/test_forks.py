@@ -5,6 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import signal
+from typing import Any
 
 import pytest
 import trio
@@ -14,7 +15,7 @@ import rumor
 from catalog import AgentConfig, BaseRegistry, open_catalog
 from quorumkit._net.addresses import parse_address
 
-AGENTS = {
+AGENTS: dict[str, Any] = {
     "rumor": lambda: rumor.open_agent("ann"),
     "catalog": lambda: open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), BaseRegistry()),
 }

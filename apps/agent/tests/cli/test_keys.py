@@ -163,7 +163,7 @@ async def test_a_lock_ends_with_its_node_only_if_its_delay_outlasts_the_program(
 ) -> None:
     """A partitioned program may run for the TTL, and for five more seconds until SIGKILL."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(lock, agent, *flags.split(), "jobs/1", "sleep", "60")
+        nursery.start_soon(lambda: lock(agent, *flags.split(), "jobs/1", "sleep", "60"))
         while not (sessions := await agent.sessions()):  # noqa: ASYNC110
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
