@@ -54,7 +54,7 @@ from quorum._values.object_graph import (
     has_more_values,
     tables_as_dicts,
 )
-from quorum._values.records import substitute_type_vars
+from quorum._values.records import NAMES_ADVICE, substitute_type_vars
 from quorum._values.schema import Schema
 from quorum._values.shared_objects import restore_sharing, shared_paths
 from quorum._values.table_fields import tables_in
@@ -137,8 +137,7 @@ class CommandMethod:
         except NameError as error:
             raise ConfigError(
                 f"{self}: the types of its arguments must be available at run time, {error}: "
-                "import them outside `if TYPE_CHECKING`, and define them at the top of their "
-                "module"
+                f"{NAMES_ADVICE}"
             ) from None
         return {
             name: substitute_type_vars(kind, self._type_arguments) for name, kind in hints.items()

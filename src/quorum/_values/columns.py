@@ -39,6 +39,7 @@ from quorum._values.records import (
     only_checks_fields,
     only_stores_fields,
     substitute_type_vars,
+    type_arguments_of,
 )
 from quorum._values.shared_objects import has_identity
 from quorum._values.stored_records import is_read_only_mapping, positional_maker
@@ -126,10 +127,7 @@ class Columns:
         self, annotation: Any, rows: Layout, layout_of: Callable[[Any], Layout]
     ) -> Layout:
         kind = get_origin(annotation) or annotation
-        type_arguments = dict(
-            zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False)
-        )
-        hints = field_hints(kind)
+        hints, type_arguments = field_hints(kind), type_arguments_of(annotation)
         fields = {
             one: layout_of(substitute_type_vars(hints.get(one, Any), type_arguments))
             for one in field_names(kind) or ()

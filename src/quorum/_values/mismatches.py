@@ -37,7 +37,7 @@ from quorum._values.records import as_key, field_hint, field_hints, has_override
 from quorum._values.stored_records import record_maker
 from quorum._values.unions import members_of, union_hooks
 from quorumkit._caching import cached_property
-from quorumkit._read_only import plain_class
+from quorumkit._read_only import DICTS, FROZEN_DICTS, plain_class
 
 _NUMPY: Final = "numpy."
 """Begins the label of a scalar of NumPy."""
@@ -46,7 +46,7 @@ _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _BUILT_IN: Final = (
     *SCALARS,
     *_COLLECTIONS,
-    dict,
+    *DICTS,
     date,
     datetime,
     *STANDARD_TYPES,
@@ -126,7 +126,7 @@ class TolerantSerializer:
             return model_hooks(origin, self.hooks_of)
         if _is_record(origin) and not has_overrides(origin):
             return self._record_hooks(kind)
-        if origin in (dict, defaultdict):
+        if origin in (*DICTS, defaultdict):
             return self._dict_hooks(origin, *(arguments or (Any, Any)))
         if origin not in _COLLECTIONS:
             return None
@@ -163,6 +163,8 @@ class TolerantSerializer:
             },
             lambda data: {hooks_of(key).typed(k): hooks_of(item).typed(v) for k, v in data.items()},
         )
+        if origin in FROZEN_DICTS:
+            return Hooks(items.plain, lambda data: origin(items.typed(data)))
         is_implied = origin is defaultdict and item is not Any
         return dict_hooks(items, lambda: hooks_of(item), item if is_implied else None)
 

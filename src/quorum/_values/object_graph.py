@@ -21,7 +21,7 @@ import attrs
 from quorum._values.custom_types import CUSTOM_TYPES
 from quorum._values.pydantic_models import is_model, is_simple_model, model_types
 from quorumkit._caching import per_type
-from quorumkit._read_only import PLAIN_CLASSES, plain_class
+from quorumkit._read_only import DICTS, FROZEN_DICTS, PLAIN_CLASSES, plain_class
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -55,7 +55,10 @@ _ARE_TABLES_DICTS: Final = ContextVar("are_tables_dicts", default=False)
 
 @contextmanager
 def keeping_enums(is_kept: Callable[[type], bool]) -> Iterator[None]:
-    """Within the block, a member of these enums differs from its plain string or number."""
+    """Within the block, a member of these enums differs from its plain string or number.
+
+    In the same way, a `frozendict` differs from a `dict`.
+    """
     token = _IS_KEPT_ENUM.set(is_kept)
     try:
         yield
@@ -158,10 +161,10 @@ def columns_of(kind: type, values: list[Any]) -> list[Iterator[Any]]:
     """Return the parts of values of one class: each field, or the lengths and all the items."""
     if (names := field_names(kind)) is not None:
         return [map(getattr, values, repeat(name), repeat(_MISSING)) for name in names]
-    if not issubclass(kind, (dict, *_SEQUENCES)):
+    if not issubclass(kind, (*DICTS, *_SEQUENCES)):
         return []
     columns: list[Iterator[Any]] = [map(len, values), chain.from_iterable(values)]
-    if issubclass(kind, dict):
+    if issubclass(kind, DICTS):
         columns.append(chain.from_iterable(map(kind.values, values)))
     return columns
 
@@ -241,11 +244,12 @@ def _is_acceptable_substitute(value: object, copy: object) -> bool:
     if plain_class(value) is plain_class(copy):
         return True
     if kind is MappingProxyType:  # a field's converter may make a `Mapping` read-only
-        return plain_class(value) is dict or isinstance(value, defaultdict)
-    if kind in SCALARS and isinstance(value, kind):
-        if isinstance(value, Enum):
-            is_kept = _IS_KEPT_ENUM.get()
-            return is_kept is None or not is_kept(type(value))
+        return plain_class(value) in DICTS or isinstance(value, defaultdict)
+    is_scalar = kind in SCALARS and isinstance(value, kind)
+    if (is_scalar and isinstance(value, Enum)) or (kind is dict and type(value) in FROZEN_DICTS):
+        is_kept = _IS_KEPT_ENUM.get()
+        return is_kept is None or not is_kept(type(value))
+    if is_scalar:
         return value.__reduce_ex__(4)[0] is kind
     return type(value) is defaultdict and isinstance(copy, defaultdict)
 
@@ -262,7 +266,7 @@ def _paired_children(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | 
         has_equality = value.__class__.__eq__ is not object.__eq__
         content = custom.unstructure if has_equality else methodcaller("__getstate__")
         return [(..., content(value), content(copy))]
-    if isinstance(value, dict | MappingProxyType) and len(value) == len(copy):
+    if isinstance(value, (*DICTS, MappingProxyType)) and len(value) == len(copy):
         keys = zip(value, value, copy, strict=True)
         return chain(keys, zip(value, value.values(), copy.values(), strict=True))
     if isinstance(value, _SEQUENCES) and len(value) == len(copy):

@@ -5,14 +5,28 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from types import MemberDescriptorType
-from typing import Any, Final, Generic, NewType, TypeVar, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Generic,
+    Literal,
+    NewType,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import attrs
 import cbor2
 from cattrs import override
 
+from quorum._values.custom_types import CUSTOM_TYPES
 from quorum._values.object_graph import field_names
 from quorum._values.pydantic_models import (
     checked_type,
@@ -26,11 +40,21 @@ from quorumkit._caching import per_type
 
 _INIT_HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__")
 
+NAMES_ADVICE: Final = (
+    "import them outside `if TYPE_CHECKING`, and define them at the top of their module"
+)
+"""The advice for types whose names cannot be resolved."""
+
 
 @per_type
 def class_hints(kind: Any, *, include_extras: bool = False) -> Mapping[str, Any]:
     """Evaluate a class's annotations once. That took most of the time of a large class's start."""
-    return get_type_hints(kind, include_extras=include_extras)
+    try:
+        return get_type_hints(kind, include_extras=include_extras)
+    except NameError as error:
+        raise NameError(
+            f"the types in {kind.__name__} must be available at run time, {error}: {NAMES_ADVICE}"
+        ) from None
 
 
 def field_hints(kind: Any) -> dict[str, Any]:
@@ -48,8 +72,24 @@ def implied_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the fields whose annotations alone would be misunderstood."""
     if field_names(kind) and not is_model(kind):
         with suppress(NameError):
-            return _inherited_hints(kind) | _final_hints(kind)
+            return forward_hints(kind) | _inherited_hints(kind) | _final_hints(kind)
     return {}
+
+
+@per_type
+def forward_hints(kind: Any) -> dict[str, Any]:
+    """Resolve forward references that cattrs misses, as in `list["Node"]`, or raise NameError."""
+    written = {one.name: one.type for one in _fields(kind) if has_forward_reference(one.type)}
+    hints = {name: class_hints(kind).get(name, hint) for name, hint in written.items()}
+    # If any whole annotation is a string, cattrs resolves them all.
+    return {} if str in map(type, written.values()) else hints
+
+
+def has_forward_reference(hint: Any) -> bool:
+    """Return whether an annotation contains a name that has not been evaluated."""
+    origin = get_origin(hint)
+    parts = () if origin is Literal else get_args(hint)[: 1 if origin is Annotated else None]
+    return isinstance(hint, str | ForwardRef) or any(map(has_forward_reference, parts))
 
 
 @per_type
@@ -104,11 +144,31 @@ def _generic_bases(
 
 def field_hint(annotation: Any, name: str) -> Any:
     """Return the type of a field of a class that may have type arguments."""
-    kind = get_origin(annotation) or annotation
-    type_arguments = dict(
-        zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False)
-    )
-    return substitute_type_vars(field_hints(kind).get(name, Any), type_arguments)
+    hint = field_hints(get_origin(annotation) or annotation).get(name, Any)
+    return substitute_type_vars(hint, type_arguments_of(annotation))
+
+
+def type_arguments_of(annotation: Any) -> dict[Any, Any]:
+    """Return the type that an annotation like `Box[int]` gives to each variable of its class."""
+    variables = getattr(get_origin(annotation), "__parameters__", ())
+    return dict(zip(variables, get_args(annotation), strict=False))
+
+
+def stored_type(annotation: Any) -> Any:
+    """Return the `stored_as` of a registered class, with the annotation's type arguments."""
+    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    stored_as = CUSTOM_TYPES[kind].stored_as
+    container = get_origin(stored_as) or stored_as
+    arity = {dict: 2, Mapping: 2, list: 1, set: 1, frozenset: 1}.get(container)
+    if issubclass(kind, Mapping | AbstractSet) and len(arguments) == arity:
+        pairs = zip(get_args(stored_as) or arguments, arguments, strict=True)
+        stored_as = container[tuple(given if is_untyped(own) else own for own, given in pairs)]
+    return substitute_type_vars(stored_as, type_arguments_of(annotation))
+
+
+def is_untyped(kind: Any) -> bool:
+    """Return whether an annotation allows any value."""
+    return kind is Any or kind is object or isinstance(kind, TypeVar)
 
 
 def types_in(*annotations: Any) -> list[Any]:

@@ -43,7 +43,9 @@ from quorum._values.records import (
     has_factory,
     is_typeddict,
     resolve_alias,
+    stored_type,
     substitute_type_vars,
+    type_arguments_of,
 )
 from quorum._values.unions import members_of, tags_of, wrappers_of
 
@@ -170,7 +172,7 @@ class _Builder:
         if origin in (Union, UnionType, Sequence):
             return self._union_type(members_of(kind))
         if origin in CUSTOM_TYPES:
-            return self.type(CUSTOM_TYPES[origin].stored_as)
+            return self.type(stored_type(kind))
         if field_names(origin) is not None or is_typeddict(origin):
             return self._record_type(kind)
         if (resolved := resolve_alias(kind)) is not kind:
@@ -213,10 +215,7 @@ class _Builder:
             return self._records[kind, tag]
         origin = get_origin(kind) or kind
         (position,) = self._records[kind, tag] = self.add(Node("record"))
-        type_arguments = dict(
-            zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False)
-        )
-        hints = field_hints(origin)
+        hints, type_arguments = field_hints(origin), type_arguments_of(kind)
         fields = {tag: self.field(None, None)} if tag else {}
         for name, default in field_defaults(origin).items():
             field = self.field(substitute_type_vars(hints.get(name, Any), type_arguments), default)
@@ -238,12 +237,18 @@ class _Builder:
             return Node("dict", [self.type(each) for each in (*arguments, Any, Any)[:2]])
         if issubclass(origin, tuple):
             items = arguments or tuple(get_type_hints(origin).values())  # of a NamedTuple
+            if not arguments and _mentions(items, origin):
+                return Node("any")
             if items and Ellipsis not in items:
                 names = getattr(origin, "_fields", ())
                 return Node("tuple", [self.type(each) for each in items], names=names)
         if issubclass(origin, Collection) and not issubclass(origin, str | bytes | bytearray):
             return Node("list", [self.type(arguments[0] if arguments else Any)])
         return Node(origin.__name__)
+
+
+def _mentions(annotations: Sequence[Any], kind: type) -> bool:
+    return any(each is kind or _mentions(get_args(each), kind) for each in annotations)
 
 
 def _choice_node(kind: str, members: Sequence[Any]) -> Node:

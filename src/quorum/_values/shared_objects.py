@@ -17,7 +17,7 @@ from quorum._values.former_fields import former_fields_of
 from quorum._values.object_graph import SCALARS, blocks, columns_of, field_names
 from quorum._values.records import is_frozen
 from quorumkit._caching import per_type
-from quorumkit._read_only import PLAIN_CLASSES
+from quorumkit._read_only import DICTS, FROZEN_DICTS, PLAIN_CLASSES
 
 ValuePath: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
@@ -118,7 +118,7 @@ def children_of(value: Any) -> Iterable[tuple[str | int, Any]]:
     """Return each part of a value, with the step that leads to it in a `ValuePath`."""
     if (names := field_names(value.__class__)) is not None:
         return [(name, getattr(value, name, None)) for name in names]
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         items = enumerate(value.items())
         return ((key if type(key) is str else at, part) for at, (key, part) in items)
     return enumerate(value) if isinstance(value, list | tuple | deque) else ()
@@ -137,7 +137,7 @@ class _Walker:
         """The keys of each dict by its ID. The dict is kept, so that its ID is not reused."""
 
     def key(self, container: Any, step: str | int) -> Any:
-        if isinstance(step, str) or not isinstance(container, dict):
+        if isinstance(step, str) or not isinstance(container, DICTS):
             return step
         if id(container) not in self._keys:
             self._keys[id(container)] = container, list(container)
@@ -154,7 +154,7 @@ class _Walker:
         return value
 
     def put(self, container: Any, path: ValuePath, value: object) -> Any:
-        """Store a value at a place, and return the holder. A tuple is replaced by a new one."""
+        """Store a value at a place, and return the holder. An immutable holder is replaced."""
         step, *rest = path
         if rest:
             value = self.put(self.get(container, (step,)), rest, value)
@@ -163,6 +163,8 @@ class _Walker:
         elif isinstance(container, tuple):
             items = (value if at == step else item for at, item in enumerate(container))
             return tuple.__new__(type(container), items)
+        elif isinstance(container, FROZEN_DICTS):
+            return container | {self.key(container, step): value}
         else:
             container[self.key(container, step)] = value
         return container
