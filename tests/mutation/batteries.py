@@ -186,3 +186,11 @@ def revision_checked_by_stale_read(patch):
         verify(changes, revision)
 
     patch.setattr(leases.Changes, "_verify", mutated)
+
+
+@caught_by(NamedTest(JOBS + "test_a_run_that_fails_in_its_grace_period_is_retried"))
+def failure_during_shutdown_is_final(patch):
+    """A run that fails because its process is exiting is not retried."""
+    never = property(lambda _: False, lambda *_: None)
+    for name in ("_is_stopping", "is_shutting_down"):
+        patch.setattr(job_scheduler.Scheduler, name, never, raising=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -47,6 +48,9 @@ RANK_MAX: Final = 3
 STAGGER_SECONDS: Final = 0.05
 """The time between the claims of equal workers, so that most of them need not be sent."""
 
+EXIT_SECONDS: Final = 60.0
+"""An exiting interpreter claims no run for this long after a failure, to save its attempts."""
+
 ERROR_CHARACTERS_MAX: Final = 500
 """The length of the text that is stored for a run that has failed."""
 
@@ -74,6 +78,7 @@ class Scheduler:
         self._run_lock = trio.Semaphore(1)
         """Is held from before a claim until after the last command of its run."""
         self._is_stopping = False
+        self._claims_resume_at = -inf
         self._awaited_token = 0
         self.shutdown = (inf, -inf)
         """The period, on trio's clock, in which this process seems to be closing its blocks."""
@@ -114,7 +119,9 @@ class Scheduler:
             await self._wait_until_due(record, changed, (due - now).total_seconds())
         elif not await _wait(changed, self._claim_delay(record)):
             async with self._run_lock:
-                pause = inf if self._is_stopping else await self._claim_and_run(record, now)
+                pause = inf if self._is_stopping else self._claims_resume_at - trio.current_time()
+                if pause <= 0:
+                    pause = await self._claim_and_run(record, now)
             await _wait(changed, pause)
 
     async def _store_next_due(self, record: JobRecord, now: datetime) -> None:
@@ -231,6 +238,13 @@ class Scheduler:
         try:
             await self._job(Run(self._timetable.local(run.due), token, run.attempt))
         except Exception as error:  # noqa: BLE001 - it is logged and recorded
+            # Python shuts down executors, and waits for threads, before `atexit` can call `stop`.
+            if is_exiting := getattr(threading, "_SHUTTING_DOWN", False):
+                self._claims_resume_at = trio.current_time() + EXIT_SECONDS
+            if is_exiting or self._is_stopping or self.is_shutting_down:
+                text = "the job %(job)s has failed during shutdown, and will be retried: %(error)s"
+                log_event(WARNING, "run_aborted", text, job=self.name, error=repr(error))
+                token.end()
             token.check()  # without the lease, the error may only mean that the job was stopped
             reason = repr(error)[:ERROR_CHARACTERS_MAX]
             self._log_failure(run, reason, error)

@@ -31,6 +31,7 @@ from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, TcpLinks
 from quorum.lowlevel import open_replica as open_in_trio
 from quorum.metrics import exported_jobs
 from quorum.testing import open_cluster
+from quorumkit import free_ports
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 YEAR = 365 * 24 * 3600
@@ -648,7 +649,11 @@ def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
 
     with blocking.open_replica("ann", App(), **alone(links)) as app:
         schedules = app.part(lambda it: it.schedules)
-        with every(schedules, 0.05, job, name="sweep"):
+        with every(schedules, YEAR, job, name="sweep"):
+            next(
+                filter(None, schedules.watch(lambda it: it.records and it.jobs()["sweep"].next_due))
+            )
+            schedules.do(Schedules.run_now, "sweep")
             next(
                 filter(None, schedules.watch(lambda it: it.records and it.jobs()["sweep"].failures))
             )
@@ -657,7 +662,7 @@ def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
 
         assert 0 == main(["jobs", links.address, "--field", "schedules"])
         shown = capsys.readouterr().out
-        assert shown.startswith("sweep\n  schedule  every 0:00:00.05")
+        assert shown.startswith("sweep\n  schedule  every 365 days")
         assert "failed on ann/" in shown
         assert shown.endswith("KeyError('pear')\n  next run  none: no copy has this job\n")
 
@@ -701,3 +706,47 @@ def test_each_job_run_gets_a_new_thread():
         every(schedules, 0.05, job),
     ):
         assert [False] * 5 == [inherited.get(timeout=60) for _ in range(5)]
+
+
+async def test_a_run_that_fails_in_its_grace_period_is_retried(autojump_clock, schedules):
+    attempts = []
+
+    async def job(run):
+        attempts.append(run.attempt)
+        await trio.sleep(2)
+        if run.attempt == 1:
+            raise ConnectionError("the application has closed its pool")
+
+    for end in (11, 19):
+        await run_until(end, schedules, 10, SimpleNamespace(run=job))
+
+    assert [1, 2] == attempts
+    assert 1 == (await status_of(schedules)).successes
+
+
+EXITING_WORKER = """
+import sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from quorum.batteries import every
+from quorum.blocking import connect
+
+def job(run):
+    with ThreadPoolExecutor() as pool:
+        began.set()
+        while True:
+            pool.submit(time.sleep, 0.05).result()
+
+began = threading.Event()
+every(connect(sys.argv[1], timeout=60).open(), 1, job, name="invoices").open()
+began.wait()
+threading.Thread(target=time.sleep, args=[1]).start()  # delays `atexit`
+"""
+
+
+@pytest.mark.long
+def test_a_run_whose_thread_pool_is_shut_down_at_exit_is_retried(tmp_path):
+    address, runs = f"127.0.0.1:{free_ports(1)[0]}", queue.Queue[Run]()
+    with blocking.serve(Schedules(), directory=tmp_path, listen=address) as schedules:
+        subprocess.run([sys.executable, "-c", EXITING_WORKER, address], check=True, timeout=60)
+        with every(schedules, 1, runs.put, name="invoices"):
+            assert 2 == runs.get(timeout=60).attempt
