@@ -5,25 +5,46 @@ corruption. `--records` also lists every record. If the server is running, its l
 appear torn because it is still being written. The SQLite files in `state/` can be checked only by a
 server.
 
+    quorum inspect DIRECTORY --calls            the calls in the last 20 entries that have any
+    quorum inspect DIRECTORY --calls 100        in the last 100
+    quorum inspect DIRECTORY --calls 500:520    in a range of indexes; either end may be omitted
+
+Each call has its entry's index, the cluster time in seconds, the command and its stored arguments.
+The last entries may be uncommitted. Callers' tokens are omitted, and so are strings under a name
+that contains "token", "secret" or "password", and binary values of more than 256 bytes.
+
 The exit status is 0 if the files are intact, 1 if they are not, and 2 if the directory cannot be
 read.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 from argparse import ArgumentParser, Namespace
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
+from itertools import islice
 from pathlib import Path
+from typing import Any, Final
 
 from quorum._cli.options import journal_directory
 from quorum._core.effects import Persist, Trim
+from quorum._core.messages import Entry, Kind
+from quorum._machine.session_requests import MAGIC, Request
+from quorum._objects.as_json import to_json
+from quorum._objects.logged_calls import calls_in
 from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage._disk import Disk, RealDisk, Source
-from quorum.storage._journal_files import STATE_FOLDER, read_segments
+from quorum.storage._journal_files import STATE_FOLDER, first_segment_header, read_segments
 from quorum.storage._record_bodies import SegmentHeader, unpack_body
 from quorum.storage._record_format import ChainEnd, Record, classify_tail, read_record
-from quorum.storage._recovery import Segment, chained_records, check_journal_format, recover
+from quorum.storage._recovery import (
+    Segment,
+    chained_records,
+    check_journal_format,
+    readable_runs,
+    recover,
+)
 from quorum.storage._replay import LogMetadata
 from quorum.storage._snapshot_file import (
     check_snapshot,
@@ -31,6 +52,13 @@ from quorum.storage._snapshot_file import (
     parse_snapshot_name,
     snapshot_name,
 )
+
+LAST_ENTRIES: Final = 20
+
+SHOWN_BYTES_MAX: Final = 256
+"""Longer binary values are not shown. They may be a backup that contains tokens."""
+
+_SECRET_NAME: Final = re.compile("token|secret|password", re.IGNORECASE)
 
 
 def describe(directory: Path, *, disk: Disk, each_record: bool = False) -> Iterator[str]:
@@ -167,20 +195,80 @@ def look(directory: Path, *, each_record: bool = False) -> list[str]:
             return lines
 
 
+def _logged_calls(directory: Path, wanted: int | range) -> list[dict[str, Any]]:
+    """Return the calls in a range of entries, or in this many of the last entries with calls."""
+    if (owner := first_segment_header(disk := RealDisk(), directory)) is None:
+        return []
+    runs = readable_runs(read_segments(disk, directory), node=owner.node, cluster=owner.cluster)
+    newest_first = (entry for run in reversed(runs) for entry in reversed(list(run)))
+    if isinstance(wanted, range):
+        found = [_describe_calls(entry) for entry in newest_first if entry.index in wanted]
+    else:
+        found = list(islice(filter(None, map(_describe_calls, newest_first)), wanted))
+    return [call for calls in reversed(found) for call in calls]
+
+
+def _describe_calls(entry: Entry) -> list[dict[str, Any]]:
+    payload = entry.payload
+    is_bookkeeping = payload.startswith(MAGIC) and payload[len(MAGIC)] != Request.COMMAND
+    if entry.kind != Kind.COMMAND or is_bookkeeping:
+        return []
+    position = {"index": entry.index, "time": entry.stamp / 1000}
+    return [
+        {**position, "command": name, "arguments": _redact(arguments)}
+        for name, arguments in calls_in(payload) or [("<opaque>", {"bytes": len(payload)})]
+    ]
+
+
+def _redact(value: Any, *, is_secret: bool = False) -> Any:
+    if isinstance(value, Mapping):
+        return {
+            key: _redact(part, is_secret=is_secret or bool(_SECRET_NAME.search(str(key))))
+            for key, part in value.items()
+        }
+    if isinstance(value, list):
+        return [_redact(part, is_secret=is_secret) for part in value]
+    if isinstance(value, bytes) and len(value) > SHOWN_BYTES_MAX:
+        return f"<{len(value)} bytes>"
+    return "<hidden>" if is_secret and not isinstance(value, int | None) else value
+
+
+def _format_call(call: dict[str, Any]) -> str:
+    arguments = ", ".join(f"{name}={value!r}" for name, value in call["arguments"].items())
+    return f"{call['index']}  {call['time']:.3f} s  {call['command']}({arguments})"
+
+
+def count_or_range(text: str) -> int | range:
+    """Parse the value of `--calls`. A range includes both ends."""
+    first, colon, last = text.partition(":")
+    return range(int(first or 0), int(last or sys.maxsize) + 1) if colon else abs(int(text))
+
+
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     parser.add_argument("directory", type=journal_directory, help="a server's data directory")
     parser.add_argument("--records", action="store_true", help="print every record")
+    text = "print the calls in the last N entries, or in FIRST:LAST"
+    parser.add_argument(
+        "--calls", nargs="?", const=LAST_ENTRIES, type=count_or_range, metavar="N", help=text
+    )
+    parser.add_argument("--json", action="store_true", help="print the calls as a JSON list")
 
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
-    write = sys.stdout.write
+    write, wanted = sys.stdout.write, options.calls or (LAST_ENTRIES if options.json else 0)
     try:
         lines = look(options.directory, each_record=options.records)
+        calls = _logged_calls(options.directory, wanted) if wanted else []
     except OSError as error:
         write(f"{options.directory} cannot be read: {error.strerror}\n")
         return 2
+    verdict = lines[-1]
+    if wanted:
+        lines = [to_json(calls).decode()] if options.json else list(map(_format_call, calls))
     for line in lines:
         write(f"{line}\n")
-    return 0 if lines[-1].startswith("ok") else 1
+    if wanted:
+        sys.stderr.write(f"{verdict}\n")
+    return 0 if verdict.startswith("ok") else 1

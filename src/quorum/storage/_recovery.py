@@ -11,11 +11,12 @@ write.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from attrs import define, field, frozen
 
 from quorum._core.effects import Persist
-from quorum._core.messages import Index, Members, NodeId
+from quorum._core.messages import Entries, Index, Members, NodeId
 from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory, how_to_rejoin
 from quorum.storage._record_bodies import VERSION, Body, SegmentHeader, format_version, unpack_body
 from quorum.storage._record_format import (
@@ -111,6 +112,14 @@ def recover(
     return recovery
 
 
+def readable_runs(segments: Iterable[Segment], *, node: NodeId, cluster: str) -> list[Entries]:
+    """Return all entries up to the first corruption, even those that a snapshot has replaced."""
+    recovery = Recovery(Replay(keeps_trimmed=True))
+    with suppress(CorruptJournal, UnsupportedFormat):
+        _recover(recovery, segments, node=node, cluster=cluster)
+    return recovery.replay.runs
+
+
 def advice_for_live_copy(directory: str, node: NodeId) -> str:
     """Return advice for corruption that can result from copying a running server."""
     return (
@@ -127,10 +136,8 @@ def _recover(
         record, header = _read_segment_header(segment, recovery)
         _check_owner(segment, header, node=node, cluster=cluster)
         if not recovery.segments:
-            recovery.replay, recovery.initial_members = (
-                Replay(header.metadata),
-                header.initial_members,
-            )
+            recovery.replay.metadata = header.metadata
+            recovery.initial_members = header.initial_members
         elif header.metadata != recovery.replay.metadata:
             raise corrupt(
                 segment.name, 0, "its opening does not match the previous segment's state"

@@ -63,6 +63,7 @@ class Replay:
 
     metadata: LogMetadata = field(factory=LogMetadata)
     runs: list[Entries] = field(factory=list)
+    keeps_trimmed: bool = False
 
     def persist(self, effect: Persist) -> None:
         """See `LogMetadata.persist`."""
@@ -86,6 +87,8 @@ class Replay:
         if self.metadata.is_obsolete(effect):
             return
         self.metadata.trim(effect)
+        if self.keeps_trimmed:
+            return
         runs = self.runs
         del runs[: sum(run.last < effect.first for run in runs)]
         if runs and runs[0].first < effect.first:

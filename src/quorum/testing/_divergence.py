@@ -10,7 +10,7 @@ import cbor2
 from quorum._core.messages import Entries, Index
 from quorum._machine import session_snapshot
 from quorum._machine.session_requests import MAGIC, Request, parse, without_envelope
-from quorum._objects.batch_format import split_calls
+from quorum._objects.logged_calls import calls_in
 from quorum._objects.replicated_object import RELEASE_ENTRIES
 from quorum.testing._determinism import CAUSES
 
@@ -56,14 +56,7 @@ def _describe_command(command: bytes) -> str:
 
 def _method_name(command: bytes) -> str | None:
     """Return the name of the method that a command of a replicated object calls."""
-    if calls := split_calls(without_envelope(command)):
-        return "`, `".join(dict.fromkeys(filter(None, map(_method_name, calls)))) or None
-    match _try_decode(without_envelope(command)):
-        case [str(name), dict(), *_]:
-            return name
-        case [str(_caller), bytes(call)]:
-            return _method_name(call)
-    return None
+    return "`, `".join(dict.fromkeys(name for name, _ in calls_in(command))) or None
 
 
 def _first_differing_field(one: bytes, other: bytes) -> str:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 
+import quorum
 from quorum._cli.app import main
 from quorum._core.effects import Trim
 from quorum._core.messages import Members, SnapshotMark
@@ -177,3 +182,65 @@ def test_inspect_has_help_text() -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert "Changes nothing" in done.stdout
+
+
+@dataclass
+class Accounts(quorum.Guarded):
+    def _allows(self, call: quorum.Call) -> bool:
+        return True
+
+    @quorum.command
+    def sign_up(self, name: str, details: dict[str, str], photo: bytes = b"") -> None:
+        """Do nothing."""
+
+
+@pytest.fixture
+def accounts(tmp_path: Path) -> Path:
+    """The directory of a server that has logged a call, a batch of two, and another call."""
+
+    async def write() -> None:
+        config = quorum.Config(campaign_at_start=True)
+        async with quorum.serve(Accounts(), directory=tmp_path, raft=config) as replica:
+            sign_up = partial(replica.with_token("hunter2").do, Accounts.sign_up)
+            await sign_up("ann", {"api_token": "hunter2"}, b"hunter2" * 100)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(sign_up, "bob", {})
+                nursery.start_soon(sign_up, "bob", {})
+            await sign_up("cyril", {})
+
+    trio.run(write)
+    return tmp_path
+
+
+def test_the_calls_in_the_log_are_shown_without_tokens(accounts, capsys):
+    def shown(*options):
+        assert main(["inspect", str(accounts), *options]) == 0
+        return capsys.readouterr().out
+
+    before = content(accounts)
+    *_, ann, bob, other, cyril = json.loads(shown("--json"))
+    hidden = {"details": {"api_token": "<hidden>"}, "photo": "<700 bytes>"}
+    assert {"name": "ann", **hidden} == ann["arguments"]
+    assert [bob, other] == json.loads(shown("--json", f"--calls={bob['index']}:{other['index']}"))
+    line = (
+        f"{cyril['index']}  {cyril['time']:.3f} s  sign_up(name='cyril', details={{}}, photo=b'')"
+    )
+    assert f"{line}\n" == shown("--calls", "1")
+    assert "hunter2" not in (everything := shown("--calls", ":"))
+    assert quorum.caller_of("hunter2") not in everything
+    assert before == content(accounts)
+
+
+def test_calls_are_shown_up_to_the_damage(accounts, capsys):
+    path = accounts / "journal-0000000001"
+    path.write_bytes(path.read_bytes().replace(b"bob", b"bib"))
+
+    assert main(["inspect", str(accounts), "--calls"]) == 1
+    printed, errors = capsys.readouterr()
+    assert "name='ann'" in printed.splitlines()[-1]
+    assert "journal-0000000001 is damaged at byte" in errors
+
+
+def test_entries_that_are_not_calls_are_shown_by_size(directory, capsys):
+    assert main(["inspect", str(directory), "--calls"]) == 0
+    assert 4 == capsys.readouterr().out.count("<opaque>(bytes=")
