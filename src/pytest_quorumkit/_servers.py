@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from functools import partial
 from typing import Any, Final
 
 import trio
+import trio.testing
 from attrs import frozen
 
 import quorum.aio
 import quorum.blocking
 import quorum.testing
 from quorum._facades import make_error
+from quorum._trio.server import loop_of
 from quorumkit._bridge.callers import Callers, MakeError
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
@@ -40,6 +43,8 @@ class _ClusterAdapter:
     partition: Callable[..., None]
     heal: Callable[[], None]
     facades: Mapping[type[Callers[Any]], Callable[[Any, Any], object]]
+    connect: Callable[..., AbstractAsyncContextManager[Any]]
+    client_facades: Mapping[type[Callers[Any]], Callable[[Any, Any], object]]
     make_error: MakeError
 
 
@@ -59,6 +64,12 @@ class Servers:
             raise LookupError(f"{name} is killed: restart it, or ask another server")
         portal, inner = self._running[name]
         return self._adapter.facades[callers](callers(portal, self._adapter.make_error), inner)
+
+    async def connect(self, **options: Any) -> Callable[[type[Callers[Any]]], object]:
+        """Open a client. Return a function that makes its facade in the caller's own thread."""
+        adapter = self._adapter
+        portal, inner = await self._nursery.start(_run_portal, adapter.connect(**options))
+        return lambda kind: adapter.client_facades[kind](kind(portal, adapter.make_error), inner)
 
     async def leader(self) -> str:
         """Wait for a leader that a majority follows, and return its name.
@@ -98,7 +109,8 @@ class Servers:
 
     async def attach(self, name: str) -> None:
         """Let other threads call a server that has started."""
-        self._running[name] = await self._nursery.start(_run_portal), self._adapter.running[name]
+        manager = nullcontext(self._adapter.running[name])
+        self._running[name] = await self._nursery.start(_run_portal, manager)
 
     def _check_names(self, *names: str) -> None:
         for name in names:
@@ -114,9 +126,11 @@ async def _is_confirmed_leader(server: quorum.Server) -> bool:
     return False
 
 
-async def _run_portal(*, task_status: trio.TaskStatus[Portal]) -> None:
-    async with with_portal(nullcontext()) as (portal, _):
-        task_status.started(portal)
+async def _run_portal(
+    manager: AbstractAsyncContextManager[Any], *, task_status: trio.TaskStatus[Any]
+) -> None:
+    async with with_portal(manager) as portal_and_value:
+        task_status.started(portal_and_value)
         await trio.sleep_forever()
 
 
@@ -173,8 +187,28 @@ async def _open_replicas(
             partition=cluster.network.isolate,
             heal=cluster.network.heal,
             facades={AsyncioCallers: quorum.aio.Replica, ThreadCallers: quorum.blocking.Replica},
+            connect=partial(
+                quorum.connect,
+                [f"{name}:1" for name in cluster.replicas],
+                open_stream=partial(_open_stream, cluster.replicas),
+            ),
+            client_facades={
+                AsyncioCallers: quorum.aio.Client,
+                ThreadCallers: quorum.blocking.Client,
+            },
             make_error=make_error,
         )
+
+
+async def _open_stream(
+    replicas: Mapping[str, quorum.Replica[Any]], address: str
+) -> trio.abc.Stream:
+    """Connect to a server in memory. The stream is closed when that server is killed."""
+    if (replica := replicas.get(address.rpartition(":")[0])) is None:
+        raise ConnectionRefusedError("the server is killed")
+    client_end, server_end = trio.testing.memory_stream_pair()
+    loop_of(replica.server).nursery.start_soon(replica.serve_client, server_end)
+    return client_end
 
 
 @asynccontextmanager
@@ -194,5 +228,7 @@ async def _open_agents(
             partition=cluster.partition,
             heal=cluster.heal,
             facades={AsyncioCallers: aio.Agent, ThreadCallers: blocking.Agent},
+            connect=partial(cluster.connect, *cluster.nodes),
+            client_facades={AsyncioCallers: aio.Catalog, ThreadCallers: blocking.Catalog},
             make_error=ended,
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 import trio
@@ -42,6 +43,10 @@ class Cluster(_Names[ThreadCallers]):
     partition = blocking(as_async(Servers.partition))
     heal = blocking(as_async(Servers.heal))
 
+    def client(self, **options: Any) -> Any:
+        """Return a new client of all servers, which takes options of `connect`."""
+        return self.callers.run(partial(self.inner.connect, **options))(ThreadCallers)
+
 
 class AsyncioCluster(_Names[AsyncioCallers]):
     """The servers in an asyncio test; `cluster[name]` is a `quorum.aio` replica."""
@@ -51,6 +56,10 @@ class AsyncioCluster(_Names[AsyncioCallers]):
     restart = awaited(Servers.restart)
     partition = awaited(as_async(Servers.partition))
     heal = awaited(as_async(Servers.heal))
+
+    async def client(self, **options: Any) -> Any:
+        """Return a new client of all servers, which takes options of `connect`."""
+        return (await self.callers.run(partial(self.inner.connect, **options)))(AsyncioCallers)
 
 
 def start_cluster(

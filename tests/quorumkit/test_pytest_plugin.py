@@ -156,3 +156,24 @@ def test_the_plugin_imports_nothing_but_pytest():
     )
 
     assert [module] == subprocess.check_output([sys.executable, "-c", code], text=True).split()
+
+
+def test_a_client_fails_over_and_has_the_limits_of_a_real_one(quorum_cluster):
+    cluster = quorum_cluster(Counter, config=FAST)
+    client = cluster.client(timeout=60)
+    for total, name in enumerate(cluster.names, 1):
+        cluster.kill(name)
+        assert total == client.do(Counter.add, 1)
+        cluster.restart(name)
+    with pytest.raises(TypeError):
+        client.read(lambda counter: counter.get())
+
+
+def test_an_asyncio_test_gets_clients_of_classes_and_registries(quorum_cluster):
+    async def main():
+        counters = await quorum_cluster(Counter, config=FAST, servers=1)
+        assert 1 == await (await counters.client()).do(Counter.add, 1)
+        gpus = await quorum_cluster(Gpus, servers=1)
+        assert () == await (await gpus.client()).read(Gpus.listed)
+
+    asyncio.run(main())

@@ -12,13 +12,13 @@ from attrs import frozen
 
 from catalog._agent import Agent, LeaderWork
 from catalog._registry.standard import Registry
-from catalog.errors import Indeterminate, SessionLost, Unavailable
+from catalog.errors import Indeterminate, RowLost, SessionLost, Unavailable
 from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster
 from quorumkit._simulation.faults import describe_partition, inject_faults
 from quorumkit._simulation.run import Run, describe, run_check
 from quorumkit._simulation.seeds import require_valid, run_seeds
 
-EXPECTED: Final = (Unavailable, Indeterminate, SessionLost)
+EXPECTED: Final = (Unavailable, Indeterminate, SessionLost, RowLost)
 """The errors that a correct call may raise because of a fault."""
 PAUSE_SECONDS: Final = 0.5
 """The usual pause between two repetitions of a workload."""

@@ -6,10 +6,11 @@ from itertools import count
 
 import pytest
 import trio
-from attrs import define
+from attrs import Factory, define, frozen
 
 import quorum
-from catalog import BaseRegistry, Unavailable
+from catalog import BaseRegistry, Holder, KeptTable, Unavailable
+from catalog.errors import RowLost
 from catalog.testing import SimulationFailed, open_cluster, simulate
 
 OUTSIDE = count()
@@ -119,3 +120,36 @@ async def test_a_test_can_choose_the_faults(autojump_clock):
 
         assert node.raft.statistics().snapshot_index > 40
         assert await node.read_stale(Counter.total) == 100
+
+
+@frozen
+class Host:
+    name: str
+
+
+@define
+class Lobby(BaseRegistry):
+    hosts: KeptTable[Host] = Factory(KeptTable)
+
+    @quorum.command
+    def offer(self, host: Host, holder: Holder) -> None:
+        self.hosts.hold(host.name, host, holder, ttl=5)
+
+
+@pytest.mark.long
+def test_a_lost_row_ends_only_one_round_of_a_workload():
+    losses = []
+
+    async def work(agent):
+        try:
+            async with agent.keep(Lobby.offer, Host(f"h{agent.random.random()}"), exclusive=True):
+                await trio.sleep(10)
+        except RowLost as error:
+            losses.append(error)
+            raise
+
+    for seed in range(10):
+        simulate(Lobby, workload=work, seeds=[seed])
+        if losses:
+            break
+    assert losses
