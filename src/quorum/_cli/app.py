@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import re
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from importlib import import_module
+from itertools import pairwise, takewhile
 from typing import Final
 
 from quorumkit._collector import importing
@@ -32,6 +35,19 @@ The module's docstring is the command's help. Only the module of the command tha
 """
 
 
+def _with_default_servers(words: list[str]) -> list[str]:
+    """Insert `QUORUM_SERVERS` if needed. argparse cannot omit the first of several positionals."""
+    match words:
+        case ["status" | "show" | "members" | "jobs", *rest] | ["backup", "save", *rest]:
+            # A new member's address, a time and a job's name may also look like host:port.
+            pairs = pairwise(takewhile(lambda word: word not in ("add", "replace"), words))
+            candidates = (word for last, word in pairs if last not in ("--due", "--run", "--end"))
+            is_given = any(re.fullmatch(r"[^-].*:\d+,?", word) for word in candidates)
+            if not is_given and (servers := os.environ.get("QUORUM_SERVERS")):
+                words.insert(len(words) - len(rest), servers)
+    return words
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command, and return its exit status."""
     parser = ArgumentParser(prog="quorum", description=__doc__)
@@ -50,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 module = import_module(f"quorum._cli.{name}")
             command.description = module.__doc__
             module.add_arguments(command)
-    options = parser.parse_args(arguments)
+    options = parser.parse_args(_with_default_servers(list(words)))
     if options.show_version:
         sys.stdout.write(f"quorum (quorumkit) {library_release() or 'unknown'}\n")
         return 0

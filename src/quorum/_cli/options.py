@@ -19,7 +19,8 @@ from quorumkit._text_files import read_text_file
 
 def add_servers(parser: ArgumentParser) -> None:
     """Declare the arguments that say how to reach a running cluster."""
-    parser.add_argument("servers", help="comma-separated server addresses, as [name=]host:port")
+    text = "comma-separated server addresses, as [name=]host:port; default: QUORUM_SERVERS"
+    parser.add_argument("servers", help=text)
     add_secret_file(parser)
     parser.add_argument(
         "--tls",

@@ -29,7 +29,8 @@ from quorum.errors import QuorumError
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
     add_client(parser)
-    parser.add_argument("field", nargs="?", default="", help="default: the whole object")
+    # With `nargs="?"`, Python 3.11 accepts no options between two positional arguments.
+    parser.add_argument("field", default="", help="default: the whole object").required = False
     parser.add_argument("--stale", action="store_true", help="read this server's local state")
 
 

@@ -21,16 +21,19 @@ SHOW: Final = "~show"
 def select(state: Any, field: str) -> Any:
     """Return the value at a path like `orders.17.total`, or the whole object for an empty one."""
     value = state
-    for step in field.split(".") if field else ():
+    while field:
         parts = _named_parts(value) or {}
         if isinstance(value, list | tuple | deque):
             parts = {str(position): item for position, item in enumerate(value)}
+        step = field
+        while step not in parts and "." in step:  # a key may contain dots; the longest one wins
+            step = step.rpartition(".")[0]
         if step not in parts:
             choices = ", ".join(parts) or "no parts"
             raise LookupError(
                 f"there is no {step!r} in that {type(value).__name__}: it has {choices:.300}"
             )
-        value = parts[step]
+        value, field = parts[step], field[len(step) + 1 :]
     return value
 
 

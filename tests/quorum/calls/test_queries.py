@@ -318,3 +318,27 @@ def test_show_prints_a_servers_own_state_without_a_read_barrier(capsys, monkeypa
         assert main(["show", "--stale", address, "orders.0.total"]) == 0
         assert capsys.readouterr().out == '"19"\n'
         monkeypatch.undo()
+
+
+def test_commands_default_to_quorum_servers_and_show_dotted_keys(capsys, monkeypatch, tmp_path):
+    @define
+    class Hosts:
+        ports: dict[str, list[int]]
+
+        @command
+        def touch(self) -> None:
+            """Do nothing."""
+
+    address, options = parts()
+    with blocking.open_replica("a", Hosts({"10": [1], "10.0.0.1": [80]}), **options) as hosts:
+        hosts.do(Hosts.touch)
+        monkeypatch.setenv("QUORUM_SERVERS", "127.0.0.1:1")
+        assert main(["show", "--stale", address, "ports.10.0"]) == 0
+        monkeypatch.setenv("QUORUM_SERVERS", address)
+        assert main(["show", "ports.10.0.0.1.0"]) == 0
+        assert main(["show", "--timeout", "30", "ports.10.0"]) == 0
+        assert capsys.readouterr().out == "1\n80\n1\n"
+        for line in (["status"], ["members", "list"], ["backup", "save", str(tmp_path / "file")]):
+            assert main(line) == 0
+        assert main(["members", "replace", "nobody", "b", "127.0.0.1:1"]) == 1
+        assert "nobody" in capsys.readouterr().err
