@@ -161,3 +161,9 @@ async def test_the_size_of_what_a_transaction_reads_is_limited(web):
 async def test_an_empty_transaction_has_neither_results_nor_errors(web):
     """Both are null, as in Consul."""
     assert {"Results": None, "Errors": None} == await commit(web)
+
+
+async def test_a_transaction_that_only_deletes_has_an_empty_list_of_results(web):
+    """Clients loop over it, because Consul 1.7.3 sends a list."""
+    await commit(web, kv("set", "a", b"1"))
+    assert {"Results": [], "Errors": None} == await commit(web, kv("delete", "a"))

@@ -84,8 +84,7 @@ async def commit(call: HttpRequest) -> Response:
         for step, part in zip(steps, outcome.parts, strict=True)
         for result in _results(step, part.values)
     ]
-    reads_only = all(step.reads_only for step in steps)
-    return call.json({"Results": results if results or reads_only else None, "Errors": None})
+    return call.json({"Results": results, "Errors": None})
 
 
 def _check_size(operations: tuple[Fields, ...]) -> None:
