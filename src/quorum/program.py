@@ -32,6 +32,7 @@ from quorum.monitoring import serve_monitoring
 from quorum.net._tcp import TcpLinks
 from quorum.settings import Settings
 from quorumkit._durable_files import absolute_path
+from quorumkit._frozen_process import dump_stacks_when_frozen
 from quorumkit._net.addresses import WILDCARDS, Address, format_address, parse_address
 from quorumkit._system import (
     RELOAD_SIGNALS,
@@ -89,7 +90,11 @@ async def run_program(
         raise ConfigError(f"{command[0]} is not a program: install it, or give its full path")
     broadcast_detector = BroadcastDetector()
     program = _Program(command or (), broadcast_detector)
-    with trio.open_signal_receiver(*program.caught) as signals, closing(broadcast_detector):
+    with (
+        trio.open_signal_receiver(*program.caught) as signals,
+        closing(broadcast_detector),
+        dump_stacks_when_frozen(),
+    ):
         async with background_tasks() as outer_tasks, AsyncExitStack() as after_server:
             outer_tasks.start_soon(program.handle, signals)
             with program.starting:

@@ -20,6 +20,7 @@ from quorumkit._error_codes import code_of as code_of
 from quorumkit._errors import first_error as first_error
 from quorumkit._errors import reason_of as reason_of
 from quorumkit._event_log import log_event as log_event
+from quorumkit._frozen_process import dump_stacks_when_frozen as dump_stacks_when_frozen
 from quorumkit._net.addresses import Address as Address
 from quorumkit._net.addresses import address_list as address_list
 from quorumkit._net.addresses import format_address as format_address

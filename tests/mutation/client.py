@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 
 import pytest
-from attrs import frozen
+from attrs import evolve, frozen
 
+from quorum._calls.queries import QueryRunner
 from quorum._remote.core import choice
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.requests import ClientRequest
@@ -134,3 +135,23 @@ def watch_waits_without_leader(patch):
 def interrupted_core_is_kept(patch):
     """A client of threads goes on with a core whose step was cut short."""
     patch.setattr(ThreadDriver, "_reset_core", lambda _: None)
+
+
+STUCK = "tests/quorum/calls/test_stuck.py::test_"
+
+
+@caught_by(NamedTest(STUCK + "one_query_stops_at_most_one_server"))
+def retried_query_blocks_the_next_server(patch):
+    """A server runs a retry in its event loop, like any quick query."""
+    answer = QueryRunner.answer
+    patch.setattr(QueryRunner, "answer", lambda self, it: answer(self, evolve(it, is_retry=False)))
+
+
+@caught_by(NamedTest(STUCK + "writers_leave_a_leader_whose_query_hangs_in_a_thread"))
+def writers_wait_for_a_stuck_query(patch):
+    """A query in a thread delays the writes at its server without a limit."""
+
+    async def mutated(*_):
+        pass
+
+    patch.setattr(QueryRunner, "_limit_pause", mutated)

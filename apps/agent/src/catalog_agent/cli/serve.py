@@ -43,6 +43,7 @@ from quorum.errors import QuorumError
 from quorumkit import (
     RELOAD_SIGNALS,
     STOP_SIGNALS,
+    dump_stacks_when_frozen,
     first_error,
     parse_address,
     short_collections,
@@ -155,7 +156,7 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     switch_threads_often()
     run = Run(settings, config)
     try:
-        with short_collections():
+        with short_collections(), dump_stacks_when_frozen():
             trio.run(run.serve)
     except Exception as problem:
         error = first_error(problem)
