@@ -29,6 +29,7 @@ LONG_TESTS = {
         "tests/catalog/test_cluster.py::test_thousands_of_blocked_queries",
         "tests/catalog/testing/test_simulation.py::test_a_lost_row",
         "tests/quorum/batteries/scheduling/test_jobs.py::*waits_for_a_nightly_job",
+        "tests/quorum/calls/test_stuck.py",
         "tests/quorum/replica/test_replica.py::test_an_expired_session_is_replaced",
         "tests/quorum/storage/test_crashes.py::test_every_flipped_bit",
         "tests/rumor/trio/test_failures.py::test_all_members_report_a_crash_together",

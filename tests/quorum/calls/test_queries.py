@@ -341,4 +341,4 @@ def test_commands_default_to_quorum_servers_and_show_dotted_keys(capsys, monkeyp
         for line in (["status"], ["members", "list"], ["backup", "save", str(tmp_path / "file")]):
             assert main(line) == 0
         assert main(["members", "replace", "nobody", "b", "127.0.0.1:1"]) == 1
-        assert "nobody" in capsys.readouterr().err
+        assert "the members are a" in capsys.readouterr().err

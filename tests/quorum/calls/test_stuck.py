@@ -4,7 +4,7 @@ import os
 import re
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import ClassVar
@@ -102,6 +102,28 @@ async def test_one_query_stops_at_most_one_server(tmp_path, monkeypatch, is_watc
             await until(lambda: len(STUCK) > 1)
             await writer.do(Pools.assign)
         assert 2 == len(STUCK)
+        MAY_END.set()
+        assert [1, 1, 1] == await counts(members)
+
+
+@pytest.mark.long
+async def test_a_watch_that_asks_again_after_a_timeout_blocks_no_other_server(tmp_path):
+    """The watches of a registry do that by themselves."""
+
+    async def follow(client):
+        while True:
+            with suppress(quorum.Unavailable):
+                await anext(client.watch(Pools.count, hangs=True))
+
+    with servers(tmp_path, 3, knows_query=True) as members:
+        await counts(members)
+        connect = partial(quorum.connect, members.values())
+        async with connect(timeout=1) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(follow, client)
+            await until(lambda: len(STUCK) > 1)
+            nursery.cancel_scope.cancel()
+        async with connect(timeout=30) as client:
+            await client.do(Pools.assign)
         MAY_END.set()
         assert [1, 1, 1] == await counts(members)
 
