@@ -27,7 +27,7 @@ from quorum._values.records import is_frozen, only_checks_fields, only_stores_fi
 from quorum._values.table_fields import TableBase
 from quorum._values.unions import NATIVE_TYPES
 from quorumkit._caching import per_type
-from quorumkit._read_only import DICTS, PLAIN_CLASSES
+from quorumkit._read_only import MAPPINGS, PLAIN_CLASSES
 
 IMMUTABLE_TYPES: Final = {*SCALARS, *NATIVE_TYPES, Decimal, date, datetime, time, timedelta}
 
@@ -103,7 +103,7 @@ def parts_getter(kind: Any) -> Callable[[Any], Iterable[Any]]:
         if is_complete and len(names) > 1:
             return attrgetter(*names)  # faster, but each field must have a value
         return lambda record: [getattr(record, name, None) for name in names]
-    if issubclass(kind, (*DICTS, MappingProxyType)):
+    if issubclass(kind, MAPPINGS):
         return lambda mapping: chain(mapping, mapping.values())
     return iter if issubclass(kind, (list, tuple, set, frozenset)) else lambda _value: ()
 

@@ -21,7 +21,7 @@ import attrs
 from quorum._values.custom_types import CUSTOM_TYPES
 from quorum._values.pydantic_models import is_model, is_simple_model, model_types
 from quorumkit._caching import per_type
-from quorumkit._read_only import DICTS, FROZEN_DICTS, PLAIN_CLASSES, plain_class
+from quorumkit._read_only import DICTS, FROZEN_DICTS, MAPPINGS, PLAIN_CLASSES, plain_class
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -266,7 +266,7 @@ def _paired_children(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | 
         has_equality = value.__class__.__eq__ is not object.__eq__
         content = custom.unstructure if has_equality else methodcaller("__getstate__")
         return [(..., content(value), content(copy))]
-    if isinstance(value, (*DICTS, MappingProxyType)) and len(value) == len(copy):
+    if isinstance(value, MAPPINGS) and len(value) == len(copy):
         keys = zip(value, value, copy, strict=True)
         return chain(keys, zip(value, value.values(), copy.values(), strict=True))
     if isinstance(value, _SEQUENCES) and len(value) == len(copy):

@@ -9,6 +9,7 @@ import sys
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -201,7 +202,8 @@ def accounts(tmp_path: Path) -> Path:
     async def write() -> None:
         config = quorum.Config(campaign_at_start=True)
         async with quorum.serve(Accounts(), directory=tmp_path, raft=config) as replica:
-            sign_up = partial(replica.with_token("hunter2").do, Accounts.sign_up)
+            caller: Any = replica.with_token("hunter2")
+            sign_up = partial(caller.do, Accounts.sign_up)
             await sign_up("ann", {"api_token": "hunter2"}, b"hunter2" * 100)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(sign_up, "bob", {})

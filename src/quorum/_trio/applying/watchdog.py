@@ -32,6 +32,8 @@ class Watchdog:
 
     def start(self, server: str) -> None:
         """Watch the running event loop until `stopped` is set."""
+        if hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):
+            return  # a thread would make runs in virtual time unrepeatable
         arguments = server, get_ident(), trio.lowlevel.current_trio_token()
         Thread(target=self._watch, args=arguments, name="quorum watchdog", daemon=True).start()
 
