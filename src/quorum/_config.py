@@ -115,8 +115,8 @@ class Config:
             scales the memory for entries that are waiting for the state machine, or for a follower
             that is receiving a snapshot.
         tail_entries: number of entries retained before a snapshot, so that a slightly lagging
-            follower can catch up from the log. Fewer are retained if they exceed `snapshot_bytes`,
-            or if replaying them would take longer than installing the snapshot.
+            follower can catch up from the log. Fewer are retained if they exceed `snapshot_bytes`
+            or the size of the snapshot. Lower it if commands are small but slow to replay.
         fork: serialize a large replicated object in a forked child process, for snapshots and
             replica comparison. Otherwise a thread serializes it while commands wait; heartbeats
             continue. Servers fork only on Linux, and never if a native library such as gRPC has

@@ -210,8 +210,8 @@ class Compacted:
     mark: SnapshotMark
     keep_tail: bool = True
     """False if the disk is full, in which case no entries before the snapshot are retained."""
-    tail_start: Index = 0
-    """The oldest entry worth retaining: restoring the snapshot is cheaper than replaying more."""
+    tail_bytes: int | None = None
+    """The size above which entries cost more to send than the snapshot; None if it is unknown."""
 
 
 @frozen

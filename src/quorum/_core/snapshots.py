@@ -2,9 +2,8 @@
 
 A server takes a snapshot when it has applied enough bytes since the last one, or when its driver
 asks for one, for example because replaying the log would take long. When the snapshot is durable,
-the core drops the log before it, except for a tail for slightly lagging followers. The tail
-contains only entries that are cheaper to replay than the snapshot is to restore. So the leader,
-which sends entries whenever it has them, sends whichever is cheaper.
+the core drops the log before it, except for a tail for slightly lagging followers. The tail is no
+larger than the snapshot, so a leader that sends entries whenever it has them sends fewer bytes.
 
 A snapshot from the leader is complete and durable on this server's disk before the core learns of
 it. It replaces the log and the state, unless this server already has all the entries that it
@@ -12,6 +11,9 @@ covers.
 """
 
 from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import accumulate
 
 from quorum._config import catch_up_bytes_max
 from quorum._core.effects import Restore, Snapshot, Trim
@@ -73,20 +75,20 @@ def stagger_position(server: NodeId, members: Members) -> int:
     return members.everyone.index(server) if server in members.everyone else 0
 
 
-def tail_length(state: State, start: Index, stop: Index) -> int:
-    """Return how many entries before `stop` to keep, if those from `start` on are cheap to replay.
+def tail_length(state: State, tail_bytes: int | None, stop: Index) -> int:
+    """Return how many entries before `stop` to keep; see `Compacted.tail_bytes`.
 
-    A follower that is receiving entries continues to get them, even if a snapshot is cheaper,
+    A follower that is receiving entries continues to get them, even if a snapshot is smaller,
     because it would not be ready while it installs one.
     """
     log, config = state.log, state.config
+    payloads = log.slice(max(log.first, stop - config.tail_entries), stop).payloads
+    sizes = list(accumulate(map(len, reversed(payloads))))
+    length = len(sizes) if tail_bytes is None else bisect_right(sizes, tail_bytes)
     for peer in state.peers.values():
         if peer.mode is Mode.REPLICATE and state.now - peer.last_contact < config.election_timeout:
-            start = min(start, peer.match + 1)
-    length = min(config.tail_entries, stop - log.first, max(0, stop - start))
-    while log.size(stop - length, stop) > config.snapshot_bytes:
-        length //= 2
-    return length
+            length = max(length, stop - peer.match - 1)
+    return min(length, bisect_right(sizes, config.snapshot_bytes))
 
 
 def entries_needed(state: State, stop: Index, tail: int) -> int:
@@ -126,7 +128,7 @@ def on_compacted(state: State, event: Compacted) -> None:
         state.effects.append(Trim(mark, log.first, log.base_term))
     elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile
         stop = mark.index + 1
-        tail = tail_length(state, event.tail_start, stop)
+        tail = tail_length(state, event.tail_bytes, stop)
         log.compact(mark, entries_needed(state, stop, tail))
         state.effects.append(Trim(mark, log.first, log.base_term))
     take_if_due(state)

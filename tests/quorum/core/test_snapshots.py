@@ -432,7 +432,7 @@ def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_grou
 def compact_without_cheap_entries(group):
     """Return the number of entries that `a` retains before a new snapshot."""
     index = group.nodes["a"].statistics().applied
-    group.step("a", Compacted(group.nodes["a"].mark_at(index), tail_start=index + 1))
+    group.step("a", Compacted(group.nodes["a"].mark_at(index), tail_bytes=0))
     return index + 1 - group.nodes["a"].statistics().first_index
 
 

@@ -1,6 +1,4 @@
-"""Weighs the cost of replaying the log against that of a snapshot.
-
-This decides when a snapshot is due, and how much of the log before it is worth keeping.
+"""Decides when a snapshot is due, by weighing its cost against that of replaying the log.
 
 The core limits only the size of the log, because it cannot measure how long commands take. This
 module measures that with trio's clock. In a simulation that clock stands still during computations,
@@ -9,14 +7,12 @@ so the simulation stays deterministic.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from quorum._core.events import SnapshotRequested
-from quorum._core.messages import Index
 from quorum._trio.inbox import Inbox
 
 REPLAY_SECONDS_MIN: Final = 1.0
@@ -37,16 +33,6 @@ A server waits one turn for each server before it. A turn lasts as long as the w
 last snapshot took.
 """
 
-INSTALL_SECONDS_MIN: Final = 0.25
-INSTALL_BYTES_PER_SECOND: Final = 16 << 20
-"""A follower is assumed to install a snapshot in the time that taking it needed, plus this fixed
-time, plus the transfer at this rate. Both are pessimistic, so entries win a close decision.
-"""
-
-SAMPLE_SECONDS: Final = 0.02
-SAMPLES_MAX: Final = 50_000
-"""The resolution and the maximum length of the history of replay costs."""
-
 
 class SnapshotSchedule:
     """Compares the cost of the log with that of a snapshot, for one server."""
@@ -60,19 +46,10 @@ class SnapshotSchedule:
         """The time at which the snapshot under way was begun."""
         self._is_requested = False
         self._due = trio.Event()
-        self._samples: deque[tuple[Index, float]] = deque(maxlen=SAMPLES_MAX)
-        """The last index and the replay seconds of consecutive stretches of the log."""
-        self._unsampled_seconds = 0.0
-        self._tail_start: Index = 0
 
-    def applied(self, last: Index, entries: int, seconds: float) -> None:
-        """Count the entries up to `last`, which a restart or a follower would have to replay."""
-        seconds += entries * ENTRY_SECONDS
-        self._replay_seconds += seconds
-        self._unsampled_seconds += seconds
-        if self._unsampled_seconds >= SAMPLE_SECONDS:
-            self._samples.append((last, self._unsampled_seconds))
-            self._unsampled_seconds = 0.0
+    def applied(self, entries: int, seconds: float) -> None:
+        """Count entries that a restart would have to replay."""
+        self._replay_seconds += seconds + entries * ENTRY_SECONDS
         if self._is_due():
             self._due.set()
 
@@ -92,19 +69,6 @@ class SnapshotSchedule:
     def restored(self, seconds: float) -> None:
         """Note a restore. Its duration is the estimate for the next snapshot."""
         self._replay_seconds, self._snapshot_seconds = 0.0, seconds
-        self._samples.clear()
-
-    def choose_tail(self, index: Index, size: int) -> Index:
-        """Return the `Compacted.tail_start` for the snapshot that has just been saved at `index`.
-
-        `size` is the number of bytes that a follower would receive. Older costs are forgotten.
-        """
-        budget = INSTALL_SECONDS_MIN + self._snapshot_seconds + size / INSTALL_BYTES_PER_SECOND
-        cost = sum(seconds for last, seconds in self._samples if last <= index)
-        while cost > budget:
-            last, seconds = self._samples.popleft()
-            self._tail_start, cost = last + 1, cost - seconds
-        return self._tail_start
 
     async def run(self) -> None:
         """Request each snapshot when it is this server's turn, until cancelled."""
