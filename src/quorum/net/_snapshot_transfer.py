@@ -8,8 +8,7 @@ If a transfer is interrupted, the receiver keeps the partial data on disk, and t
 with the same sender and mark resumes from there. A SHA-256 digest verifies that both ends have the
 same prefix.
 
-Each end holds only a few chunks in memory. The receiver keeps at most one interrupted transfer on
-its disk.
+Each end holds only a few chunks in memory. The receiver keeps one partial snapshot on its disk.
 """
 
 from __future__ import annotations
@@ -47,7 +46,18 @@ STALL_SECONDS_MAX = 30.0
 SAVE_SECONDS_MAX = 120.0
 """Seconds that the receiver may take to make the snapshot durable."""
 
+CHUNK_BYTES_MIN = 32 << 10
+"""Chunks start at this size and grow, because an interruption loses the incomplete chunk."""
+
 _DIGEST_BYTES = sha256().digest_size
+
+
+class Interrupted(ProtocolError):
+    """An attempt has failed after it resumed at `offset`."""
+
+    def __init__(self, reason: str, offset: int) -> None:
+        super().__init__(reason)
+        self.offset = offset
 
 
 @define(eq=False)
@@ -72,23 +82,17 @@ class PartialSnapshot:
 
 
 class ResumeCache:
-    """Keeps the data of the most recently interrupted transfer, so that it can be resumed."""
+    """Keeps the data of the most recent transfer, so that it can be resumed."""
 
     def __init__(self) -> None:
         self.partial: PartialSnapshot | None = None
 
-    def put(self, partial: PartialSnapshot) -> None:
-        """Keep this partial snapshot, and discard the previous one."""
-        self.clear()
-        self.partial = partial
-
-    def take(self, sender: NodeId, mark: SnapshotMark) -> PartialSnapshot | None:
-        """Remove and return the partial snapshot, if it matches this sender and mark."""
-        cached = self.partial
-        if cached is None or (cached.sender, cached.mark) != (sender, mark):
-            return None
-        self.partial = None
-        return cached
+    async def open(self, sender: NodeId, mark: SnapshotMark, receiver: Receiver) -> PartialSnapshot:
+        """Return the received part of this snapshot, and discard any other snapshot."""
+        if self.partial is None or (self.partial.sender, self.partial.mark) != (sender, mark):
+            self.clear()
+            self.partial = PartialSnapshot(sender, mark, await receiver.receive_snapshot(mark))
+        return self.partial
 
     def clear(self) -> None:
         """Discard what is kept."""
@@ -109,18 +113,23 @@ async def send(
 
     Cancelling `ack_scope` ends the wait for the ack, but not the sending.
     """
-    total = snapshot.size
     await stream.send_all(frame(encode(message)))
-    start = await _negotiate_resume_offset(stream, reader, snapshot)
-    for offset in range(start, max(total, 1), CHUNK_BYTES_MAX):
-        data = await snapshot.read(offset, CHUNK_BYTES_MAX)
-        with _fail_after(STALL_SECONDS_MAX, "the receiver has stopped reading"):
-            await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, data))))
+    offset = start = await _negotiate_resume_offset(stream, reader, snapshot)
+    total = snapshot.size
     bodies: list[bytes] = []
-    with _fail_after(SAVE_SECONDS_MAX, "no receipt came"), ack_scope or trio.CancelScope():
-        bodies = await read_bodies(stream, reader)
+    try:
+        while offset < max(total, 1):
+            size = min(CHUNK_BYTES_MIN + (offset - start) // 8, CHUNK_BYTES_MAX)
+            data = await snapshot.read(offset, size)
+            with _fail_after(STALL_SECONDS_MAX, "the receiver has stopped reading"):
+                await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, data))))
+            offset += size
+        with _fail_after(SAVE_SECONDS_MAX, "no receipt came"), ack_scope or trio.CancelScope():
+            bodies = await read_bodies(stream, reader)
+    except (OSError, ProtocolError, trio.BrokenResourceError) as error:
+        raise Interrupted(str(error) or "the connection broke", start) from error
     if not bodies:
-        raise ProtocolError("the receiver fell silent before it sent a receipt")
+        raise Interrupted("the receiver fell silent before it sent a receipt", start)
     ack = decode_chunk(bodies[0])
     if (ack.offset, ack.total, ack.data) != (total, total, b""):
         raise ProtocolError("the receipt is not for this snapshot")
@@ -142,24 +151,19 @@ async def receive(
     if bodies or reader.buffered:
         raise ProtocolError("the sender did not wait for the resume offset")
     receiver.received((Received(sender, message, identity),))
-    mark = message.mark
-    partial = resume_cache.take(sender, mark)
-    if partial is None:
-        partial = PartialSnapshot(sender, mark, await receiver.receive_snapshot(mark))
-    interrupted = False
+    partial = await resume_cache.open(sender, message.mark, receiver)
+    is_resumable = False
     try:
-        try:
-            total = await _receive_chunks(stream, reader, partial, receiver)
-        except (OSError, ProtocolError, trio.BrokenResourceError):
-            interrupted = partial.data.size > 0
-            raise
+        total = await _receive_chunks(stream, reader, partial, receiver)
+    except (OSError, ProtocolError, trio.BrokenResourceError, trio.ClosedResourceError):
+        is_resumable = partial.data.size > 0
+        raise
+    else:
         await receiver.snapshot_received(sender, message, partial.data)
         await stream.send_all(frame(encode_chunk(SnapshotChunk(total, total, b""))))
     finally:
-        if interrupted:
-            resume_cache.put(partial)
-        else:
-            partial.data.discard()
+        if not is_resumable:
+            resume_cache.clear()
 
 
 async def _negotiate_resume_offset(

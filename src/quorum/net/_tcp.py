@@ -12,6 +12,7 @@ program that reaches the port and names the cluster is accepted, so protect the 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from logging import DEBUG, INFO, WARNING
 from pathlib import Path
@@ -69,9 +70,6 @@ __all__ = ["MAGIC", "TcpLinks"]
 
 CONNECTIONS_MAX = 128
 """Accepted connections of servers, after their handshakes; more are closed."""
-
-SNAPSHOTS_MAX = 2
-"""Snapshots received at a time; more are refused, and tried again by their senders."""
 
 PARTIAL_SECONDS_MAX = 600.0
 """Seconds for which the beginning of an interrupted snapshot is kept."""
@@ -192,7 +190,8 @@ class TcpLinks(FindsCluster):
         self._own_identity = OwnIdentity(ANONYMOUS)
         self._connection_limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._refusals = Outage()
-        self._incoming_snapshot_count = 0
+        self._snapshot_stream: Stream | None = None
+        self._snapshot_lock = trio.Lock()
         self._resume_cache = transfer.ResumeCache()
 
     @property
@@ -445,32 +444,26 @@ class TcpLinks(FindsCluster):
             )
 
     async def _receive_snapshot(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
+        """Take over from the previous transfer, whose connection may have broken unnoticed."""
         assert self._receiver is not None
+        assert self._nursery is not None
         self._check_cluster(hello.sender, hello.identity)
-        if self._incoming_snapshot_count >= SNAPSHOTS_MAX:
-            raise ProtocolError(
-                f"{self._incoming_snapshot_count} snapshots are being received already"
-            )
-        self._incoming_snapshot_count += 1
+        previous, self._snapshot_stream = self._snapshot_stream, stream
+        if previous is not None:
+            await trio.aclose_forcefully(previous)
+        receive = partial(transfer.receive, stream, reader, hello.sender, identity=hello.identity)
         try:
-            await transfer.receive(
-                stream,
-                reader,
-                hello.sender,
-                self._receiver,
-                self._resume_cache,
-                identity=hello.identity,
-            )
+            with suppress(trio.ClosedResourceError):  # the next transfer has taken over
+                async with self._snapshot_lock:
+                    await receive(self._receiver, self._resume_cache)
         finally:
-            self._incoming_snapshot_count -= 1
-            cached = self._resume_cache.partial
-            if cached is not None and cached.sender == hello.sender and self._nursery is not None:
-                self._nursery.start_soon(self._expire_partial_snapshot, cached)
+            if self._resume_cache.partial is not None:
+                self._nursery.start_soon(self._expire_partial_snapshot, stream)
 
-    async def _expire_partial_snapshot(self, cached: transfer.PartialSnapshot) -> None:
-        """Discard a partial snapshot whose transfer is not resumed in time."""
+    async def _expire_partial_snapshot(self, stream: Stream) -> None:
+        """Discard a partial snapshot, unless another transfer begins in time."""
         await trio.sleep(PARTIAL_SECONDS_MAX)
-        if self._resume_cache.partial is cached:
+        if self._snapshot_stream is stream:
             self._resume_cache.clear()
 
     async def _exchange_messages(
