@@ -260,7 +260,7 @@ class _CheckedJournal(JournalStorage):
         """See `JournalStorage.load`. Also raises `ConfigError` or `WrongCluster`."""
         settings, loaded = self._settings, await super().load()
         log, members = Log(loaded.mark, loaded.entries, loaded.base_term), settings.members
-        if settings.join and log.members.cluster_id:
+        if settings.join and log.is_bootstrapped:
             await check_seeds(settings.join, _tls_of(settings), log.members)
         if is_unchecked_restore(log, settings.directory):
             advertised = members.get(settings.name, settings.listen)

@@ -137,7 +137,10 @@ class HomeRoute(Route):
     def _is_behind(self) -> bool:
         """Return true if the server here is behind, and there are others to ask."""
         server = self._server()
-        return server is not None and server.is_behind and bool(self._other_servers())
+        if server is None:
+            return False
+        has_caught_up = server.was_current or server.raft.statistics().caught_up
+        return (server.is_behind or not has_caught_up) and bool(self._other_servers())
 
     def _other_servers(self) -> list[Address]:
         """Return the other servers that take part in Raft, or else those that can say why not."""

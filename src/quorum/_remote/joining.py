@@ -116,7 +116,7 @@ class Joiner:
         outage, name = Outage(), self._server.id
         while True:
             statistics = self._server.statistics()
-            self._has_been_member |= bool(statistics.cluster_id)
+            self._has_been_member |= bool(statistics.members.cluster_id)
             try:
                 is_bootstrapping = not statistics.cluster_id and statistics.members.voters == (
                     name,
