@@ -48,7 +48,7 @@ LONG_TESTS = {
         "tests/quorum/test_program.py::test_an_edit_takes_effect",  # it needs real web servers
     ),
     "benchmarks": ("tests/project/test_benchmarks.py", "tests/quorum/cli/test_bench.py"),
-    "sqlite": ("apps/sqlite/",),
+    "sqlite": ("apps/sqlite/", "tests/quorum/trio/test_snapshot_sender.py"),
     "apps": ("apps/",),
 }
 """Patterns for the beginning of a long test's ID, by part. The first match decides."""

@@ -63,6 +63,8 @@ class Cluster(ExitStack):
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.isolated: str | None = None
         """The server whose messages are dropped, in both directions."""
+        self.connection_bytes_max: dict[str, int] = {}
+        """The bytes after which a relay breaks each connection to these servers."""
         ports = {name: self._relay(name) if relays else self.ports[name] for name in names}
         self._members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
         self.start(*names)
@@ -75,7 +77,7 @@ class Cluster(ExitStack):
         def connect(near: socket.socket) -> None:
             address = "127.0.0.1", self.ports[target]
             with suppress(OSError), near, socket.create_connection(address) as far:
-                others, handshake = {near: far, far: near}, b""
+                others, handshake, passed = {near: far, far: near}, b"", 0
                 for stream in others:
                     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 while True:
@@ -88,6 +90,9 @@ class Cluster(ExitStack):
                         ):
                             return
                         others[stream].sendall(data)
+                        passed += len(data)
+                        if passed > self.connection_bytes_max.get(target, passed):
+                            return
 
         def accept() -> None:
             with suppress(OSError):

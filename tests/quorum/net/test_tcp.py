@@ -34,7 +34,7 @@ from quorum.net import _tcp as links
 from quorum.net._connection import Connection, accept_handshake, initiate_handshake
 from quorum.net._framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
-from quorum.storage._memory_storage import MemoryIncoming, MemorySnapshot
+from quorum.storage._memory_storage import MemorySnapshot
 from quorumkit._net.addresses import format_address
 from tests.quorum.net.helpers import Mailbox, call, open_links, wait_until
 
@@ -409,18 +409,6 @@ async def test_a_snapshot_that_cannot_be_saved_is_not_acknowledged(nursery, capl
     assert "disk full" in caplog.text
 
 
-async def test_concurrent_snapshot_transfers_are_limited(nursery, monkeypatch, caplog):
-    """Each uses network and disk bandwidth; a further sender retries later."""
-    monkeypatch.setattr(links, "SNAPSHOTS_MAX", 0)
-    ann, _ = await open_links(nursery, "ann")
-    bob, mailbox = await open_links(nursery, "bob")
-    ann.learn("bob", bob.address)
-    with pytest.raises((ProtocolError, OSError)):
-        await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(b"x"))
-    assert [] == mailbox.snapshots
-    assert "being received already" in caplog.text
-
-
 START = frame(encode(InstallSnapshot(3, 9, MARK)))
 NOTHING = SnapshotChunk(0, 32, sha256().digest())
 
@@ -554,7 +542,7 @@ async def cut_transfer(nursery, snapshot):
     wire.limit = 2_500_000
     with pytest.raises((ProtocolError, OSError)):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(snapshot))
-    await wait_until(lambda: bob._resume_cache.partial is not None)
+    await wait_until(lambda: not bob._snapshot_lock.locked())
     assert [] == mailbox.snapshots
     wire.limit = 1 << 30
     return ann, bob, wire, mailbox
@@ -589,20 +577,37 @@ async def test_a_partial_snapshot_expires(nursery, monkeypatch):
     await wait_until(lambda: bob._resume_cache.partial is None)
 
 
-def test_only_one_partial_snapshot_is_kept():
-    """It is returned only for its sender and mark, and only once."""
-    resume_cache = transfer.ResumeCache()
-    kept, older = (
-        transfer.PartialSnapshot("ann", MARK, MemoryIncoming(lambda _: None, bytearray(b"x")))
-        for _ in range(2)
-    )
-    resume_cache.put(older)
-    resume_cache.put(kept)
-    assert (0, 1) == (older.data.size, kept.data.size)
-    assert None is resume_cache.take("bob", MARK)
-    assert None is resume_cache.take("ann", evolve(MARK, index=8))
-    assert kept is resume_cache.take("ann", MARK)
-    assert None is resume_cache.take("ann", MARK)
+@pytest.mark.parametrize(("sender", "mark"), [("bob", MARK), ("ann", evolve(MARK, index=8))])
+async def test_only_one_partial_snapshot_is_kept(sender, mark):
+    """It is resumed only for its sender and mark."""
+    resume_cache, mailbox = transfer.ResumeCache(), Mailbox()
+    older = await resume_cache.open("ann", MARK, mailbox)
+    await older.add(b"x")
+    assert older is await resume_cache.open("ann", MARK, mailbox)
+    assert older is not await resume_cache.open(sender, mark, mailbox)
+    assert 0 == older.data.size
+
+
+async def test_a_transfer_takes_over_from_a_half_open_connection(nursery, monkeypatch):
+    """The receiver still waits for data on it, for longer than a partial snapshot is kept."""
+    monkeypatch.setattr(links, "PARTIAL_SECONDS_MAX", 1.0)
+    data, message, stalled = Random(1).randbytes(3 << 20), InstallSnapshot(3, 9, MARK), trio.Event()
+    ann, _, wire, mailbox = await cut_transfer(nursery, data)
+
+    class Stalling(MemorySnapshot):
+        async def read(self, offset, size):
+            if offset > 2_800_000:
+                stalled.set()
+                await trio.sleep_forever()
+            return await super().read(offset, size)
+
+    nursery.start_soon(ann.send_snapshot, "bob", message, Stalling(data))
+    await stalled.wait()
+    await trio.sleep(1.1)
+    with trio.fail_after(transfer.STALL_SECONDS_MAX / 2):
+        await ann.send_snapshot("bob", message, MemorySnapshot(data))
+    assert [("ann", message, data)] == mailbox.snapshots
+    assert wire.passed < 400_000
 
 
 async def test_a_handshake_works_byte_by_byte(nursery, pair):
