@@ -136,11 +136,12 @@ class HomeRoute(Route):
 
     def _is_behind(self) -> bool:
         """Return true if the server here is behind, and there are others to ask."""
-        server = self._server()
-        if server is None:
+        if (server := self._server()) is None:
             return False
-        has_caught_up = server.was_current or server.raft.statistics().caught_up
-        return (server.is_behind or not has_caught_up) and bool(self._other_servers())
+        if not server.is_behind and (server.was_current or server.raft.statistics().caught_up):
+            return False
+        # After a partition, Raft finds the leader before gossip does.
+        return bool(self._other_servers()) or server.raft.leader not in (None, server.raft.id)
 
     def _other_servers(self) -> list[Address]:
         """Return the other servers that take part in Raft, or else those that can say why not."""

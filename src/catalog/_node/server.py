@@ -62,8 +62,8 @@ class RunningServer:
         self.is_serving: bool = False
         """With access control, false until the replica enforces the cluster's mode."""
         self.is_behind: bool = False
-        """True if the server may miss changes: it has no leader, has left, or its disk has
-        stalled."""
+        """True if the server may miss changes: it has no leader, is catching up, has left, or its
+        disk has stalled."""
         self._config, self._agents = membership.config, membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
         self._started_at, self._last_up_to_date_at = trio.current_time(), -inf
@@ -145,7 +145,8 @@ class RunningServer:
         limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
         lagging_checks = 0
         while True:
-            is_unusable = self.raft.statistics().removed
+            statistics = self.raft.statistics()
+            is_unusable = statistics.removed or (self.was_current and not statistics.caught_up)
             with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
                 try:
                     _, age = await self.replica.read_stale_with_age(nothing)
@@ -164,8 +165,8 @@ class RunningServer:
 
     def _log_lag(self) -> None:
         text = (
-            "server %(server)s may miss changes, because it has no contact with a leader or its "
-            "disk is stalled; subscriptions and blocking queries go elsewhere"
+            "server %(server)s may miss changes, because it has no contact with a leader, is "
+            "catching up, or its disk is stalled; subscriptions and blocking queries go elsewhere"
         )
         if self.is_behind:
             log_event(WARNING, "behind", text, server=self.raft.id)
