@@ -82,10 +82,11 @@ class PartialSnapshot:
 
 
 class ResumeCache:
-    """Keeps the data of the most recent transfer, so that it can be resumed."""
+    """Keeps the data of the most recent transfer for the next one. A transfer holds `lock`."""
 
     def __init__(self) -> None:
         self.partial: PartialSnapshot | None = None
+        self.lock = trio.Lock()
 
     async def open(self, sender: NodeId, mark: SnapshotMark, receiver: Receiver) -> PartialSnapshot:
         """Return the received part of this snapshot, and discard any other snapshot."""

@@ -191,7 +191,6 @@ class TcpLinks(FindsCluster):
         self._connection_limiter = trio.CapacityLimiter(CONNECTIONS_MAX)
         self._refusals = Outage()
         self._snapshot_stream: Stream | None = None
-        self._snapshot_lock = trio.Lock()
         self._resume_cache = transfer.ResumeCache()
 
     @property
@@ -454,7 +453,7 @@ class TcpLinks(FindsCluster):
         receive = partial(transfer.receive, stream, reader, hello.sender, identity=hello.identity)
         try:
             with suppress(trio.ClosedResourceError):  # the next transfer has taken over
-                async with self._snapshot_lock:
+                async with self._resume_cache.lock:
                     await receive(self._receiver, self._resume_cache)
         finally:
             if self._resume_cache.partial is not None:

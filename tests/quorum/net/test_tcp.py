@@ -542,7 +542,7 @@ async def cut_transfer(nursery, snapshot):
     wire.limit = 2_500_000
     with pytest.raises((ProtocolError, OSError)):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(snapshot))
-    await wait_until(lambda: not bob._snapshot_lock.locked())
+    await wait_until(lambda: not bob._resume_cache.lock.locked())
     assert [] == mailbox.snapshots
     wire.limit = 1 << 30
     return ann, bob, wire, mailbox

@@ -130,7 +130,7 @@ async def test_a_snapshot_is_abandoned_if_the_entries_after_it_are_gone(autojump
         assert link.snapshots[-1] is not link.snapshots[0]
 
 
-async def test_a_lost_receipt_causes_no_second_transfer(autojump_clock):
+async def test_a_lost_receipt_causes_no_second_transfer(autojump_clock, monkeypatch):
     """The follower's replies show that it has the snapshot."""
     async with open_cluster(Journal, config=CONFIG) as cluster:
         name = await miss(cluster, [b"x"])
@@ -141,7 +141,7 @@ async def test_a_lost_receipt_causes_no_second_transfer(autojump_clock):
             await send(*arguments)
             raise ConnectionError
 
-        link.send_snapshot = lose_receipt
+        monkeypatch.setattr(link, "send_snapshot", lose_receipt)
         await cluster.start(name)
         await trio.sleep(5)
 
