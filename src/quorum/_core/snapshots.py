@@ -180,7 +180,7 @@ def _install(state: State, mark: SnapshotMark) -> None:
     state.cached_entries, state.first_unsaved_index = None, None
     state.unsnapshotted_bytes = 0
     state.installed_snapshot = mark
-    repair.on_state_replaced(state, mark)
+    repair.on_state_replaced(state)
     state.effects.append(Restore(mark))
 
 

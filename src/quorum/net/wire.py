@@ -240,7 +240,7 @@ def _encode(message: Message) -> bytes:
 
 def _pack_digests(message: Digests) -> bytes:
     counts = len(message.rows), len(message.schemas)
-    fields = message.term, *counts, message.diverged, message.diverged_code
+    fields = message.term, *counts, message.diverged, message.losing_code
     parts = [
         _DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields),
         *map(_pack_server_digests, message.rows),

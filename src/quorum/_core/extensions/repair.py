@@ -13,6 +13,7 @@ the snapshot arrives, so it can withdraw the request.
 from __future__ import annotations
 
 from quorum._core.effects import Restore, Role, SendSnapshot, Trim
+from quorum._core.extensions.readiness import reset_catch_up
 from quorum._core.messages import NodeId, ServerDigests, SnapshotMark
 from quorum._core.progress import Progress
 from quorum._core.roles import become_follower
@@ -42,13 +43,14 @@ def request_if_due(state: State, leader: ServerDigests | None) -> None:
     )
 
 
-def on_state_replaced(state: State, mark: SnapshotMark) -> None:
+def on_state_replaced(state: State) -> None:
     """On a follower: note that the leader's snapshot replaces the state."""
     state.needs_state = False
     if state.diverged:
         comparison = state.comparison
-        comparison.repair_term, comparison.repair_index = state.term, mark.index
-        comparison.has_restarted = False
+        comparison.repair_term, comparison.has_restarted = state.term, False
+        comparison.is_required = True
+        reset_catch_up(state)
 
 
 def restore_snapshot(state: State, mark: SnapshotMark) -> None:
@@ -65,7 +67,7 @@ def restore_snapshot(state: State, mark: SnapshotMark) -> None:
         log.compact(mark, 0)
         state.commit, state.applying_index = max(state.commit, mark.index), mark.index
         state.unsnapshotted_bytes = 0
-        on_state_replaced(state, mark)
+        on_state_replaced(state)
         state.effects += Trim(mark, log.first, log.base_term), Restore(mark)
 
 
