@@ -8,7 +8,8 @@ frames of `TcpLinks`. Only the clock, the sockets and the disks are simulated.
     application  the replicated class, in two releases
     workload     what the callers do
     checks       the guarantees, as the callers and operators can observe them
-    procedures   what the operators do
+    availability when the cluster must answer
+    procedures   what the operators do; `bug_fix` and `catching_up` have two longer ones
     faults       what goes wrong meanwhile
     world, run   one run, which its seed determines
 """

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import argparse
 import gc
+import itertools
 import logging
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from time import process_time
 from traceback import format_exception
 
 import trio
 
 from tests.simulation.api.network import HERE
-from tests.simulation.api.run import Report, run
+from tests.simulation.api.run import PROCEDURES, Report, run
 
 PROGRESS_SEEDS = 100
 """The number of seeds between two lines of progress."""
@@ -22,18 +23,27 @@ PROGRESS_SEEDS = 100
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; the exit code is 1 after a violation."""
-    return run_seeds(run, "api", __doc__, arguments)
+    return run_seeds(run, "api", __doc__, arguments, PROCEDURES)
 
 
 def run_seeds(
-    run: Callable[[int], Report], name: str, purpose: str | None, arguments: Sequence[str] | None
+    run: Callable[[int], Report],
+    name: str,
+    purpose: str | None,
+    arguments: Sequence[str] | None,
+    procedures: Sequence[str] = (),
 ) -> int:
-    """Be the command of the simulator with this name."""
+    """Be the command of the simulator with this name, whose seeds take turns with `procedures`."""
     parser = argparse.ArgumentParser(prog=f"python -m tests.simulation {name}", description=purpose)
     parser.add_argument("--seeds", type=int, default=20, help="number of seeds to run")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--trace", action="store_true", help="print the events and logs of a run")
+    if procedures:
+        parser.add_argument("--procedure", choices=procedures, help="skip the seeds of all others")
     options = parser.parse_args(arguments)
+    seeds: Iterator[int] = itertools.count(options.first)
+    if procedures and options.procedure:
+        seeds = (seed for seed in seeds if procedures[seed % len(procedures)] == options.procedure)
     if options.trace:
         handler = logging.StreamHandler(sys.stdout)
         handler.addFilter(_add_place)
@@ -44,7 +54,7 @@ def run_seeds(
     gc.freeze()  # or each collection looks at all imported modules
     counts: Counter[str] = Counter()
     violations, seconds, began = 0, 0.0, process_time()
-    for done, seed in enumerate(range(options.first, options.first + options.seeds), 1):
+    for done, seed in enumerate(itertools.islice(seeds, options.seeds), 1):
         report = run(seed)
         counts += report.counts
         seconds += report.seconds

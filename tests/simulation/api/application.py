@@ -40,6 +40,18 @@ class Batteries:
     lock: Lock = field(factory=Lock)
     leases: Leases[int] = field(factory=Leases)
     queue: Queue[int] = field(factory=Queue)
+    fees: list[int] = field(factory=list)
+    file: bytes = b""
+
+    @command
+    def charge(self) -> None:
+        """Charge a fee."""
+        self.fees.append(50)
+
+    @command
+    def upload(self, file: bytes) -> None:
+        """Make the state large."""
+        self.file = file
 
 
 @define
@@ -95,6 +107,16 @@ class NewShop(Batteries):
         return self.orders[-1:]
 
 
+@define
+class FixedShop(Shop):
+    """The old release with a bug fix that does not check `at.version`."""
+
+    @command
+    def charge(self) -> None:
+        """Charge another fee."""
+        self.fees.append(51)
+
+
 @frozen
 class Release:
     """The classes that a server or a client has installed."""
@@ -104,6 +126,7 @@ class Release:
 
 
 OLD, NEW = Release(Shop, Order), Release(NewShop, NewOrder)
+FIXED = Release(FixedShop, Order)
 
 
 def edited(acknowledged: Iterable[int]) -> Release:

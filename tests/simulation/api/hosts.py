@@ -22,8 +22,8 @@ from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE, Listener, Network
 from tests.simulation.raft.world.invariants import Violation
 
-NAMES = ("n1", "n2", "n3", "n4")
-"""Three servers, and a spare machine."""
+NAMES = ("n1", "n2", "n3", "n4", "n5")
+"""Most runs have three servers, and the other machines are spares."""
 
 ADDRESSES = {name: f"{name}:7000" for name in NAMES}
 
@@ -87,6 +87,8 @@ class Host:
         """True if the next command that allocates memory fails."""
         self.may_refuse = self.has_refused = False
         """Whether the server may stop, and has stopped, because the old code must run once."""
+        self.may_diverge = False
+        """True if a command's effect differs between the servers' releases."""
         self.is_superseded = False
         """True while the server runs with the data of a cluster that has been recovered since."""
         self.failures: list[str] = []
@@ -111,8 +113,26 @@ class Host:
         if self.replica is None:
             return False
         statistics = self.replica.server.statistics()
-        require(statistics.divergence is None, "Equal replicas", f"{self.name} says it differs")
+        is_expected = self.may_diverge or statistics.divergence is None
+        require(is_expected, "Equal replicas", f"{self.name} says it differs")
         return check(statistics).ready
+
+    @property
+    def has_diverged(self) -> bool:
+        """True if the server knows that its state is wrong, and is not being repaired."""
+        if self.replica is None:
+            return False
+        statistics = self.replica.server.statistics()
+        is_wrong = statistics.divergence is not None and statistics.divergence.is_decided
+        return is_wrong and statistics.caught_up and not statistics.needs_state
+
+    @property
+    def is_healthy(self) -> bool:
+        """True if the server runs on a working disk, has caught up, and votes."""
+        if self.replica is None or not self.disk_works.is_set():
+            return False
+        statistics = self.replica.server.statistics()
+        return statistics.caught_up and statistics.vote_counts
 
     def start(self) -> None:
         """Start the server."""

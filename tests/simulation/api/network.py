@@ -14,6 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import trio
+from attrs import frozen
 
 from quorum.net._framing import MAGIC
 
@@ -22,6 +23,15 @@ HERE: ContextVar[str] = ContextVar("host")
 
 TICK = 1 / 128
 """Delays are multiples of this many seconds, so that one turn of the loop serves many arrivals."""
+
+
+@frozen
+class SlowLink:
+    """The limits of each connection to one machine."""
+
+    bytes_per_second: float
+    lifetime: float = inf
+    """The age in seconds at which a connection breaks."""
 
 
 class Stream(trio.abc.Stream):
@@ -35,6 +45,7 @@ class Stream(trio.abc.Stream):
         self.on_the_way: deque[tuple[int, bytes]] = deque()
         """Data for this end, with the tick of its arrival. No bytes stand for the stream's end."""
         self.is_closed = self._has_ended = False
+        self._opened_at = trio.current_time()
         self._received = b""
         self._reader = trio.lowlevel.ParkingLot()
 
@@ -62,7 +73,12 @@ class Stream(trio.abc.Stream):
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """See `trio.abc.SendStream`. The buffers are never full."""
+        """See `trio.abc.SendStream`. Only a slow link makes the sender wait."""
+        if link := self.network.slow_links.get(self.other.host):
+            await trio.sleep(len(data) / link.bytes_per_second)
+            if trio.current_time() - self._opened_at > link.lifetime:
+                self.close()
+                raise trio.BrokenResourceError
         if data and not self.is_closed:
             self.network.carry(self.other, bytes(data))
 
@@ -119,6 +135,8 @@ class Network:
         """All open ends."""
         self.dialled: set[tuple[str, str]] = set()
         """The source and the target of every connection attempt."""
+        self.slow_links: dict[str, SlowLink] = {}
+        """By the name of the receiving machine."""
         self._random = random
         self._cuts: list[tuple[str, str]] = []
         self._arrivals: list[tuple[int, int, Stream]] = []
@@ -135,6 +153,10 @@ class Network:
             self._cuts.remove(link)
         for stream in self.streams:
             self._deliver(stream)
+
+    def connects(self, hosts: set[str]) -> bool:
+        """Return whether no link between these machines is cut."""
+        return not any(hosts.issuperset(link) for link in self._cuts)
 
     def disconnect(self, host: str, *, silently: bool = False) -> None:
         """Close all connections of a machine."""

@@ -119,9 +119,9 @@ def shuffled(world: World) -> list[Host]:
     return world.random.sample(world.servers, len(world.servers))
 
 
-async def found(world: World, *, grows: bool) -> None:
-    """Bootstrap three servers, or one that the others are added to. Settings never change."""
-    first, *others = hosts = [world.hosts[name] for name in NAMES[:3]]
+async def found(world: World, *, grows: bool, size: int = 3) -> None:
+    """Bootstrap all servers, or one that the others are added to. Settings never change."""
+    first, *others = hosts = [world.hosts[name] for name in NAMES[:size]]
     if grows:
         first.initial_voters = members_of(first.name)
         await start(world, first)
@@ -131,7 +131,7 @@ async def found(world: World, *, grows: bool) -> None:
             await add(world, host)
         return
     for host in hosts:
-        host.initial_voters = members_of(*NAMES[:3])
+        host.initial_voters = members_of(*NAMES[:size])
         host.start()
     for host in hosts:
         await wait_ready(world, host)

@@ -16,7 +16,7 @@ from attrs import asdict, define, field, frozen
 
 from quorumkit._errors import first_error
 from quorumkit._simulation.scheduling import seeded, without_threads
-from tests.simulation.api import presence, procedures
+from tests.simulation.api import bug_fix, catching_up, presence, procedures
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require
 from tests.simulation.api.faults import cause_faults
@@ -73,9 +73,14 @@ class Scenario:
     procedure: Callable[[World], Awaitable[None]]
     faults: bool = True
     callers: bool = True
+    """False if the procedure makes its own calls."""
     grows: bool = False
     """True if the cluster begins with one server."""
     two_releases: bool = False
+    sizes: tuple[int, ...] = (3,)
+    """The possible numbers of servers."""
+    settings: dict[str, object] = field(factory=dict)
+    """The settings that are not left to chance."""
 
 
 SCENARIOS = (
@@ -90,8 +95,17 @@ SCENARIOS = (
     Scenario(procedures.stall_disk, faults=False),
     Scenario(procedures.change_leader_when_idle, faults=False, callers=False),
     Scenario(procedures.edit_commands),
+    Scenario(bug_fix.roll_out_fix, faults=False, callers=False, sizes=(3, 3, 5)),
+    Scenario(
+        catching_up.return_over_slow_link,
+        faults=False,
+        callers=False,
+        settings={"tail_entries": 10_000, "snapshot_entries": 8},
+    ),
 )
 """The seeds take turns with them."""
+
+PROCEDURES = [scenario.procedure.__name__ for scenario in SCENARIOS]
 
 
 @define
@@ -110,7 +124,19 @@ def run(seed: int) -> Report:
     """Play the run of a seed."""
     scenario, random = SCENARIOS[seed % len(SCENARIOS)], Random(seed)
     report = Report(seed, scenario.procedure.__name__)
-    return play(partial(_play, scenario, random, report), report, random)
+    with _slower_polling():
+        return play(partial(_play, scenario, random, report), report, random)
+
+
+@contextmanager
+def _slower_polling() -> Iterator[None]:
+    """Slow down the busiest timers, as `World` does the heartbeat, to make virtual time cheap."""
+    with (
+        patch.multiple("quorum._trio.lifecycle.addresses", POLL_SECONDS=1, STABLE_POLL_SECONDS=2),
+        patch("quorum._calls.releases.RELEASE_CHECK_SECONDS", 0.5),
+        patch("quorum.net._tcp.REFUSED_BACKOFF_MAX", 1.0),
+    ):
+        yield
 
 
 def play(main: Callable[[], Awaitable[None]], report: Report, random: Random) -> Report:
@@ -143,14 +169,15 @@ def _reproducible(seed: int, random: Random) -> Iterator[None]:
 
 async def _play(scenario: Scenario, random: Random, report: Report) -> None:
     async with trio.open_nursery() as nursery:
-        world = World(random, nursery, report.counts)
+        world = World(random, nursery, report.counts, **scenario.settings)
         with world.network.installed():
             nursery.start_soon(world.network.run)
+            nursery.start_soon(world.availability.run)
             extra = random.choice(list(EXTRAS)) if scenario.callers else ""
             world.note(f"procedure: {report.procedure}", extra)
             if extra:
                 _start_server_workloads(world, extra)
-            await procedures.found(world, grows=scenario.grows)
+            await procedures.found(world, grows=scenario.grows, size=random.choice(scenario.sizes))
             if scenario.two_releases:
                 await trio.sleep(1.0)  # see "Not promised" in docs/reference/limits.md
             if extra:

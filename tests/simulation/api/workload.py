@@ -71,6 +71,8 @@ class Caller:
         except EXPECTED as error:
             is_passed_on = isinstance(self.shop, Client) and isinstance(error, FAILURES)
             require(not is_passed_on, "Clients move on", f"{self.name} got {error!r}")
+            if isinstance(self.shop, Client) and isinstance(error, Unavailable | Indeterminate):
+                world.availability.call_failed(self.name, error)
             world.note(f"error: {type(error).__name__}", f"{action.__name__}: {error}")
         finally:
             world.calls -= 1
@@ -115,6 +117,15 @@ async def read_orders(caller: Caller) -> None:
     orders, known = world.orders, world.orders.longest
     numbers = await caller.timed(caller.shop.read(caller.release.shop.numbers))
     world.orders.saw(numbers, known=known if world.orders is orders else ())
+
+
+async def watch_orders(caller: Caller) -> None:
+    """Wait for the first result of a watch, which has no timeout of its own."""
+    with trio.move_on_after(TIMEOUT):
+        numbers = await anext(caller.shop.watch(caller.release.shop.numbers))
+        caller.world.orders.saw(numbers, known=())
+        return
+    raise Unavailable("the watch has given no result")
 
 
 async def add_too_late(caller: Caller) -> None:

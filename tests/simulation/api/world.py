@@ -13,6 +13,7 @@ import trio
 
 from quorum import Client, Config, connect
 from quorum._config import tuned
+from tests.simulation.api.availability import Availability
 from tests.simulation.api.checks import Holders, Items, Keys, Orders, require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, TIMEOUT, Host
 from tests.simulation.api.network import HERE, Network
@@ -30,7 +31,9 @@ POLL_SECONDS = 0.2
 class World:
     """Everything that the procedures, the faults and the workload share."""
 
-    def __init__(self, random: Random, nursery: trio.Nursery, counts: Counter[str]) -> None:
+    def __init__(
+        self, random: Random, nursery: trio.Nursery, counts: Counter[str], **settings: object
+    ) -> None:
         self.random, self.nursery, self.counts = random, nursery, counts
         self.config = tuned(
             Config(),
@@ -40,6 +43,7 @@ class World:
             snapshot_entries=random.choice((8, 30)),
             tail_entries=random.choice((0, 5)),
         )
+        self.config = tuned(self.config, **settings)
         self.pause = random.choice((0.2, 0.8, 1.5, 1.5))
         """The mean time between two calls of a client, in seconds."""
         self.presence_ttl = draw_seconds(random, 15.0, least=4.0)
@@ -48,6 +52,7 @@ class World:
         self.hosts = {
             name: Host(name, self.network, self.config, random, nursery) for name in NAMES
         }
+        self.availability = Availability(self.hosts.values(), self.network, CLIENTS)
         self.numbers = count(1)
         """Unique numbers for orders, keys and items."""
         self.cluster = 0
