@@ -1,0 +1,134 @@
+"""The rollout of a changed command halts or converges, and some server stays ready."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from quorum._trio.backup_file import open_backup
+from quorum.lowlevel import MemoryStorage
+from quorumkit._simulation.scheduling import without_threads
+from tests.quorum.replica.test_edited_code import (
+    HARMLESS,
+    NAMES,
+    OLD,
+    SUFFIXED,
+    as_in_production,  # noqa: F401 - a fixture
+    written,
+)
+
+pytestmark = pytest.mark.usefixtures("autojump_clock", "as_in_production")
+
+
+@pytest.fixture
+def large_state(monkeypatch):
+    """Let a snapshot take four seconds to arrive, and make periodic comparisons rare."""
+    receive = MemoryStorage.receive_snapshot
+
+    async def receive_slowly(storage, mark):
+        await trio.sleep(4)
+        return await receive(storage, mark)
+
+    monkeypatch.setattr(MemoryStorage, "receive_snapshot", receive_slowly)
+    monkeypatch.setattr("quorum._trio.applying.digest_taker.log2", lambda _: 12)
+
+
+@asynccontextmanager
+async def led_by_a(directory=None):
+    """Yield three idle servers, which have a snapshot and some later calls."""
+    with without_threads():
+        async with written("abc", [], directory) as servers:
+            await (await servers.leader()).transfer_leadership("a")
+            for server in servers.servers.values():
+                await server.take_snapshot()
+            await servers.add("a", *NAMES)
+            await trio.sleep(2)
+            yield servers
+
+
+async def upgrade(servers, name, release=SUFFIXED):
+    await servers.end(name, kill=False)
+    await servers.run(release, name)
+    assert await servers.is_ready_soon(name)
+
+
+@pytest.mark.parametrize("reason", ["killed", "diverged"])
+async def test_a_copy_of_the_leaders_state_does_not_make_a_server_ready(large_state, reason):
+    """The calls that arrive during the transfer are the first that its own code applies."""
+    async with led_by_a() as servers:
+        if reason == "diverged":
+            await upgrade(servers, "b")
+            await servers.add("a", "dan")
+            await trio.sleep(2)
+        await servers.end("b", kill=True)
+        await servers.add("a", "fay")
+        await servers.run(SUFFIXED, "b")
+        await trio.sleep(2.5)
+        for _ in range(50):
+            await servers.add("a", "gus")
+            await trio.sleep(0.1)
+            assert not await servers.replicas["b"].is_ready()
+
+        assert 1 == servers.servers["b"].counters().snapshots_received
+        assert servers.servers["b"].statistics().divergence
+
+
+@pytest.mark.parametrize(
+    ("leader", "loser", "release", "won"),
+    [("a", "b", OLD, "dan"), ("b", "a", SUFFIXED, "dan!")],
+    ids=["old leader", "new leader"],
+)
+async def test_the_leader_wins_if_the_first_call_comes_during_the_second_restart(
+    tmp_path, leader, loser, release, won
+):
+    """The other state is saved. The third server was killed, so it needs the leader's snapshot."""
+    async with led_by_a(tmp_path) as servers:
+        await upgrade(servers, "b")
+        await servers.servers["a"].transfer_leadership(leader)
+        await servers.end("c", kill=True)
+        await servers.add(loser, "dan")
+        await trio.sleep(5)
+        assert await servers.replicas[leader].is_ready()
+        assert not await servers.replicas[loser].is_ready()
+
+        await servers.run(SUFFIXED, "c")
+        assert await servers.is_ready_soon("c")
+        await upgrade(servers, loser, release)
+        assert [[*NAMES, won]] * 3 == [await servers.names(name) for name in "abc"]
+
+    with open_backup(*(tmp_path / loser).glob("before-repair-*")) as (_, chunks):
+        saved = b"".join(chunks)
+    assert b"dan" in saved
+    assert (b"dan!" in saved) != (won == "dan!")
+
+
+async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over():
+    async with led_by_a() as servers:
+        for name in "bca":
+            await upgrade(servers, name, HARMLESS)
+        await trio.sleep(1)
+        leader = (await servers.leader()).id
+        await servers.end("a", kill=False)
+        servers.machines[leader].names.append("damage")
+        await trio.sleep(8)
+        assert not await servers.replicas[leader].is_ready()
+
+        await servers.run(HARMLESS, "a")
+        assert await servers.is_ready_soon(leader)
+        assert NAMES == await servers.names(leader)
+
+
+@pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.1, 0)], ids=["busy", "idle"])
+async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_state(
+    pause, snapshots
+):
+    """It has not heard of the commit, but the leader has already answered with the old code."""
+    async with led_by_a() as servers:
+        await servers.add("a", "dan")
+        await trio.sleep(pause)
+        await upgrade(servers, "b")
+
+        assert snapshots == servers.servers["b"].counters().snapshots_received
+        assert [*NAMES, "dan"] == await servers.names("b")
