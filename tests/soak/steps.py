@@ -173,6 +173,11 @@ def roll_back(site: Site, random: Random) -> None:
 
 
 def _deploy(site: Site, machine: Machine, *, kill: bool = False) -> None:
+    _install(site, machine, kill=kill)
+    site.wait_ready()
+
+
+def _install(site: Site, machine: Machine, *, kill: bool = False) -> None:
     site.report(f"{machine} gets release {site.release}.")
     if kill:
         machine.server.kill()
@@ -180,24 +185,22 @@ def _deploy(site: Site, machine: Machine, *, kill: bool = False) -> None:
         machine.server.stop()
     machine.code = site.code
     site.start(machine)
-    site.wait_ready()
 
 
 def fix_bug(site: Site, random: Random) -> None:
-    """An edit of what a command does is rolled out after a crash. Nobody waits for readiness."""
+    """An edit of what a command does is rolled out after a crash, and finished if it halts."""
     _begin_release(site)
     site.kind.change_effect(site.code)
-    machines = crashed, _, last = random.sample(site.machines, len(site.machines))
-    for machine in machines:
-        site.report(f"{machine} gets release {site.release}.")
-        if machine is crashed:
-            machine.server.kill()
-        else:
-            machine.server.stop()
-        machine.code = site.code
-        site.start(machine)
-        site.wait_until(f"{machine} is compared", partial(_expect_ready_or_diverged, site, machine))
-        site.wait_for_orders(last)
+    crashed, *remaining = random.sample(site.machines, len(site.machines))
+    site.wait_ready()
+    _install(site, crashed, kill=True)
+    while remaining:
+        leader, diverged = site.wait_until("all servers are compared", partial(_compared, site))
+        site.wait_for_orders(leader)
+        if diverged:  # "A rollout has halted": the diverged servers first, and the leader last
+            remaining.sort(key=lambda machine: (machine not in diverged, machine is leader))
+        _install(site, remaining.pop(0))
+    site.wait_ready()
 
 
 def restore(site: Site, random: Random) -> None:
@@ -243,15 +246,21 @@ def strain(site: Site, random: Random) -> None:
         list(pool.map(strain_from, site.machines))
 
 
-def _expect_ready_or_diverged(site: Site, machine: Machine) -> None:
-    """Raise `NotYet` until a server has run its new code, and is ready or known to differ."""
+def _compared(site: Site) -> tuple[Machine, list[Machine]]:
+    """Return the leader and the diverged servers. Raise `NotYet` until all others are ready."""
     try:
-        status = site.run(machine, f"quorum status {machine.address}")
+        status = site.run(site.machines[0], f"quorum status {','.join(site.addresses.values())}")
     except NotYet as failure:
         status = str(failure)
-    if not (row := re.search(rf"^{machine} .*(  ready$|differs)", status, re.MULTILINE)):
+
+    def matching(row: str) -> list[Machine]:
+        return [each for each in site.machines if re.search(rf"(?m)^{each} .*{row}", status)]
+
+    leaders, diverged = matching("  leader .*  ready$"), matching("differs from the right one")
+    if not leaders or len(matching("  ready$") + diverged) < len(site.machines):
         raise NotYet(status)
-    site.report(row[0])
+    site.report(f"{leaders[0]} leads. Diverged: {', '.join(map(str, diverged)) or 'none'}.")
+    return leaders[0], diverged
 
 
 def _begin_release(site: Site) -> None:
