@@ -20,7 +20,7 @@ from quorum.batteries import _lock as lock
 from quorum.net._tcp import TcpLinks
 from tests.mutation.framework import Mutation, NamedTest, Verdict, caught_by
 from tests.simulation.api import faults
-from tests.simulation.api.run import SCENARIOS, run
+from tests.simulation.api.run import PROCEDURES, run
 from tests.simulation.api.workload import EXTRAS
 
 RUNS_MAX = 200
@@ -41,7 +41,7 @@ class Procedure:
 
     def detect(self, mutation: Mutation) -> Verdict:
         """See `Detector.detect`."""
-        first = [each.procedure.__name__ for each in SCENARIOS].index(self.name)
+        first = PROCEDURES.index(self.name)
         with pytest.MonkeyPatch.context() as patch:
             mutation.apply(patch)
             if self.workload:
@@ -50,7 +50,7 @@ class Procedure:
             if self.fault:
                 patch.setattr(faults, "FAULTS", (self.fault,))
             for count in range(RUNS_MAX):
-                if violation := run(first + count * len(SCENARIOS)).violation:
+                if violation := run(first + count * len(PROCEDURES)).violation:
                     caught = re.search(self.promises, violation.promise) is not None
                     return Verdict(f"API simulation: {violation.promise}", caught, count + 1)
         return Verdict(f"API simulation: {self.promises}", caught=False, seeds=RUNS_MAX)

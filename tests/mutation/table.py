@@ -31,6 +31,7 @@ from tests.mutation import (
     releases,
     replicas,
     replication,
+    rollouts,
     scheduler,
     secret,
     sessions,
@@ -72,6 +73,7 @@ MODULES = (
     forming,
     networks,
     api,
+    rollouts,
     simulators,
 )
 

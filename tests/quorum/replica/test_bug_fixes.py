@@ -7,19 +7,22 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from quorum import Config
 from quorum._trio.backup_file import open_backup
-from quorum.lowlevel import MemoryStorage
+from quorum._trio.server import loop_of
+from quorum.lowlevel import JournalStorage, Members, MemoryStorage
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import (
     HARMLESS,
     NAMES,
     OLD,
     SUFFIXED,
+    Servers,
     as_in_production,  # noqa: F401 - a fixture
-    written,
 )
+from tests.simulation.stopwatches import without_stopwatches
 
-pytestmark = pytest.mark.usefixtures("autojump_clock", "as_in_production")
+pytestmark = pytest.mark.usefixtures("as_in_production")
 
 
 @pytest.fixture
@@ -38,14 +41,25 @@ def large_state(monkeypatch):
 @asynccontextmanager
 async def led_by_a(directory=None):
     """Yield three idle servers, which have a snapshot and some later calls."""
-    with without_threads():
-        async with written("abc", [], directory) as servers:
+    with without_threads(), without_stopwatches():
+        async with trio.open_nursery() as nursery:
+            servers = Servers(nursery, OLD, Members(voters=tuple("abc")), Config(heartbeat=0.2))
+            if directory is not None:
+                servers.make_storage = lambda name: journal(directory / name, servers.members)
+            await servers.run(OLD)
             await (await servers.leader()).transfer_leadership("a")
             for server in servers.servers.values():
                 await server.take_snapshot()
             await servers.add("a", *NAMES)
             await trio.sleep(2)
             yield servers
+            nursery.cancel_scope.cancel()
+
+
+def journal(path, members):
+    return JournalStorage(
+        path, node=path.name, cluster="users", members=members, sync=False, in_thread=False
+    )
 
 
 async def upgrade(servers, name, release=SUFFIXED):
@@ -55,7 +69,9 @@ async def upgrade(servers, name, release=SUFFIXED):
 
 
 @pytest.mark.parametrize("reason", ["killed", "diverged"])
-async def test_a_copy_of_the_leaders_state_does_not_make_a_server_ready(large_state, reason):
+async def test_a_copy_of_the_leaders_state_does_not_make_a_server_ready(
+    autojump_clock, large_state, reason
+):
     """The calls that arrive during the transfer are the first that its own code applies."""
     async with led_by_a() as servers:
         if reason == "diverged":
@@ -66,9 +82,9 @@ async def test_a_copy_of_the_leaders_state_does_not_make_a_server_ready(large_st
         await servers.add("a", "fay")
         await servers.run(SUFFIXED, "b")
         await trio.sleep(2.5)
-        for _ in range(50):
+        for _ in range(25):
             await servers.add("a", "gus")
-            await trio.sleep(0.1)
+            await trio.sleep(0.2)
             assert not await servers.replicas["b"].is_ready()
 
         assert 1 == servers.servers["b"].counters().snapshots_received
@@ -81,7 +97,7 @@ async def test_a_copy_of_the_leaders_state_does_not_make_a_server_ready(large_st
     ids=["old leader", "new leader"],
 )
 async def test_the_leader_wins_if_the_first_call_comes_during_the_second_restart(
-    tmp_path, leader, loser, release, won
+    autojump_clock, tmp_path, leader, loser, release, won
 ):
     """The other state is saved. The third server was killed, so it needs the leader's snapshot."""
     async with led_by_a(tmp_path) as servers:
@@ -104,14 +120,14 @@ async def test_the_leader_wins_if_the_first_call_comes_during_the_second_restart
     assert (b"dan!" in saved) != (won == "dan!")
 
 
-async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over():
+async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_clock):
     async with led_by_a() as servers:
         for name in "bca":
             await upgrade(servers, name, HARMLESS)
         await trio.sleep(1)
         leader = (await servers.leader()).id
         await servers.end("a", kill=False)
-        servers.machines[leader].names.append("damage")
+        loop_of(servers.servers[leader]).host.machine.machine.state.names.append("damage")
         await trio.sleep(8)
         assert not await servers.replicas[leader].is_ready()
 
@@ -122,7 +138,7 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over():
 
 @pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.1, 0)], ids=["busy", "idle"])
 async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_state(
-    pause, snapshots
+    autojump_clock, pause, snapshots
 ):
     """It has not heard of the commit, but the leader has already answered with the old code."""
     async with led_by_a() as servers:

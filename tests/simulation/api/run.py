@@ -133,7 +133,6 @@ def _slower_polling() -> Iterator[None]:
     """Slow down the busiest timers, as `World` does the heartbeat, to make virtual time cheap."""
     with (
         patch.multiple("quorum._trio.lifecycle.addresses", POLL_SECONDS=1, STABLE_POLL_SECONDS=2),
-        patch("quorum._calls.releases.RELEASE_CHECK_SECONDS", 0.5),
         patch("quorum.net._tcp.REFUSED_BACKOFF_MAX", 1.0),
     ):
         yield
