@@ -26,24 +26,26 @@ TRANSFER_SECONDS = 40.0
 
 
 async def return_over_slow_link(world: World) -> None:
-    """Restart a server, with or without its disk. Its connections may break every few seconds."""
+    """Restart a server that needs entries or a snapshot. Its connections may keep breaking."""
     random = world.random
-    for _ in range(
-        2
-    ):  # so that the log is larger than the state, and an empty disk gets a snapshot
-        await enlarge_state(world, STATE_BYTES)
+    await enlarge_state(world, STATE_BYTES)
     world.nursery.start_soon(keep_visiting, world, random.choice((0.5, 3.0)))
-    host = shuffled(world)[0]
+    host, needs_snapshot = shuffled(world)[0], random.random() < 0.7
     await stop(world, host)
     await trio.sleep(random.uniform(5, 10))
+    if needs_snapshot:
+        for _ in range(2):  # so that the missed entries are larger than the state
+            await enlarge_state(world, STATE_BYTES)
+        if random.random() < 0.3:
+            host.wipe()
     await take_snapshots(world)
-    if has_new_disk := random.random() < 0.6:
-        host.wipe()
     link = SlowLink(STATE_BYTES / TRANSFER_SECONDS, lifetime=random.choice((inf, 7.0, 12.0)))
     world.note("slow link" if link.lifetime == inf else "interrupted link", host.name)
     world.network.slow_links[host.name] = link
-    with patch("quorum.net._snapshot_transfer.CHUNK_BYTES_MAX", CHUNK_BYTES):
-        if has_new_disk:
+    with patch.multiple(
+        "quorum.net._snapshot_transfer", CHUNK_BYTES_MIN=CHUNK_BYTES, CHUNK_BYTES_MAX=CHUNK_BYTES
+    ):
+        if needs_snapshot:
             await _start_within(host, 3 * TRANSFER_SECONDS, "A transfer resumes")
         else:
             await _start_within(host, TRANSFER_SECONDS / 2, "A short absence is cheap")
