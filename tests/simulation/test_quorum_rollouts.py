@@ -8,9 +8,9 @@ from tests.simulation.api.rollouts import KINDS, run
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2 * len(KINDS)))
 def test_a_rollout_ends_with_equal_and_ready_servers(seed):
-    """An operator must choose a state only if the server with the right one is lost."""
+    """One that waits for readiness needs no operator."""
     outcome = run(seed)
-    assert not outcome.needed_operator or outcome.kind == "loses a server"
+    assert not (outcome.needed_operator and outcome.kind in ("waits", "harmless"))
     assert not (outcome.contradicted and outcome.kind == "harmless")
 
 
