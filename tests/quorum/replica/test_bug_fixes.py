@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from typing import Any
 
 import pytest
 import trio
@@ -127,7 +128,8 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_c
         await trio.sleep(1)
         leader = (await servers.leader()).id
         await servers.end("a", kill=False)
-        loop_of(servers.servers[leader]).host.machine.machine.state.names.append("damage")
+        sessions: Any = loop_of(servers.servers[leader]).host.machine
+        sessions.machine.state.names.append("damage")
         await trio.sleep(8)
         assert not await servers.replicas[leader].is_ready()
 

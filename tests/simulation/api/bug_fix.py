@@ -5,6 +5,7 @@ The fees may then contradict earlier answers. All guarantees still hold for the 
 
 from __future__ import annotations
 
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -124,4 +125,5 @@ def _leader(world: World) -> Host | None:
 
 
 def _fees(host: Host) -> list[int]:
-    return loop_of(host.replica.server).host.machine.machine.state.fees  # even if it has diverged
+    sessions: Any = loop_of(host.replica.server).host.machine  # a diverged server refuses reads
+    return list(sessions.machine.state.fees)
