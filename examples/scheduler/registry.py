@@ -75,7 +75,7 @@ async def lead(replica: quorum.aio.Replica[Scheduler], gossip: rumor.aio.Agent) 
         for worker in gone:
             await replica.do(Scheduler.evict, worker)
 
-        idle = [worker for worker in alive - busy if worker.name in loads]
+        idle = [worker for worker in alive - busy if "load" in loads.get(worker.name, {})]
         idle.sort(key=lambda worker: (float(loads[worker.name]["load"]), worker.name))
         waiting = [job for job in jobs if jobs[job] is None]
         for job, worker in zip(waiting, idle, strict=False):

@@ -143,6 +143,20 @@ def test_the_least_loaded_worker_gets_the_job():
     simulate(history)
 
 
+def test_a_worker_with_other_records_but_no_load_gets_no_job():
+    """`records("load")` matches every key with that prefix."""
+
+    async def history(world: World):
+        await world.restart("w1")
+        await world.agents["w1"].publish("load", None)
+        await world.agents["w1"].publish("loaded_model", b"small")
+        await world.wait(5)
+        assert {"w2", "w3"} == {worker.name for worker in world.jobs.values() if worker}
+        await world.agents["w1"].publish("load", b"0.5")
+
+    simulate(history)
+
+
 def test_the_late_commands_of_a_former_leader_assign_nothing_twice():
     busy, idle = Worker("w1", 2), Worker("w2", 1)
     scheduler = Scheduler({"running": busy, "waiting": None})
