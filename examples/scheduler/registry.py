@@ -1,4 +1,4 @@
-"""A job scheduler built from Raft and gossip. Usage: registry.py server|worker NAME HOST:PORT.
+"""A job scheduler built from Raft and gossip.
 
 Run `demo.py` to see it work. docs/tutorials/raft-and-gossip.md explains the code and its settings.
 """
@@ -122,5 +122,5 @@ async def main(role: str, name: str, bind: str) -> None:
 
 if __name__ == "__main__":
     if len(sys.argv) != 4 or sys.argv[1] not in ("server", "worker"):
-        sys.exit(__doc__)
+        sys.exit("usage: registry.py server|worker NAME GOSSIP_HOST:PORT")
     run(main(*sys.argv[1:]))

@@ -42,6 +42,10 @@ def test_the_tutorial_shows_the_whole_example():
     assert code.replace("\n\n\n", "\n\n") == file("registry.py")
 
 
+def test_the_program_explains_its_arguments(project):
+    assert python("registry.py", cwd=project).startswith("usage: ")
+
+
 @pytest.mark.long
 def test_the_demo_moves_a_job_and_survives_the_leader(tmp_path):
     output = python("-W", "error", EXAMPLE / "demo.py", cwd=tmp_path)
