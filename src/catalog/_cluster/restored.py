@@ -120,7 +120,8 @@ class RestoreCheck:
         """Apply the rule. A refused server leaves, so that the original lists no failed member."""
         for pool in self._pools:
             await pool.fetch_members()
-        refusal = await why_refused(restored_id, self._ask_servers, election_timeout)
+        directory = self._config.data_dir
+        refusal = await why_refused(restored_id, self._ask_servers, election_timeout, directory)
         # Leaving under the name of a voter would remove that voter from the original.
         if refusal and self._voters and self._config.name not in self._voters:
             for pool in self._pools:

@@ -59,7 +59,7 @@ async def check_restored(
             former.update(names_by_address(reply.members))
         return {at: (reply.members.cluster_id, reply.leader) for at, reply in replies.items()}
 
-    refusal = await why_refused(log.members.cluster_id, ask, election_timeout)
+    refusal = await why_refused(log.members.cluster_id, ask, election_timeout, directory)
     if any(_may_be_same(ours, vacant) for ours in own for vacant in former.keys() - occupied):
         if refusal:
             raise WrongCluster(refusal)

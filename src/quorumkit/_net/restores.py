@@ -9,27 +9,39 @@ Its callers know when that is, and whom to ask: `quorum._remote.restored` for fi
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
 from typing import Final, TypeAlias
 
 import trio
 
+from quorumkit._durable_files import write_durably
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import succeeds
 
 ANSWER_SECONDS_MAX: Final = 3.0
 """A server that is silent for this long counts as lost."""
 ELECTION_TIMEOUTS: Final = 4
-"""How long an original that answers without a leader may take to elect one. A supervisor restarts a
-refused server again and again, so one of its starts will coincide with an election."""
+"""How long an original that answers without a leader may take to elect one."""
+REFUSED_FILE: Final = "restore-refused"
+"""The file with the ID that was refused. A supervisor restarts a refused server again and again, so
+one of its starts will find the original without a quorum, as in a rollout."""
 
 Answers: TypeAlias = Mapping[Address, tuple[str, str | None]]
 """The cluster ID and the leader that each server reports."""
 
 
 async def why_refused(
-    restored_id: str, ask: Callable[[], Awaitable[Answers]], election_timeout: float
+    restored_id: str,
+    ask: Callable[[], Awaitable[Answers]],
+    election_timeout: float = 0,
+    directory: Path | None = None,
 ) -> str:
-    """Return why a restored server must stop, or an empty string if its original has no leader."""
+    """Return why restored data must not be served, or "" if its original has no leader.
+
+    With a `directory`, a refusal lasts for as long as any server of the original answers.
+    """
+    file = directory and directory / REFUSED_FILE
+    was_refused = file and file.exists() and file.read_bytes() == restored_id.encode()
     deadline = trio.current_time() + ELECTION_TIMEOUTS * election_timeout
     while True:
         is_last_round = trio.current_time() >= deadline
@@ -40,13 +52,16 @@ async def why_refused(
             if succeeds(restored_id, cluster_id)
         }
         for address, leader in leaders.items():
-            if leader is not None:
+            if leader or was_refused:
+                if file and not was_refused:
+                    write_durably(file, restored_id.encode())
+                finding = f"reports the leader {leader}" if leader else "still answers"
                 return (
-                    f"this server stops, because it has restored data, and the original cluster is "
-                    f"still running: {format_address(address)} reports the leader {leader}. Check "
-                    f"there that the original has the current data. If so, move this server's "
-                    f"directory aside, and it can join the original. To replace the original, "
-                    f"stop all of its servers first. To test a backup, restore it under another "
+                    f"the restored cluster is refused, because the original cluster is still "
+                    f"running: {format_address(address)} {finding}. Check which of them has the "
+                    f"current data. To keep the original, move each restored directory aside, and "
+                    f"its server can join. To replace the original, stop all of its servers, and "
+                    f"restart the restored ones. To test a backup, restore it under another "
                     f"cluster name, at another address"
                 )
         if is_last_round or not leaders:

@@ -153,13 +153,34 @@ async def test_a_refused_copy_replaces_the_original_once_that_has_stopped(agents
         await eventually(has_stopped)
 
 
+async def test_a_refused_copy_does_not_take_over_while_a_server_restarts(agents, eventually):
+    """Its supervisor keeps starting it, and the original needs both of its other servers."""
+    servers = await agents.start_three(raft=QUICK)
+    backup, place = agents.directory / "backup", agents.directory / "copy"
+    await servers["s1"].backup(backup)
+    await agents.crash("s3")
+    assert await succeeds("backup", "restore", backup, place, "--name=spare", "--cluster=default")
+    await servers["s1"].put("key", b"new")
+    usual = {"join": [servers["s1"].address], "raft": QUICK}
+    await expect_refusal(agents.open("spare", server=True, data_dir=place, **usual))
+    await agents.crash("s2")
+
+    async def is_leaderless() -> bool:
+        return (await servers["s1"].call(AgentStatus.info)).leader is None
+
+    await eventually(is_leaderless)
+    await expect_refusal(agents.open("spare", server=True, data_dir=place, **usual))
+    await agents.start_server("s2", bind=servers["s2"].address, **usual)
+    assert b"new" == (await servers["s1"].get("key")).value
+
+
 async def test_a_copy_with_its_own_pool_stops_no_server_that_has_a_leader(agents, eventually):
-    """It has announced its ID to its own agent, so it no longer asks. Health reports it."""
+    """Gossip merges the pools without asking, as when a firewall opens. Health reports it."""
     production = await Production(agents).start()
     open_copy, operator = await production.restore(), production.server.with_token(ROOT)
     async with open_copy() as copy:
         assert b"old" == await read(await start_client(agents, "c2", copy))
-        await join(copy, production.server)
+        await copy.node.gossip.join([production.server.address])
 
         async def is_reported() -> bool:
             return bool((await operator.call(Operator.health)).conflicting)

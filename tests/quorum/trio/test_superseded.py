@@ -117,8 +117,8 @@ async def test_a_restored_server_does_not_replace_a_member_of_a_running_cluster(
 
 
 @pytest.mark.parametrize("how", ["recover", "restore"])
-async def test_a_refused_server_starts_once_the_original_has_lost_its_quorum(site, how):
-    """It asks with its own certificate. The last old server stops, although it never restarted."""
+async def test_a_refused_server_starts_only_once_the_original_has_stopped(site, how):
+    """A supervisor keeps starting it, also during a rollout. It asks with its own certificate."""
     issuer = Issuer(site.home)
     site.tls = {name: issuer.issue(name) for name in NAMES}
     await site.bootstrap()
@@ -128,6 +128,21 @@ async def test_a_refused_server_starts_once_the_original_has_lost_its_quorum(sit
         await site.start("n3", disk="new")
     await site.stop("n2")
     await wait_until(lambda: site.running["n1"].server.leader is None)
+    with pytest.raises(WrongCluster, match=STILL_RUNNING):
+        await site.start("n3", disk="new")
+    await site.start("n2")
+    await site.wait_converged(site.members)
+    await site.stop("n1", "n2")
+    await site.start("n3", disk="new")
+    assert 2 == await site.running["n3"].do(Counter.add, 1)
+
+
+async def test_a_restored_server_replaces_an_original_without_a_quorum(site):
+    """The last old server stops, although it never restarted."""
+    await site.bootstrap()
+    await site.stop("n2", "n3")
+    await wait_until(lambda: site.running["n1"].server.leader is None)
+    await site.restore()
     await site.start("n3", disk="new")
     await wait_until(lambda: "n1" in site.refusals)
     assert 2 == await site.running["n3"].do(Counter.add, 1)
