@@ -38,6 +38,8 @@ class Saved:
     addresses: dict[str, str]
     """`host:port` by the name of the member."""
     cluster_id: str = ""
+    seeds: tuple[str, ...] | None = None
+    """The setting `join`, which 0.8 did not save."""
 
 
 class RememberedMembers:
@@ -48,11 +50,15 @@ class RememberedMembers:
         self._file = SavedFile(config.data_dir, FILE, Saved, "move it aside")
         self.addresses: dict[str, rumor.Address] = {}
         self.cluster_id: str = ""
+        self.new_seeds: list[str] = []
+        """The seeds that were added to `join` since the file was written."""
         # An unreadable file is only a lost cache, so start without it.
         with suppress(StartError, ValueError):
             if (saved := self._file.load()) is not None and saved.pool == config.pool:
                 self.addresses = {name: parse_address(one) for name, one in saved.addresses.items()}
                 self.cluster_id = saved.cluster_id
+                if saved.seeds is not None:
+                    self.new_seeds = [one for one in config.join if one not in saved.seeds]
 
     async def run(
         self,
@@ -70,12 +76,14 @@ class RememberedMembers:
         while self._file.directory is not None:
             agents.read()
             current = self._choose(agents), agents.identity.announced_id
-            if current == (self.addresses, self.cluster_id):
+            if current == (self.addresses, self.cluster_id) and not self.new_seeds:
                 await agents.wait_change()
                 continue
             self.addresses, self.cluster_id = current
+            self.new_seeds = []
             addresses = {name: format_address(one) for name, one in self.addresses.items()}
-            await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
+            saved = Saved(self._config.pool, addresses, self.cluster_id, tuple(self._config.join))
+            await self._file.try_to_save(saved)
 
     async def _rejoin(self, gossip: rumor.Agent) -> None:
         if self.addresses and len(gossip.members) == 1:

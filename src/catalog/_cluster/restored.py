@@ -3,12 +3,17 @@
 A restored server asks the other servers of its data centre, in the LAN and the WAN pool, before it
 serves. A backup contains no addresses, so a server that starts alone may have nobody to ask. It
 then serves programs, but withholds its cluster ID from agents until it has met one and asked.
+
+After that, it may be a real recovery or a copy with agents of its own. So nothing stops it while it
+runs, but it asks again before it joins new seeds, and before it answers other data centres.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
+from logging import ERROR
 from typing import Final
 
 import trio
@@ -19,10 +24,12 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
 from catalog._config.agent import AgentConfig
+from catalog._log import log_event
+from catalog._members import Role
 from catalog._rpc.network import Network
 from catalog._rpc.offers import call_of
 from catalog.errors import AgentFailed, CatalogError, StartError
-from quorumkit._net.addresses import Address
+from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import split_id, succeeds
 from quorumkit._net.restores import ANSWER_SECONDS_MAX, Answers, why_refused
 from quorumkit._tasks.nursery import background_tasks
@@ -94,7 +101,7 @@ class RestoreCheck:
         was_alone = self._is_alone
         if refusal := await self._why_refused(cluster_id, self._config.raft.election_timeout):
             raise StartError(refusal)
-        self._set_withheld(withheld=was_alone and not was_member)
+        identity.is_withheld = was_alone and not was_member
 
     async def before_announcing(self, restored_id: str) -> None:
         """If the ID is withheld, wait for another member and ask; may raise `AgentFailed`."""
@@ -106,32 +113,70 @@ class RestoreCheck:
         # This server has taken writes, so old servers that return get no time for an election.
         if refusal := await self._why_refused(restored_id, election_timeout=0):
             raise AgentFailed(refusal)
-        self._set_withheld(withheld=False)
+        self._agents.identity.is_withheld = False
+
+    async def why_not_join(self, seeds: Iterable[str]) -> str:
+        """Return a refusal if these agents and this one include a copy and its running original."""
+        agents: list[tuple[Network, Address]] = []
+        for seed in seeds:
+            with suppress(rumor.ResolveError, ValueError):  # the join reports it
+                agents += [(self._pools[0].network, one) for one in await rumor.resolve(seed)]
+        ids = {cluster_id for cluster_id, _ in (await self._ask(agents)).values()}
+        newest = max([self._agents.identity.announced_id, *ids], key=lambda one: split_id(one)[1])
+        if not any(succeeds(newest, one) for one in ids):
+            return ""
+        return await why_refused(newest, partial(self._ask, agents, newest))
+
+    async def guard_wan(self, wan: GossipPool) -> None:
+        """In a restored cluster, answer other data centres only after asking in their pool."""
+        agents, wan_identity = self._agents, wan.network.connections.identity
+        while not split_id(restored_id := agents.identity.id)[1]:
+            await agents.wait_change()
+        wan_identity.is_withheld = True
+        while all(map(self._is_local, wan.others)):  # noqa: ASYNC110
+            await trio.sleep(POLL_SECONDS)
+        await wan.fetch_members()
+        in_lan = {one.metadata.wan for one in agents.present.values()}  # they hear of the recovery
+        strangers = [
+            (wan.network, address)
+            for name, address in wan.others.items()
+            if self._is_local(name) and format_address(address) not in in_lan
+        ]
+        if refusal := await why_refused(restored_id, partial(self._ask, strangers)):
+            text = "this server does not answer other data centres: %(reason)s"
+            log_event(ERROR, "restore_refused", text, reason=refusal)
+        wan_identity.is_withheld = bool(refusal)
 
     @property
     def _is_alone(self) -> bool:
         return not any(pool.others for pool in self._pools)
 
-    def _set_withheld(self, *, withheld: bool) -> None:
-        for pool in self._pools:
-            pool.network.connections.identity.is_withheld = withheld
+    def _is_local(self, wan_name: str) -> bool:
+        return wan_name.endswith(f".{self._config.datacenter}")
 
     async def _why_refused(self, restored_id: str, election_timeout: float) -> str:
         """Apply the rule. A refused server leaves, so that the original lists no failed member."""
         for pool in self._pools:
             await pool.fetch_members()
-        directory = self._config.data_dir
-        refusal = await why_refused(restored_id, self._ask_servers, election_timeout, directory)
+        refusal = await why_refused(
+            restored_id,
+            lambda: self._ask(self._servers(), restored_id),
+            election_timeout,
+            self._config.data_dir,
+        )
         # Leaving under the name of a voter would remove that voter from the original.
         if refusal and self._voters and self._config.name not in self._voters:
             for pool in self._pools:
                 await pool.gossip.leave()
         return refusal
 
-    async def _ask_servers(self) -> Answers:
+    async def _ask(
+        self, agents: Iterable[tuple[Network, Address]], restored_id: str = ""
+    ) -> Answers:
+        """Ask each agent once. Those of the original of `restored_id` also report its voters."""
         datacenter = self._config.datacenter
         get_info = call_of(AgentStatus.info, (), {}, datacenter=datacenter)
-        get_peers = call_of(Operator.peers, (), {"stale": True, "forward": False}, "", datacenter)
+        get_peers = call_of(Operator.peers, (), {"stale": True}, "", datacenter)
         answers: dict[Address, tuple[str, str | None]] = {}
 
         async def ask(network: Network, address: Address) -> None:
@@ -139,13 +184,17 @@ class RestoreCheck:
                 async with background_tasks() as tasks:
                     connections = network.connections.without_cluster_id(tasks)
                     info = await connections.send(address, get_info)
-                    answers[address] = info.epoch or "", info.leader
-                    if info.leader is not None:
-                        report = await connections.send(address, get_peers)
-                        self._voters.update(peer.name for peer in report.peers if peer.voter)
+                    cluster_id = info.epoch or ""
+                    answers[address] = cluster_id, info.leader
+                    has_peers = info.leader or info.agent == Role.CLIENT  # which asks a server
+                    if has_peers and succeeds(restored_id, cluster_id):
+                        peers = (await connections.send(address, get_peers)).peers
+                        self._voters.update(peer.name for peer in peers if peer.voter)
+                        leader = next((peer.name for peer in peers if peer.leader), info.leader)
+                        answers[address] = cluster_id, leader
 
         async with trio.open_nursery() as nursery:
-            for network, address in self._servers():
+            for network, address in agents:
                 nursery.start_soon(ask, network, address)
         return answers
 
@@ -155,5 +204,5 @@ class RestoreCheck:
         for pool in self._pools:
             for name, address in pool.others.items():
                 known = self._agents.known.get(name)
-                if known.server if known else name.endswith(f".{self._config.datacenter}"):
+                if known.server if known else self._is_local(name):
                     yield pool.network, address

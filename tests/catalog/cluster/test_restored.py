@@ -10,7 +10,7 @@ import trio
 
 import catalog
 from catalog import AccessConfig, AgentFailed, StartError, Unavailable
-from catalog.operator import AgentStatus, Membership, Operator
+from catalog.operator import AgentStatus, Membership, Operator, Wan
 from quorumkit._tls.secret import new_secret
 from tests.catalog.test_quorum_command import DENY, QUICK, ROOT, succeeds
 
@@ -172,6 +172,68 @@ async def test_a_refused_copy_does_not_take_over_while_a_server_restarts(agents,
     await expect_refusal(agents.open("spare", server=True, data_dir=place, **usual))
     await agents.start_server("s2", bind=servers["s2"].address, **usual)
     assert b"new" == (await servers["s1"].get("key")).value
+
+
+async def test_a_copy_with_its_own_pool_is_not_joined_to_production(agents):
+    """Neither by a command on either side, nor by a restart with another `join`."""
+    production = await Production(agents).start()
+    open_copy = await production.restore()
+    async with open_copy() as copy:
+        client = await start_client(agents, "c2", copy)
+        assert b"old" == await read(client)
+        for pair in (copy, production.server), (client, production.client):
+            for caller, called in pair, reversed(pair):
+                with pytest.raises(Unavailable, match=STILL_RUNNING):
+                    await join(caller, called)
+    for seed in production.server, production.client:
+        await expect_refusal(open_copy(join=[client.address, seed.address]))
+    await production.check_unharmed()
+
+
+async def test_a_recovered_server_restarts_after_the_old_one_has_returned(agents):
+    """Its `join` has always named the old server, which has elected itself meanwhile."""
+    production = await Production(agents).start()
+    open_recovered, address = await production.restore(), production.server.address
+    await agents.crash("s1")
+    await agents.crash("c1")
+    async with open_recovered(join=[address]) as recovered:
+        await (await start_client(agents, "c2", recovered)).with_token(ROOT).put("key", b"newest")
+        await agents.crash("c2")
+    assert b"new" == await read(await agents.start_server("s1", bind=address, **SHARED))
+    async with open_recovered(join=[address]) as recovered:
+        assert b"newest" == await read(recovered)
+
+
+async def test_a_copy_with_its_own_pool_answers_no_other_datacenter(agents, eventually, caplog):
+    """It joins the WAN pool late, and again after a restart. It answers once it is the only one."""
+    far = await agents.start_server(
+        "far", datacenter="dc2", bootstrap_expect=1, bind_wan=ANY_PORT, **SHARED
+    )
+    production = await Production(agents).start(bind_wan=ANY_PORT, retry_join_wan=[far.address_wan])
+
+    async def read_from_afar():
+        async with catalog.connect(far.address, secret=SECRET) as program:
+            return await read(program.at("dc1"))
+
+    async def check_refused():
+        async def is_refused() -> bool:
+            assert b"new" == await read_from_afar()
+            return "the original cluster is still running" in caplog.text
+
+        await eventually(is_refused)
+        assert {b"new"} == {await read_from_afar() for _ in range(4)}
+        caplog.clear()
+
+    open_copy = await production.restore()
+    async with open_copy(bind_wan=ANY_PORT) as copy:
+        assert b"old" == await read(await start_client(agents, "c2", copy))
+        await copy.with_token(ROOT).call(Wan.join, (far.address_wan,))
+        await check_refused()
+    async with open_copy(bind_wan=copy.address_wan):
+        await check_refused()
+    await agents.crash("s1")
+    async with open_copy(bind_wan=copy.address_wan):
+        assert b"old" == await read_from_afar()
 
 
 async def test_a_copy_with_its_own_pool_stops_no_server_that_has_a_leader(agents, eventually):
