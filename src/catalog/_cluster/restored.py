@@ -80,10 +80,19 @@ class RestoreCheck:
         Otherwise old servers that return could elect a leader first, and stop their successor.
         """
         with trio.move_on_after(2 * ANSWER_SECONDS_MAX):
-            while any(
-                one.alive and one.metadata.in_raft and not one.metadata.cluster_id
-                for one in self._agents.present.values()
-            ):
+            while self._withholding_servers:
+                await self._agents.wait_change()
+
+    async def contact_withholding_servers(self) -> None:
+        """Send the member list to each server that withholds its ID, so that it can ask.
+
+        At a former address, it may have refuted its failure without learning of any other member.
+        """
+        while True:
+            if servers := self._withholding_servers:
+                with suppress(rumor.JoinFailed, rumor.AgentClosed):
+                    await self._pools[0].gossip.rejoin(servers)
+            while servers == self._withholding_servers:
                 await self._agents.wait_change()
 
     async def before_serving(self, cluster_id: str, *, was_member: bool) -> None:
@@ -95,6 +104,7 @@ class RestoreCheck:
         identity, (origin, _) = self._agents.identity, split_id(cluster_id)
         if not succeeds(cluster_id, identity.id or origin):
             return
+        identity.is_withheld = True
         identity.learn(origin)  # until then, gossip ignores the original's calls to this address
         while self._is_alone and self._pools[0].network.awaits_former_cluster:  # noqa: ASYNC110
             await trio.sleep(POLL_SECONDS)
@@ -146,6 +156,15 @@ class RestoreCheck:
             text = "this server does not answer other data centres: %(reason)s"
             log_event(ERROR, "restore_refused", text, reason=refusal)
         wan_identity.is_withheld = bool(refusal)
+
+    @property
+    def _withholding_servers(self) -> dict[str, Address]:
+        servers = (self._agents.known[name] for name in self._agents.servers)
+        return {
+            one.name: one.address
+            for one in servers
+            if one.metadata.in_raft and not one.metadata.cluster_id
+        }
 
     @property
     def _is_alone(self) -> bool:
