@@ -53,12 +53,19 @@ async def cluster(acl, autojump_clock):
         yield cluster
 
 
-@pytest.mark.parametrize("secret", ["", "nodes"], ids=["anonymous", "token"])
-async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_clock, cluster, secret):
+@pytest.mark.parametrize(
+    ("secret", "registered"),
+    [("", "web"), ("nodes", "web"), ("web", "db")],
+    ids=["anonymous", "token", "no node and no instance"],
+)
+async def test_a_prepared_query_says_that_its_instances_are_hidden(
+    autojump_clock, cluster, secret, registered
+):
     """It does so in the same ways as a lookup."""
     await create(cluster, READ_NODES, "nodes")
+    await create(cluster, WRITE_WEB, "web")
     root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
-    await root.register(Service("web"))
+    await root.register(Service(registered))
     await root.do(Queries.set, PreparedQuery("id", QueryService("web"), "any-web"))
     with pytest.raises(PermissionDenied):
         result_of(await caller.call(QueryExecution.execute, "any-web"))
@@ -71,13 +78,14 @@ async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_cloc
     assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
 
 
-@pytest.mark.parametrize("replication", ["raft", "gossip"])
+@pytest.mark.parametrize("replication", ["raft", "gossip", None])
 @pytest.mark.parametrize("rules", [None, READ_NODES, WRITE_WEB], ids=["anonymous", "node", "web"])
 async def test_a_missing_permission_is_not_a_missing_service(
     agent, make_token, replication, rules, autojump_clock
 ):
     """Python and DNS fail; HTTP gives Consul's answer, and says that it is filtered."""
-    await agent.with_token(ROOT).register(Service("web", replication=replication))
+    if replication:
+        await agent.with_token(ROOT).register(Service("web", replication=replication))
     secret = await make_token(agent, rules) if rules else ""
     caller = agent.with_token(secret)
     with pytest.raises(PermissionDenied):

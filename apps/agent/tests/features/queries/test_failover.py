@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -97,6 +98,7 @@ class World:
             config=SimpleNamespace(datacenter="home"),
             server=SimpleNamespace(servers=SimpleNamespace(query=self.here)),
             servers=SimpleNamespace(with_token=lambda _token: self),
+            lookups=SimpleNamespace(may_discover=AsyncMock(return_value=True)),
             wan=self,
             random=Random(1),
         )

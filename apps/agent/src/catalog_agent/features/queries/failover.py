@@ -101,11 +101,13 @@ class QueryExecution:
             query = evolve_unchecked(query, token=HIDDEN)
         reader.disclose()
         shown = reader.visible(reply.value.instances) or ()
+        assert node.lookups is not None, "a registry with queries has services"
+        may_discover = await node.lookups.may_discover(reader, query.service.service)
         result = QueryResult(query, shown, reply.value.near, node.config.datacenter)
         servers = node.servers.with_token(reader.token)
         at_once = ReadOptions(options.consistency, max_stale=options.max_stale)
         final = await complete(
-            evolve_unchecked(reply, value=result, filtered=reader.filtered),
+            evolve_unchecked(reply, value=result, filtered=reader.filtered or not may_discover),
             partial(node.wan.datacenters, caller),
             lambda there: servers.at(there).query(at_once, Queries.run, query.service),
             node.random,
