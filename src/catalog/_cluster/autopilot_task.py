@@ -26,7 +26,7 @@ from catalog._cluster.leader_task import check_leader, repeat_while_leading
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.metadata import KnownAgent
 from catalog._cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
-from catalog._cluster.status import AgentStatus
+from catalog._cluster.status import ADDRESS_TAKEN, AgentStatus
 from catalog._config.autopilot import ActiveAutopilotConfig
 from catalog._log import log_event
 from catalog._members import MemberHealth
@@ -319,7 +319,7 @@ class Autopilot:
 
     def _log_dead_voters(self) -> None:
         """Warn once of each voter's failure, because only an operator can tell if it is final."""
-        dead = set(filter(self._is_dead_voter, self._members.voters))
+        dead = set(filter(self._is_dead_voter, self._server.statistics().silent))
         for name in sorted(dead - self._logged_dead_voters):
             text = "autopilot: the voter %(peer)s %(reason)s"
             log_event(WARNING, "voter_dead", text, peer=name, reason=_describe_dead_voter(name))
@@ -406,7 +406,7 @@ class Autopilot:
                 stable=tracker.stable(name, now=now),
                 silent=name in statistics.silent,
                 seconds_since_contact=now - contact_times.get(name, now),
-                is_responsive=problems.get(name) != NO_RESPONSE,
+                is_responsive=not problems.get(name, "").endswith((NO_RESPONSE, ADDRESS_TAKEN)),
                 is_missing_commands=name not in compatible,
             )
             for name in sorted({*statistics.members.everyone, *self._servers})

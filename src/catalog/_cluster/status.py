@@ -19,6 +19,8 @@ from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._library_status import library_release
 from quorumkit._net.addresses import format_address
 
+ADDRESS_TAKEN = "has its address now"
+
 
 @define(eq=False)
 class AgentStatus:
@@ -125,7 +127,7 @@ class AgentStatus:
         server. `name` identifies the intended agent, in case another has taken over its address.
         """
         own = self._config.name
-        return self.why_not_ready() if name in ("", own) else f"{own} has its address now"
+        return self.why_not_ready() if name in ("", own) else f"{own} {ADDRESS_TAKEN}"
 
     @offered()
     @needs(Need("agent", READ))

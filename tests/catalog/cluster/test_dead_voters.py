@@ -7,9 +7,11 @@ import trio
 from attrs import define, evolve
 
 import quorum
+import rumor
 from catalog import AutopilotConfig
 from catalog.operator import Operator
 from catalog.testing import open_cluster
+from quorumkit._net.addresses import parse_address
 from tests.catalog.test_upgrades import First, Second, restart
 
 OUTAGE_SECONDS = 30
@@ -95,3 +97,33 @@ async def test_the_health_report_and_the_log_say_how_to_remove_a_dead_voter(auto
         assert 1 == caplog.text.count(advice)
         await leader.call(Operator.remove_peer, dead)
         assert (await leader.call(Operator.health)).healthy
+
+
+async def test_a_voter_that_answers_the_leader_is_not_logged_as_dead(autojump_clock, caplog):
+    """Gossip also reports a failure at the old address of a server that has moved."""
+    async with open_cluster(First, clients=0) as cluster:
+        leader = await cluster.leader()
+        cluster._network.gossip.cut([parse_address(leader.address)])
+        await trio.sleep(15)
+
+        assert not all(member.health.alive for member in await leader.members())
+        assert "operator remove" not in caplog.text
+
+
+async def test_a_removed_voter_stays_out_although_its_address_answers(autojump_clock):
+    """Another server has that address, and gossip has not noticed the failure yet."""
+
+    def configure(config):
+        return evolve(config, gossip=rumor.Config.wan())
+
+    async with open_cluster(First, clients=0, configure=configure) as cluster:
+        leader = await cluster.leader()
+        dead, heir = (one for one in cluster.nodes.values() if one is not leader)
+        await trio.sleep(2)
+        await cluster.crash(dead.name)
+        listening = cluster._network.listening
+        listening[parse_address(dead.address)] = listening[parse_address(heir.address)]
+        await leader.call(Operator.remove_peer, dead.name)
+        await trio.sleep(5)
+
+        assert dead.name not in [peer.name for peer in (await leader.call(Operator.peers)).peers]
