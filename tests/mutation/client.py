@@ -140,7 +140,7 @@ def interrupted_core_is_kept(patch):
 STUCK = "tests/quorum/calls/test_stuck.py::test_"
 
 
-@caught_by(NamedTest(STUCK + "one_query_stops_at_most_one_server"))
+@caught_by(NamedTest(STUCK + "one_query_stops_at_most_one_server[False]"))
 def retried_query_blocks_the_next_server(patch):
     """A server runs a retry in its event loop, like any quick query."""
     answer = QueryRunner.answer
@@ -150,8 +150,4 @@ def retried_query_blocks_the_next_server(patch):
 @caught_by(NamedTest(STUCK + "writers_leave_a_leader_whose_query_hangs_in_a_thread"))
 def writers_wait_for_a_stuck_query(patch):
     """A query in a thread delays the writes at its server without a limit."""
-
-    async def mutated(*_):
-        pass
-
-    patch.setattr(QueryRunner, "_limit_pause", mutated)
+    patch.setattr(Service, "_lag_reason", lambda _: "")

@@ -4,10 +4,10 @@ import os
 import re
 import sys
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 import trio
@@ -15,9 +15,10 @@ import trio
 import quorum
 from quorum import command
 from quorum._calls import queries
+from quorum._remote import service
 from quorum._remote.core import client as client_core
 from quorum._trio.applying import watchdog
-from quorumkit import free_ports
+from quorumkit import free_ports, parse_address
 from tests.quorum.disk_cluster import until
 
 CONFIG = quorum.Config(heartbeat=0.05, election_timeout=0.5, campaign_at_start=True)
@@ -52,8 +53,10 @@ def servers(directory, count, kind=Pools, *, knows_query=False):
     stopping = threading.Event()
 
     async def serve(name):
-        options = {"directory": directory / name, "members": members, "raft": CONFIG}
-        async with quorum.serve(kind(), name=name, **options) as replica:
+        where: Any = {"name": name, "members": members} if count > 1 else {"listen": members[name]}
+        async with quorum.serve(
+            kind(), directory=directory / name, raft=CONFIG, **where
+        ) as replica:
             if knows_query:
                 await replica.read_stale(Pools.count)
             await trio.to_thread.run_sync(stopping.wait)
@@ -70,6 +73,19 @@ def servers(directory, count, kind=Pools, *, knows_query=False):
         stopping.set()
         for thread in threads:
             thread.join()
+
+
+@asynccontextmanager
+async def breakable_client(members):
+    """Yield a client, and a function that breaks its connection."""
+    streams = []
+
+    async def open_stream(address):
+        streams.append(await trio.open_tcp_stream(*parse_address(address)))
+        return streams[-1]
+
+    async with quorum.connect(members.values(), timeout=30, open_stream=open_stream) as client:
+        yield client, lambda: streams[-1].socket.shutdown(trio.socket.SHUT_RDWR)
 
 
 async def counts(members):
@@ -130,7 +146,8 @@ async def test_a_watch_that_asks_again_after_a_timeout_blocks_no_other_server(tm
 
 @pytest.mark.long
 async def test_writers_leave_a_leader_whose_query_hangs_in_a_thread(tmp_path, monkeypatch):
-    monkeypatch.setattr(queries, "PAUSE_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(service, "BEHIND_CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.3)
     with servers(tmp_path, 3) as members:
         async with quorum.connect(members.values(), timeout=30) as client:
             connect = partial(quorum.connect, members[(await client.status()).leader])
@@ -143,7 +160,47 @@ async def test_writers_leave_a_leader_whose_query_hangs_in_a_thread(tmp_path, mo
         assert [1, 1, 1] == await counts(members)
 
 
-@pytest.mark.parametrize("kind", [Pools, ThreadedPools])
+@pytest.mark.long
+async def test_a_slow_read_survives_a_broken_connection(tmp_path, monkeypatch):
+    monkeypatch.setattr(queries, "PAUSE_SECONDS_MAX", 0.1)
+    with servers(tmp_path, 1) as members:
+        async with breakable_client(members) as (client, cut), trio.open_nursery() as nursery:
+            nursery.start_soon(partial(client.read, Pools.count, hangs=True))
+            await until(lambda: STUCK)
+            cut()
+            await until(lambda: len(STUCK) > 1)
+            nursery.start_soon(client.do, Pools.assign)
+            await trio.sleep(3 * CONFIG.election_timeout)
+            MAY_END.set()
+
+
+@pytest.mark.long
+async def test_reconnected_watches_do_not_take_turns_with_writes(tmp_path, monkeypatch):
+    """That made a failover ten times slower."""
+    monkeypatch.setattr(queries, "INLINE_SECONDS_MAX", 5)
+    writes_at_retry: list[int] = []
+
+    def echo(self, number: int) -> int:
+        if threading.current_thread().daemon:  # not the event loop
+            writes_at_retry.append(self.writes)
+        return number
+
+    monkeypatch.setattr(Pools, "echo", echo, raising=False)
+    with servers(tmp_path, 1) as members:
+        async with breakable_client(members) as (client, cut), trio.open_nursery() as nursery:
+            for number in range(200):
+                await anext(watch := client.watch(echo, number))
+                nursery.start_soon(watch.__anext__)
+            await client.do(Pools.assign)
+            cut()
+            with trio.fail_after(30):
+                while len(writes_at_retry) < 200:
+                    await client.do(Pools.assign)
+            nursery.cancel_scope.cancel()
+    assert len(set(writes_at_retry)) < 10
+
+
+@pytest.mark.parametrize("kind", [Pools, pytest.param(ThreadedPools, marks=pytest.mark.long)])
 @pytest.mark.parametrize("method", [Pools.assign, Pools.count])
 async def test_an_embedded_server_logs_where_it_is_stuck(
     tmp_path, monkeypatch, caplog, kind, method
