@@ -6,7 +6,7 @@
 import builtins
 import re
 import sys
-from collections import Counter, OrderedDict
+from collections import ChainMap, Counter, OrderedDict, UserDict
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -120,6 +120,13 @@ async def test_a_forward_reference_needs_no_quotes(autojump_clock):
         number: int
 
     assert Early([Late(1)]) == await after_restart(keeper_of(Early), Early([Late(1)]))
+
+
+@pytest.mark.parametrize("kind", [UserDict, ChainMap])
+async def test_the_standard_wrappers_of_dicts_keep_their_order(autojump_clock, kind):
+    assert ["b", "a"] == list(
+        await after_restart(keeper_of(kind[str, int]), kind({"b": 1, "a": 2}))
+    )
 
 
 def test_an_undefined_name_is_refused():
