@@ -42,7 +42,7 @@ def _with_default_servers(words: list[str]) -> list[str]:
             # A new member's address, a time and a job's name may also look like host:port.
             pairs = pairwise(takewhile(lambda word: word not in ("add", "replace"), words))
             candidates = (word for last, word in pairs if last not in ("--due", "--run", "--end"))
-            is_given = any(re.fullmatch(r"[^-].*:\d+,?", word) for word in candidates)
+            is_given = any(re.fullmatch(r"[^-/][^/]*:\d+,?", word) for word in candidates)
             if not is_given and (servers := os.environ.get("QUORUM_SERVERS")):
                 words.insert(len(words) - len(rest), servers)
     return words

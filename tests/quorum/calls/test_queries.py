@@ -338,7 +338,8 @@ def test_commands_default_to_quorum_servers_and_show_dotted_keys(capsys, monkeyp
         assert main(["show", "ports.10.0.0.1.0"]) == 0
         assert main(["show", "--timeout", "30", "ports.10.0"]) == 0
         assert capsys.readouterr().out == "1\n80\n1\n"
-        for line in (["status"], ["members", "list"], ["backup", "save", str(tmp_path / "file")]):
+        file = str(tmp_path / ("file" if os.name == "nt" else "2027-01-01T10:30"))
+        for line in (["status"], ["members", "list"], ["backup", "save", file]):
             assert main(line) == 0
         assert main(["members", "replace", "nobody", "b", "127.0.0.1:1"]) == 1
         assert "the members are a" in capsys.readouterr().err
