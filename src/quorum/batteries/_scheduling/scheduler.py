@@ -239,6 +239,7 @@ class Scheduler:
             await self._job(Run(self._timetable.local(run.due), token, run.attempt))
         except Exception as error:  # noqa: BLE001 - it is logged and recorded
             # Python shuts down executors, and waits for threads, before `atexit` can call `stop`.
+            # No public name shows that in time: the main thread is alive until all pools end.
             if is_exiting := getattr(threading, "_SHUTTING_DOWN", False):
                 self._claims_resume_at = trio.current_time() + EXIT_SECONDS
             if is_exiting or self._is_stopping or self.is_shutting_down:
