@@ -158,6 +158,7 @@ def test_the_plugin_imports_nothing_but_pytest():
     assert [module] == subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
 
+@pytest.mark.long
 def test_a_client_fails_over_and_has_the_limits_of_a_real_one(quorum_cluster):
     cluster = quorum_cluster(Counter, config=FAST)
     client = cluster.client(timeout=60)

@@ -7,7 +7,7 @@ import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import pytest
 import trio
@@ -53,10 +53,8 @@ def servers(directory, count, kind=Pools, *, knows_query=False):
     stopping = threading.Event()
 
     async def serve(name):
-        where: Any = {"name": name, "members": members} if count > 1 else {"listen": members[name]}
-        async with quorum.serve(
-            kind(), directory=directory / name, raft=CONFIG, **where
-        ) as replica:
+        options = {"directory": directory / name, "members": members, "raft": CONFIG}
+        async with quorum.serve(kind(), name=name, **options) as replica:
             if knows_query:
                 await replica.read_stale(Pools.count)
             await trio.to_thread.run_sync(stopping.wait)
@@ -201,7 +199,9 @@ async def test_reconnected_watches_do_not_take_turns_with_writes(tmp_path, monke
 
 
 @pytest.mark.parametrize("kind", [Pools, pytest.param(ThreadedPools, marks=pytest.mark.long)])
-@pytest.mark.parametrize("method", [Pools.assign, Pools.count])
+@pytest.mark.parametrize(
+    "method", [Pools.assign, pytest.param(Pools.count, marks=pytest.mark.long)]
+)
 async def test_an_embedded_server_logs_where_it_is_stuck(
     tmp_path, monkeypatch, caplog, kind, method
 ):
