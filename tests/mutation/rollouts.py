@@ -62,3 +62,15 @@ def rollout_never_ends(patch):
         state.comparison.in_rollout = in_rollout
 
     patch.setattr(comparison, "_compare_states", mutated)
+
+
+@caught_by(NamedTest(f"{CORE}a_learner_that_cannot_compare_does_not_prolong_a_rollout"))
+def learner_prolongs_the_rollout(patch):
+    """The voters believe a learner that has missed the end of a rollout."""
+    receive = comparison.on_digests
+
+    def mutated(state, sender, message):
+        state.comparison.in_rollout |= bool(message.losing_code)
+        receive(state, sender, message)
+
+    patch.setattr(comparison, "on_digests", mutated)
