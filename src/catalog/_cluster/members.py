@@ -57,6 +57,12 @@ class KnownAgents:
         ]
 
     @property
+    def failed_servers(self) -> list[Address]:
+        """The addresses of servers that seem dead, perhaps only because this agent was cut off."""
+        failed = (one for one in self.present.values() if one.health is MemberHealth.FAILED)
+        return [one.address for one in failed if one.server and not self.is_foreign(one)]
+
+    @property
     def me(self) -> KnownAgent:
         """This agent."""
         return self.known[self._gossip.name]

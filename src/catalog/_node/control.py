@@ -68,5 +68,5 @@ class AgentControl:
 
     @offered(to_anyone=True)
     async def servers(self, _caller: Caller) -> tuple[str, ...]:
-        """Return the addresses of the live servers, or raise `ServersNeeded`."""
+        """Return the addresses of the servers that may be alive, or raise `ServersNeeded`."""
         return self._node.server_addresses()

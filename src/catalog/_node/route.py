@@ -138,12 +138,12 @@ class HomeRoute(Route):
         """Return true if the server here is behind, and there are others to ask."""
         if (server := self._server()) is None:
             return False
-        if not server.is_behind and (server.was_current or server.raft.statistics().caught_up):
-            return False
-        # After a partition, Raft finds the leader before gossip does.
-        return bool(self._other_servers()) or server.raft.leader not in (None, server.raft.id)
+        has_caught_up = server.was_current or server.raft.statistics().caught_up
+        return (server.is_behind or not has_caught_up) and bool(self._other_servers())
 
     def _other_servers(self) -> list[Address]:
         """Return the other servers that take part in Raft, or else those that can say why not."""
-        agents = self._agents
+        agents, server = self._agents, self._server()
+        if server is not None and server.raft.leader not in (None, server.raft.id):
+            return agents.bootstrapped or agents.failed_servers  # Raft heals before gossip does
         return agents.bootstrapped or ([] if self._config.server else [*agents.servers.values()])
