@@ -130,6 +130,26 @@ async def test_a_snapshot_is_abandoned_if_the_entries_after_it_are_gone(autojump
         assert link.snapshots[-1] is not link.snapshots[0]
 
 
+async def test_an_empty_server_does_not_miss_the_leader_whose_snapshot_it_receives(
+    autojump_clock, caplog
+):
+    """It warns only once that leader is gone."""
+    async with open_cluster(Journal, config=CONFIG) as cluster:
+        name, leader = await miss(cluster, [b"x"]), await cluster.leader()
+        cluster.links[leader.id].send_snapshot = lambda *_: trio.Event().wait()
+        del cluster.storages[name]
+        await cluster.start(name)
+        await trio.sleep(25)
+        assert "has had no leader" not in caplog.text
+
+        await cluster.stop(leader.id)
+        await trio.sleep(25)
+        assert f"{name} has had no leader" in caplog.text
+
+        await cluster.start(leader.id)
+        await until(lambda: check(cluster.servers[name].statistics()).ready)
+
+
 async def test_a_lost_receipt_causes_no_second_transfer(autojump_clock, monkeypatch):
     """The follower's replies show that it has the snapshot."""
     async with open_cluster(Journal, config=CONFIG) as cluster:
