@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from random import Random
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from tests.quorum.replica.test_edited_code import (
     Servers,
     as_in_production,  # noqa: F401 - a fixture
 )
+from tests.quorum.trio.test_snapshot_sender import BreakingLink
 from tests.simulation.stopwatches import without_stopwatches
 
 pytestmark = pytest.mark.usefixtures("as_in_production")
@@ -121,10 +123,12 @@ async def test_the_leader_wins_if_the_first_call_comes_during_the_second_restart
     assert (b"dan!" in saved) != (won == "dan!")
 
 
-async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_clock):
+@pytest.mark.parametrize("release", [HARMLESS, OLD], ids=["finished", "rolled back"])
+async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_clock, release):
     async with led_by_a() as servers:
-        for name in "bca":
-            await upgrade(servers, name, HARMLESS)
+        await upgrade(servers, "b", HARMLESS)
+        for name in "ba" if release is OLD else "ca":
+            await upgrade(servers, name, release)
         await trio.sleep(1)
         leader = (await servers.leader()).id
         await servers.end("a", kill=False)
@@ -133,7 +137,7 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_c
         await trio.sleep(8)
         assert not await servers.replicas[leader].is_ready()
 
-        await servers.run(HARMLESS, "a")
+        await servers.run(release, "a")
         assert await servers.is_ready_soon(leader)
         assert NAMES == await servers.names(leader)
 
@@ -150,3 +154,24 @@ async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_st
 
         assert snapshots == servers.servers["b"].counters().snapshots_received
         assert [*NAMES, "dan"] == await servers.names("b")
+
+
+async def test_an_interrupted_repair_resumes_under_writes(autojump_clock):
+    """The follower has the whole log, so it needs none of the entries that the leader drops."""
+    async with led_by_a() as servers:
+        await servers.add("a", Random(0).randbytes(100_000).hex())
+        await trio.sleep(1)
+        await upgrade(servers, "b")
+        await servers.add("a", "dan")
+        await trio.sleep(3)
+        link = BreakingLink(servers, "a", limit=40_000)
+        servers.links["a"].send_snapshot = link.send_snapshot
+        await servers.end("b", kill=False)
+        await servers.run(OLD, "b")
+        for _ in range(12):
+            await servers.add("a", "fay")
+            await servers.servers["a"].take_snapshot(keep_tail=False)
+            await trio.sleep(1)
+
+        assert await servers.replicas["b"].is_ready()
+        assert link.snapshots[1] is link.snapshots[-1]
