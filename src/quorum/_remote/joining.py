@@ -117,10 +117,8 @@ class Joiner:
         while True:
             statistics = self._server.statistics()
             self._has_been_member |= bool(statistics.members.cluster_id)
+            is_bootstrapping = not statistics.cluster_id and statistics.members.voters == (name,)
             try:
-                is_bootstrapping = not statistics.cluster_id and statistics.members.voters == (
-                    name,
-                )
                 if statistics.leader is None and not (statistics.removed or is_bootstrapping):
                     await self._join_through(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
