@@ -28,7 +28,7 @@ class Watchdog:
     def __init__(self) -> None:
         self._checks: dict[int, Iterator[int]] = {}
         """For each busy thread, counts the checks during its current call."""
-        self.stopped = Event()
+        self.stopped: Event = Event()
 
     def start(self, server: str) -> None:
         """Watch the running event loop until `stopped` is set."""
