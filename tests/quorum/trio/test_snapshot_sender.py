@@ -136,7 +136,7 @@ async def test_an_empty_server_does_not_miss_the_leader_whose_snapshot_it_receiv
     """It warns only once that leader is gone."""
     async with open_cluster(Journal, config=CONFIG) as cluster:
         name, leader = await miss(cluster, [b"x"]), await cluster.leader()
-        cluster.links[leader.id].send_snapshot = lambda *_: trio.Event().wait()
+        cluster.links[leader.id].send_snapshot = lambda *_: trio.Event().wait()  # type: ignore[method-assign]
         del cluster.storages[name]
         await cluster.start(name)
         await trio.sleep(25)
