@@ -214,8 +214,11 @@ async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clo
 
 
 @pytest.mark.long
-async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
+@pytest.mark.parametrize("stays_local", [False, True])
+async def test_a_new_leader_decides_by_the_whole_log(autojump_clock, monkeypatch, stays_local):
     """After a restart it leads before it has applied its log, so rows seem not to exist."""
+    if stays_local:  # as when gossip has not yet found another server to ask
+        monkeypatch.setattr("catalog._node.route.HomeRoute._is_behind", lambda _: False)
     denied = []
 
     async def intrude(agent) -> None:
