@@ -56,7 +56,8 @@ def _describe_command(command: bytes) -> str:
 
 def _method_name(command: bytes) -> str | None:
     """Return the name of the method that a command of a replicated object calls."""
-    return "`, `".join(dict.fromkeys(name for name, _ in calls_in(command))) or None
+    names = dict.fromkeys(name for name, _ in calls_in(command))
+    return "`, `".join(names) if names else None  # an entry that records schemas has the name ""
 
 
 def _first_differing_field(one: bytes, other: bytes) -> str:
