@@ -210,6 +210,13 @@ def test_a_slow_machine_runs_fewer_rounds_to_finish_in_five_minutes(
     assert f" of {rounds} rounds " in capsys.readouterr().out
 
 
+def test_the_rows_start_with_writes_and_end_with_the_low_level_api():
+    routes = list(calls.routes())
+
+    assert routes[0].name == "do at the leader"
+    assert routes[-1].name.startswith("propose")
+
+
 def test_an_explicit_number_of_rounds_has_no_time_limit(fake_machine, capsys):
     fake_machine.start_seconds = 100
     calls.main(["--rows=read through connect", "--runs=8"])

@@ -175,6 +175,7 @@ async def test_a_registration_covers_type_arguments(autojump_clock):
     assert Box(Row("a")) == await after_restart(keeper_of(Box[Row]), Box(Row("a")))
 
 
+@pytest.mark.long  # the environment of the quick tests has no NumPy
 async def test_a_registration_covers_numpy_annotations(autojump_clock):
     np = pytest.importorskip("numpy")
     register_type(np.ndarray, list[float], np.ndarray.tolist, np.array)
