@@ -17,7 +17,7 @@ from enum import Enum, EnumType
 from functools import cache, partial
 from ipaddress import IPv4Address
 from types import MappingProxyType, NoneType
-from typing import Any, Final, Literal, TypeVar, get_args, get_origin
+from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
 import cbor2
@@ -36,6 +36,7 @@ from quorum._values.records import (
     field_hints,
     has_overrides,
     is_frozen,
+    is_untyped,
     only_checks_fields,
     only_stores_fields,
     substitute_type_vars,
@@ -113,7 +114,7 @@ class Columns:
         origin, members = get_origin(kind) or kind, members_of(kind)
         if members != (kind,):
             return _union_layout(members, rows, layout_of)
-        if kind in (Any, object) or isinstance(kind, TypeVar):
+        if is_untyped(kind):
             return _union_layout(_UNTYPED, rows, layout_of)
         if origin in ATOMS:
             return ATOMS[origin](rows.serializer, rows.depth_max, origin)

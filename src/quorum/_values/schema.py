@@ -22,7 +22,6 @@ from typing import (
     Literal,
     NamedTuple,
     TypeAlias,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -42,6 +41,7 @@ from quorum._values.records import (
     field_hints,
     has_factory,
     is_typeddict,
+    is_untyped,
     resolve_alias,
     stored_type,
     substitute_type_vars,
@@ -228,7 +228,7 @@ class _Builder:
             return _choice_node("choice", arguments)
         if origin is None:
             return Node(NoneType.__name__)
-        if origin in (Any, object) or isinstance(origin, TypeVar) or not isinstance(origin, type):
+        if is_untyped(origin) or not isinstance(origin, type):
             return Node("any")
         if issubclass(origin, Enum):
             node = _choice_node("flags" if issubclass(origin, Flag) else "choice", list(origin))
