@@ -63,7 +63,7 @@ install_environment() {
     "$python" -m uv pip install --quiet -r tests/environment.txt
 }
 
-# It has no wheels, so tests/requirements.txt leaves it out. This is its quickest build.
+# It has no wheels, so tests/requirements.txt leaves it out. The options shorten its build.
 install_uwsgi() {
     [ -f "$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] ||
         install_package python3-dev

@@ -35,10 +35,10 @@ def test_seeds(fresh_seeds): fresh_seeds(2)
     ids=["script", "workflow", "guide"],
 )
 def test_every_part_is_listed(file, pattern):
-    """The gate includes `quick`, and `portable` has its own list of tests."""
+    """The gate includes `quick`. `portable` and `soak` have their own commands."""
     listed = " ".join(re.findall(pattern, (ROOT / file).read_text()))
 
-    assert {*PARTS, "portable"} - {"quick"} == set(re.findall(r"\w+", listed))
+    assert {*PARTS, "portable", "soak"} - {"quick"} == set(re.findall(r"\w+", listed))
 
 
 @pytest.mark.long

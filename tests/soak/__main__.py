@@ -3,6 +3,7 @@
     python -m tests.soak class --seed 7                     each step once, in a random order
     python -m tests.soak sqlite --seed 7 --steps 30         a first step and 30 random steps
     python -m tests.soak registry --steps grow,lose_disk    exactly these steps
+    python -m tests.soak class --busy                       while every core is kept busy
 
 The exit status is 0 if all checks have passed, 1 if one has failed, and 2 for invalid arguments.
 """
@@ -31,7 +32,7 @@ def main(arguments: list[str] | None = None) -> int:
     home = Path(mkdtemp(prefix=f"soak-{options.kind}-"))
     print(f"The logs are in {home}, and are deleted if all goes well.")
     try:
-        SoakTest(options.kind, steps, options.seed).run(home, options.patience)
+        SoakTest(options.kind, steps, options.seed, options.busy).run(home, options.patience)
     except Failure as failure:
         print("\nFAILED", failure, *failure.__notes__, sep="\n")
         return 1
@@ -58,6 +59,7 @@ def _parser() -> ArgumentParser:
     add("kind", choices=KINDS)
     add("--seed", type=int, default=1, help="selects the steps and the servers they affect")
     add("--steps", default=str(len(LATER_STEPS)), help="a count, or comma-separated step names")
+    add("--busy", action="store_true", help="keep every core busy with other processes")
     add("--patience", type=float, default=TIMEOUT, help="seconds to wait for each condition")
     return parser
 

@@ -7,12 +7,13 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from random import Random
 
 from attrs import frozen
 
+from tests.soak.busy import busy_cores
 from tests.soak.checks import CHECKS, all_replicas_agree
 from tests.soak.kinds.registry import Registry
 from tests.soak.kinds.replicated_class import ReplicatedClass
@@ -40,20 +41,28 @@ class SoakTest:
     kind: str
     steps: list[str]
     seed: int = 1
+    busy: bool = False
+    """Whether other processes keep every core busy."""
 
     def run(self, home: Path, timeout: float = TIMEOUT) -> None:
         """Run in a folder, and delete it unless there is a `Failure`, whose notes say more."""
-        with closing(Site(KINDS[self.kind], home, timeout)) as site:
+        with (
+            busy_cores() if self.busy else nullcontext(),
+            closing(Site(KINDS[self.kind], home, timeout)) as site,
+        ):
             for number, name in enumerate(self.steps, 1):
                 try:
                     self._take_step(site, number, name)
                 except Exception as error:
-                    steps = ",".join(self.steps[:number])
-                    command = f"python -m tests.soak {self.kind} --seed {self.seed} --steps {steps}"
+                    command = self._command(self.steps[:number])
                     error.add_note(f"That was in step {number}, {name}. To repeat it: {command}")
                     error.add_note(f"Logs and data are in {home}. Begin with operator.log.")
                     raise
         shutil.rmtree(home)
+
+    def _command(self, steps: list[str]) -> str:
+        command = f"python -m tests.soak {self.kind} --seed {self.seed} --steps {','.join(steps)}"
+        return f"{command} --busy" if self.busy else command
 
     def _take_step(self, site: Site, number: int, name: str) -> None:
         step = STEPS[name]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
+import psutil
 import pytest
 
 from tests.soak.load import ONE_ORDER, Ledger
@@ -45,6 +47,21 @@ def test_a_failure_says_how_to_repeat_it_and_where_the_logs_are(tmp_path, monkey
     repetition, logs = caught.value.__notes__
     assert repetition.endswith("python -m tests.soak class --seed 7 --steps grow")
     assert str(tmp_path) in logs
+
+
+def test_a_busy_soak_test_has_a_process_for_each_core_until_it_ends(tmp_path, monkeypatch):
+    earlier, started = set(psutil.Process().children()), set()
+
+    def fail(site, random):
+        started.update(set(psutil.Process().children()) - earlier)
+        raise Failure
+
+    monkeypatch.setitem(STEPS, "grow", fail)
+    with pytest.raises(Failure, match="--steps grow --busy"):
+        SoakTest("class", ["grow"], busy=True).run(tmp_path)
+
+    assert len(started) == os.cpu_count()
+    assert not any(process.is_running() for process in started)
 
 
 def test_the_ledger_notices_lost_changed_and_invented_orders():
