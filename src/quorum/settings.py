@@ -331,10 +331,8 @@ def _secret_settings(given: Mapping[str, Any]) -> dict[str, Any]:
 
 def _defaults_without_name(loaded: Mapping[str, Any]) -> dict[str, Any]:
     """Return the name of a server that was given none, and the defaults that go with it."""
-    directory, listen = (
-        _parse_directory(loaded["directory"]),
-        loaded.get("listen", STANDALONE_ADDRESS),
-    )
+    directory = _parse_directory(loaded["directory"])
+    listen = loaded.get("listen", STANDALONE_ADDRESS)
     header = first_segment_header(RealDisk(), directory)
     members = parse_members(loaded.get("members", {}))
     listed = next((name for name, at in members.items() if at == loaded.get("listen")), None)

@@ -214,10 +214,8 @@ class RemoteAgent:
         self, addresses: Sequence[Address], seconds: float, *, in_order: bool = False
     ) -> Address:
         """Return an address that answers. If all refuse the handshake, do not try again."""
-        deadline, pause = (
-            trio.current_time() + seconds,
-            pauses(BACKOFF_MIN, BACKOFF_MAX, self.random),
-        )
+        deadline = trio.current_time() + seconds
+        pause = pauses(BACKOFF_MIN, BACKOFF_MAX, self.random)
         while True:
             try:
                 return await self._connections.reach(addresses, in_order=in_order)
@@ -248,10 +246,11 @@ class RemoteAgent:
     def _demote_leaderless_agent(self) -> None:
         """Prefer the next given agent if the present one has no leader: it may be isolated."""
         if self._is_leaderless:
-            self._configured_addresses, self._is_leaderless = (
-                [*self._configured_addresses[1:], self._configured_addresses[0]],
-                False,
-            )
+            self._configured_addresses = [
+                *self._configured_addresses[1:],
+                self._configured_addresses[0],
+            ]
+            self._is_leaderless = False
 
     async def _discover_servers(self, agents: Sequence[Address]) -> None:
         call = call_of(AgentControl.servers, (), {})

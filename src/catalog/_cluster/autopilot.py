@@ -172,10 +172,8 @@ def _promote(
         promoted = evolve(without(members, name), voters=[*members.voters, name])
         reason = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
         if silent_voters:
-            promoted, reason = (
-                without(promoted, silent_voters[0]),
-                f"{reason} instead of {silent_voters[0]}, which is lost",
-            )
+            promoted = without(promoted, silent_voters[0])
+            reason = f"{reason} instead of {silent_voters[0]}, which is lost"
         if len(promoted.voters) <= SERVERS_MAX and _has_healthy_majority(promoted.voters, states):
             return promoted, reason
     return None

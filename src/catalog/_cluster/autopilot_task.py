@@ -242,10 +242,8 @@ class Autopilot:
             since = f" since this one started {now - self._begun:.0f} s ago"
         else:
             since = f" for {now - self._leader_lost_at:.0f} s"
-        voters, loss = (
-            self._members.voters,
-            self._describe_quorum_loss() or self._own_status.exclusion,
-        )
+        voters = self._members.voters
+        loss = self._describe_quorum_loss() or self._own_status.exclusion
         missing = [f"{name} {why}" for name in voters if (why := self._why_cannot_vote(name))]
         return (
             f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
@@ -366,11 +364,9 @@ class Autopilot:
         never gets the log that would stop it, so it asks for the reason.
         """
         statistics = self._server.statistics()
-        voters, required, compatible = (
-            statistics.members.voters,
-            set(self._own_status.command_names),
-            set(),
-        )
+        voters = statistics.members.voters
+        required = set(self._own_status.command_names)
+        compatible: set[str] = set()
         new = [
             name
             for name, reason in problems.items()

@@ -282,10 +282,8 @@ class Batches:
             call.batch = batch
             self._bytes_left -= size
             return
-        batch, bytes_left = (
-            self._start(CallBatch(self, call)),
-            min(BATCH_BYTES_MAX, self._bytes_max) - size,
-        )
+        batch = self._start(CallBatch(self, call))
+        bytes_left = min(BATCH_BYTES_MAX, self._bytes_max) - size
         if bytes_left > 0:
             self._open_batch, self._bytes_left = batch, bytes_left
 

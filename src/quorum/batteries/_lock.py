@@ -347,10 +347,8 @@ class _LockReference:
         """Return the holder of a lease that was requested at `requested_at`."""
         lease, retry_on = self.lease, (Indeterminate, Unavailable)
         period = (min(lease, RECOVERY_WAIT) if isinstance(self._lock, Client) else lease) / 3
-        trusted_for, retry_after = (
-            lease * TRUSTED_FRACTION - STAMP_SECONDS,
-            min(RETRY_SECONDS, period),
-        )
+        trusted_for = lease * TRUSTED_FRACTION - STAMP_SECONDS
+        retry_after = min(RETRY_SECONDS, period)
         renew = partial(self._lock.do, self._kind.renew, *self._names, token, lease)
         return LeaseHolder(renew, requested_at, period, trusted_for, retry_after, retry_on)
 

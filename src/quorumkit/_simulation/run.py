@@ -214,10 +214,8 @@ def require_passed(check: Callable[..., object], result: object) -> None:
 
 def describe(error: BaseException) -> str:
     """Return the type and the text of an error, and the line of the user's code that raised it."""
-    kind, location = (
-        type(error).__name__,
-        user_code_location(traceback.walk_tb(error.__traceback__)),
-    )
+    kind = type(error).__name__
+    location = user_code_location(traceback.walk_tb(error.__traceback__))
     message = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
     text = f"{kind}{location and ' '}{location}{message and ': '}{message}"
     if "event loop" in str(error):

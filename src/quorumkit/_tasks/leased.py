@@ -130,7 +130,5 @@ class LeaseHolder:
             self.lose()
         self.sent, self.problem = sent, ""
         # A slow response must not count as a pause of this process.
-        self._renewal_due_at, self._renewal_started_at = (
-            max(sent + self._period, trio.current_time()),
-            inf,
-        )
+        self._renewal_due_at = max(sent + self._period, trio.current_time())
+        self._renewal_started_at = inf

@@ -165,11 +165,9 @@ class Scheduler:
         due = stored = record.status.next_due or now
         if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
             due = timetable.last_at_or_before(now)
-        clock, requested_at, next_due = (
-            await worker.clock(),
-            trio.current_time(),
-            timetable.following(due),
-        )
+        clock = await worker.clock()
+        requested_at = trio.current_time()
+        next_due = timetable.following(due)
         claim = Claim(worker.id, worker.process_name, clock, lease, record.revision, due, next_due)
         run, locked_for = await self._schedules.do_or_undo(
             lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._undo_claim
