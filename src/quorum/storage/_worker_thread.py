@@ -15,6 +15,8 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
+from quorumkit._tasks.wakeup import Wakeup
+
 T = TypeVar("T")
 
 
@@ -27,7 +29,7 @@ class Job(Generic[T]):
         self._is_done = False
         self._token: trio.lowlevel.TrioToken | None = None
         """The event loop in which the task sleeps, if it does."""
-        self._task: trio.lowlevel.Task | None = None
+        self._wakeup = Wakeup()
         self._error: BaseException | None = None
         self._running = Lock()
         self._running.acquire()
@@ -43,7 +45,7 @@ class Job(Generic[T]):
         self._running.release()
         if self._token is not None:
             with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(self._wake)
+                self._token.run_sync_soon(self._wakeup.wake)
 
     def ends_within(self, seconds: float) -> bool:
         """Block until the call finishes or the timeout expires; return whether it finished."""
@@ -58,8 +60,7 @@ class Job(Generic[T]):
             if not self._is_done:
                 self._token = trio.lowlevel.current_trio_token()
         if self._token is not None:
-            self._task = trio.lowlevel.current_task()
-            await trio.lowlevel.wait_task_rescheduled(self._abort)
+            await self._wakeup.wait()
         return self.result_now()
 
     def result_now(self) -> T:
@@ -68,15 +69,6 @@ class Job(Generic[T]):
         if self._error is not None:
             raise self._error
         return self._result
-
-    def _wake(self) -> None:
-        if self._task is not None:
-            trio.lowlevel.reschedule(self._task)
-            self._task = None
-
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._task = None
-        return trio.lowlevel.Abort.SUCCEEDED
 
 
 class WorkerThread:
