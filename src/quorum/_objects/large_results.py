@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from quorum._values.object_graph import SCALARS, has_more_values
+from quorumkit._tasks.virtual_time import is_simulated
 
 R = TypeVar("R")
 
@@ -39,13 +40,6 @@ async def decode_command_result(decode: Callable[[], R]) -> R:
     with trio.CancelScope(shield=True):
         result: R = await trio.to_thread.run_sync(decode)
     return result
-
-
-def is_simulated() -> bool:
-    """Return True with trio's `MockClock`, which would leap ahead while a thread works."""
-    if not trio.lowlevel.in_trio_run():
-        return False
-    return hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
 
 
 def digest_of_answer(answer: bytes) -> bytes:

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from quorum._log import log_event
+from quorumkit._tasks.virtual_time import is_simulated
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ class Watchdog:
 
     def start(self, server: str) -> None:
         """Watch the running event loop until `stopped` is set."""
-        if hasattr(trio.lowlevel.current_clock(), "autojump_threshold"):
+        if is_simulated():
             return  # a thread would make runs in virtual time unrepeatable
         arguments = server, get_ident(), trio.lowlevel.current_trio_token()
         Thread(target=self._watch, args=arguments, name="quorum watchdog", daemon=True).start()
