@@ -49,7 +49,7 @@ class SessionRecord:
     name: str = field(default="", converter=clip, validator=check_text)
     behaviour: Behaviour = field(default=Behaviour.RELEASE, validator=instance_of(Behaviour))
     ttl: float | None = field(default=None, converter=seconds, validator=check_ttl)
-    """The time to live in seconds. Without renewal, the session expires after one to two TTLs."""
+    """The time to live in seconds. Without renewal, the session expires after two TTLs."""
     lock_delay: float = field(default=15.0, converter=seconds, validator=check_lock_delay)
     """How long unreleased keys cannot be acquired after the session ends, in seconds."""
     node_checks: tuple[str, ...] = field(
