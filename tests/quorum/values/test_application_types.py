@@ -414,6 +414,28 @@ def test_a_union_cannot_later_gain_its_first_class_with_identical_fields(before)
         apply(Replicated(keeper(before | Fee)()), payload)
 
 
+def test_a_server_that_cannot_look_up_a_value_does_not_drop_it():
+    """`next` raises `StopIteration`, which `map` would take for the end of the items."""
+
+    class Currency(str):
+        __slots__ = ()
+
+    known = [Currency("EUR"), Currency("CHF")]
+    register_type(Currency, str, str, lambda code: next(one for one in known if one == code))
+    kind = tuple[Currency, ...]
+    newer = Replicated(keeper(kind)())
+    payload = call(newer, tuple(known))
+    apply(newer, payload)
+    snapshot = newer.snapshot()
+
+    known.pop()
+    older = Replicated(keeper(kind)())
+    with pytest.raises(MachineTooOld):
+        apply(older, payload)
+    with pytest.raises(MachineTooOld):
+        older.restore(snapshot)
+
+
 def test_a_tagged_union_member_cannot_be_renamed():
     """`check_upgrade` says so."""
     with pytest.raises(MachineFailed, match="not safe"):
