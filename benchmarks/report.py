@@ -65,24 +65,28 @@ def main(argv: list[str] | None = None) -> None:
     tables = list(TABLE.finditer(page))
     if unknown := set(options.names) - {table["name"] for table in tables}:
         parser.error(f"{options.page} has no table of {', '.join(sorted(unknown))}")
-    for table in tables:
-        if table["name"] in options.names or not options.names:
+    failed = []
+    for table in (one for one in tables if one["name"] in options.names or not options.names):
+        try:
             page = page.replace(table[0], measure(table["command"], quick=options.quick))
-            if options.output:  # after each table, so that a later failure loses nothing
-                options.output.write_text(page)
+        except subprocess.CalledProcessError as error:
+            print(error.stdout, file=sys.stderr)
+            failed.append(table["name"])
+        if options.output:  # after each table, so that an interruption loses nothing
+            options.output.write_text(page)
     if options.json:
         print(json.dumps({"benchmark": "report", "page": page}))
     else:
         print(f"written: {options.output}" if options.output else page.rstrip())
+    if failed:
+        raise SystemExit(f"These benchmarks failed and keep their old tables: {', '.join(failed)}")
 
 
 def measure(command: str, *, quick: bool) -> str:
     """Run a benchmark in a process of its own. Return its output between the two comments."""
     print(f"$ python -m benchmarks {command}", file=sys.stderr)
     line = [sys.executable, "-m", "benchmarks", *shlex.split(command), *["--quick"] * quick]
-    done = subprocess.run(line, check=False, stdout=subprocess.PIPE, text=True)
-    if done.returncode:
-        raise SystemExit(f"{done.stdout}`{command}` failed, so its table was not replaced.")
+    done = subprocess.run(line, check=True, stdout=subprocess.PIPE, text=True)
     today = dt.datetime.now(tz=dt.UTC).date()
     release = ".".join(version("quorumkit").split(".")[:2])
     source = f"*Release {release}, {today}, {machine()}: `python -m benchmarks {command}`.*"

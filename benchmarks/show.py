@@ -49,7 +49,7 @@ def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, An
 def interval(ratios: Sequence[float]) -> str:
     """Format the 95% confidence interval of the geometric mean of paired ratios (Student's t)."""
     logs, freedom = list(map(math.log, ratios)), len(ratios) - 1
-    t = {1: 12.7, 2: 4.3, 3: 3.18, 4: 2.78}.get(freedom, 1.96 + 3 / freedom)  # within 1 %
+    t = {1: 12.7, 2: 4.3, 3: 3.18, 4: 2.78}.get(freedom, 1.96 + 3 / freedom)  # within 2 %
     middle, margin = statistics.mean(logs), t * statistics.stdev(logs) / math.sqrt(len(logs))
     return f"{number(math.exp(middle - margin))} to {number(math.exp(middle + margin))}"
 

@@ -8,7 +8,7 @@ Three durable servers on loopback replicate a prefilled dict of 1,000 orders
 (`benchmarks.raft.orders`). A cluster secret encrypts their connections; the peers and `propose` run
 unencrypted. In the rows marked `small`, the dict holds 150 orders, few enough for the servers to
 compute its digest after a write. The peers still write all 1,000 keys in those rows. The row marked
-`new` measures the first calls to an empty cluster, each of which is followed by a digest.
+`new` measures the first calls to an empty cluster, about 30 of which are followed by a digest.
 
 Each caller has one call in flight, and runs in the leader's process, a follower's process, or a
 client connected to the leader. In the `client processes` rows, each caller is a separate process,
@@ -71,7 +71,7 @@ ETCD = Program("etcd", (sys.executable, "-m", "benchmarks.peers.etcd_node"))
 WARM_UP = 0.5
 """The time before each measurement, as a part of it."""
 SMALL_WARM_UP = 1.0
-"""The same for a small state, whose first 70 calls or so are each followed by a digest."""
+"""The same for a small state, whose first calls are each followed by a digest."""
 ROUNDS = 6
 SECONDS_MAX = 300
 """Without `--runs`, a slow machine runs fewer than `ROUNDS` rounds, to finish within this time."""

@@ -141,6 +141,18 @@ def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
     assert page.read_text().endswith(f".*\n<!-- end -->\nBetween.\n{other}\n")
 
 
+def test_the_report_continues_after_a_benchmark_fails(tmp_path, monkeypatch):
+    (tmp_path / "benchmarks.py").write_text("import sys; print('new'); sys.exit('bad' in sys.argv)")
+    monkeypatch.chdir(tmp_path)
+    page, table = tmp_path / "page.md", "<!-- python -m benchmarks {} -->\nold\n<!-- end -->\n"
+    page.write_text(table.format("bad") + table.format("good"))
+
+    with pytest.raises(SystemExit, match=r"old tables: bad$"):
+        report.main([f"--page={page}", f"--output={page}"])
+
+    assert ["old", "new"] == re.findall(r"-->\n(\w+)", page.read_text())
+
+
 def test_the_published_figures_are_the_recorded_results():
     """After measuring, run `python -m benchmarks publish`."""
     for path, text in publish.render(report.PAGE.read_text()).items():
