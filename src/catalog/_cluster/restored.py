@@ -6,6 +6,8 @@ then serves programs, but withholds its cluster ID from agents until it has met 
 
 After that, it may be a real recovery or a copy with agents of its own. So nothing stops it while it
 runs, but it asks again before it joins new seeds, and before it answers other data centres.
+
+`RestoreCheck` asks at these four moments. The functions after it run on the original's servers.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import Final
 import trio
 from attrs import Factory, define, frozen
 
+import quorum
 import rumor
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.operator import Operator
@@ -73,27 +76,6 @@ class RestoreCheck:
     """The LAN pool, and then the WAN pool if there is one."""
     _voters: set[str] = Factory(set)
     """The voters that the other servers have reported."""
-
-    async def before_restarting_raft(self) -> None:
-        """Wait while another server withholds its ID, because it is about to ask this one.
-
-        Otherwise old servers that return could elect a leader first, and stop their successor.
-        """
-        with trio.move_on_after(2 * ANSWER_SECONDS_MAX):
-            while self._withholding_servers:
-                await self._agents.wait_change()
-
-    async def contact_withholding_servers(self) -> None:
-        """Send the member list to each server that withholds its ID, so that it can ask.
-
-        At a former address, it may have refuted its failure without learning of any other member.
-        """
-        while True:
-            if servers := self._withholding_servers:
-                with suppress(rumor.JoinFailed, rumor.AgentClosed):
-                    await self._pools[0].gossip.rejoin(servers)
-            while servers == self._withholding_servers:
-                await self._agents.wait_change()
 
     async def before_serving(self, cluster_id: str, *, was_member: bool) -> None:
         """Check the ID in a server's log, if it is restored and has never been announced.
@@ -158,15 +140,6 @@ class RestoreCheck:
         wan_identity.is_withheld = bool(refusal)
 
     @property
-    def _withholding_servers(self) -> dict[str, Address]:
-        servers = (self._agents.known[name] for name in self._agents.servers)
-        return {
-            one.name: one.address
-            for one in servers
-            if one.metadata.in_raft and not one.metadata.cluster_id
-        }
-
-    @property
     def _is_alone(self) -> bool:
         return not any(pool.others for pool in self._pools)
 
@@ -225,3 +198,42 @@ class RestoreCheck:
                 known = self._agents.known.get(name)
                 if known.server if known else self._is_local(name):
                     yield pool.network, address
+
+
+async def wait_until_asked(agents: KnownAgents) -> None:
+    """Delay a restart of Raft while another server withholds its ID, and so is about to ask.
+
+    Otherwise old servers that return could elect a leader first, and stop their successor.
+    """
+    with trio.move_on_after(2 * ANSWER_SECONDS_MAX):
+        while _withholding_servers(agents):
+            await agents.wait_change()
+
+
+async def contact_withholding_servers(gossip: rumor.Agent, agents: KnownAgents) -> None:
+    """Send the member list to each server that withholds its ID, so that it can ask.
+
+    At a former address, it may have refuted its failure without learning of any other member.
+    """
+    while True:
+        if servers := _withholding_servers(agents):
+            with suppress(rumor.JoinFailed, rumor.AgentClosed):
+                await gossip.rejoin(servers)
+        while servers == _withholding_servers(agents):
+            await agents.wait_change()
+
+
+def is_copy(agents: KnownAgents, server: quorum.Server, recovered_id: str) -> bool:
+    """Return whether `server` has a leader, and none of its voters is in the recovered cluster.
+
+    A copy with agents of its own cannot ask if gossip merges the pools, as after a partition.
+    """
+    ours = server.statistics()
+    voters = map(agents.present.get, ours.members.voters)
+    ids = [one.metadata.cluster_id for one in voters if one and one.alive]
+    return ours.leader is not None and not ours.stopped and recovered_id not in ids
+
+
+def _withholding_servers(agents: KnownAgents) -> dict[str, Address]:
+    in_raft = (agents.known[name] for name in agents.servers if agents.known[name].metadata.in_raft)
+    return {one.name: one.address for one in in_raft if not one.metadata.cluster_id}

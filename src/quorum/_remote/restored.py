@@ -29,7 +29,7 @@ ORIGINAL_FILE: Final = "restored-from"
 def is_unchecked_restore(log: Log, directory: Path) -> bool:
     """Return whether a restored server has neither passed the check nor rebuilt its cluster."""
     is_alone = len(log.members.everyone) == 1
-    return _is_first_start(log) or (is_alone and (directory / ORIGINAL_FILE).exists())
+    return _is_pending(log.members, log) or (is_alone and (directory / ORIGINAL_FILE).exists())
 
 
 async def check_restored(
@@ -43,31 +43,32 @@ async def check_restored(
 ) -> None:
     """Raise `WrongCluster` if a server at the `own` addresses would displace a running original."""
     file = directory / ORIGINAL_FILE
-    if _is_first_start(log):
-        write_durably(file, log.members_before.to_bytes())
+    if _is_pending(log.members, log):  # `quorum recover` may have run more than once
+        history = map(log.members_at, range(log.last_index, -1, -1))
+        write_durably(file, next(one for one in history if not _is_pending(one, log)).to_bytes())
     former = names_by_address(Members.from_bytes(file.read_bytes()))
     cluster = KnownCluster(lambda: seeds)  # unlike a list, a function may give no address
     cluster.refresh()
-    cluster.names |= former
-    occupied: set[Address] = set()
 
     async def ask() -> Answers:
+        cluster.names |= former
         answers = await handshake_with_all(cluster.names, cluster, tls, ANSWER_SECONDS_MAX)
         replies = {at: reply for at, reply in answers.items() if isinstance(reply, HelloReply)}
-        occupied.update(replies)
         for reply in replies.values():  # the members may have moved since the backup
             former.update(names_by_address(reply.members))
         return {at: (reply.members.cluster_id, reply.leader) for at, reply in replies.items()}
 
-    refusal = await why_refused(log.members.cluster_id, ask, election_timeout, directory)
-    if any(_may_be_same(ours, vacant) for ours in own for vacant in former.keys() - occupied):
-        if refusal:
-            raise WrongCluster(refusal)
-        file.unlink()
+    occupied, restored_id = await ask(), log.members.cluster_id
+    if not any(_may_be_same(ours, vacant) for ours in own for vacant in former.keys() - occupied):
+        return
+    if occupied and (refusal := await why_refused(restored_id, ask, election_timeout, directory)):
+        raise WrongCluster(refusal)
+    file.unlink()
 
 
-def _is_first_start(log: Log) -> bool:
-    return first_index_of(log.members.cluster_id) > log.last_index
+def _is_pending(members: Members, log: Log) -> bool:
+    """Return whether these are the members of a restored cluster that has never started."""
+    return first_index_of(members.cluster_id) > log.last_index
 
 
 def _may_be_same(one: Address, other: Address) -> bool:

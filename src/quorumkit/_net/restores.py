@@ -55,15 +55,21 @@ async def why_refused(
             if leader or was_refused:
                 if file and not was_refused:
                     write_durably(file, restored_id.encode())
-                finding = f"reports the leader {leader}" if leader else "still answers"
-                return (
-                    f"the restored cluster is refused, because the original cluster is still "
-                    f"running: {format_address(address)} {finding}. Check which of them has the "
-                    f"current data. To keep the original, move each restored directory aside, and "
-                    f"its server can join. To replace the original, stop all of its servers, and "
-                    f"restart the restored ones. To test a backup, restore it under another "
-                    f"cluster name, at another address"
-                )
+                return _refusal(address, leader)
         if is_last_round or not leaders:
+            if file:
+                file.unlink(missing_ok=True)
             return ""
         await trio.sleep(election_timeout)
+
+
+def _refusal(address: Address, leader: str | None) -> str:
+    finding = f"reports the leader {leader}" if leader else "still answers"
+    return (
+        f"the restored cluster is refused, because the original cluster is still running: "
+        f"{format_address(address)} {finding}. Disable the restored servers' automatic restarts, "
+        f"and check which cluster has the current data. To keep the original, move each restored "
+        f"directory aside, and its server can join. To replace the original, stop all of its "
+        f"servers, and restart the restored ones. To test a backup, restore it under another "
+        f"cluster name, at another address"
+    )

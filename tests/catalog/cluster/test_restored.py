@@ -67,6 +67,10 @@ async def join(caller, called):
     await caller.with_token(ROOT).call(Membership.join_gossip, (called.address,))
 
 
+async def is_superseded(server):
+    return "was recovered" in await server.call(AgentStatus.ready)
+
+
 async def expect_refusal(copy):
     with pytest.raises(StartError, match=STILL_RUNNING):
         async with copy:
@@ -146,11 +150,48 @@ async def test_a_refused_copy_replaces_the_original_once_that_has_stopped(agents
     async with open_copy(join=seeds):
         assert b"old" == await read(production.client)
         old = await agents.start_server("s1", join=seeds, **SHARED)
+        await eventually(lambda: is_superseded(old))
 
-        async def has_stopped() -> bool:
-            return "was recovered" in await old.call(AgentStatus.ready)
 
-        await eventually(has_stopped)
+async def test_a_refusal_ends_once_the_restored_server_has_started(agents, eventually):
+    """It is still alone, and has taken a write, when the old server returns."""
+    production = await Production(agents).start()
+    open_recovered = await production.restore()
+    await expect_refusal(open_recovered(join=[production.server.address]))
+    await agents.crash("s1")
+    await agents.crash("c1")
+    async with open_recovered() as recovered:
+        await recovered.with_token(ROOT).put("key", b"newest")
+        old = await agents.start_server("s1", join=[recovered.address], **SHARED)
+        await eventually(lambda: is_superseded(old))
+        assert b"newest" == await read(recovered)
+
+
+async def test_the_advice_undoes_a_takeover_by_a_copy_that_could_not_ask(agents, eventually):
+    """One server was recovered by mistake, and its first start had the wrong secret."""
+    servers = await agents.start_three(**SHARED)
+    await servers["s3"].with_token(ROOT).put("key", b"old")
+    assert b"old" == await read(servers["s3"])
+    addresses = {name: server.address for name, server in servers.items()}
+    await agents.crash("s3")
+    await servers["s1"].with_token(ROOT).put("key", b"new")
+    assert await succeeds("recover", agents.directory / "s3", "--members=s3", "--yes")
+    copy = await agents.start_server(
+        "s3", bind=addresses["s3"], **SHARED | {"secret": new_secret()}
+    )
+    assert b"old" == await read(copy)
+    await agents.crash("s3")
+    await agents.start_server("s3", bind=addresses["s3"], **SHARED)
+    await eventually(lambda: is_superseded(servers["s1"]))
+    assert "move each members.json aside" in await servers["s1"].call(AgentStatus.ready)
+
+    for name in servers:
+        await agents.crash(name)
+        (agents.directory / name / "members.json").rename(agents.directory / f"{name}.json")
+    (agents.directory / "s3").rename(agents.directory / "mistake")
+    for name, address in addresses.items():
+        server = await agents.start_server(name, bind=address, join=[addresses["s1"]], **SHARED)
+    assert b"new" == await read(await start_client(agents, "c1", server))
 
 
 async def test_a_refused_copy_does_not_take_over_while_a_server_restarts(agents, eventually):

@@ -1,4 +1,4 @@
-"""Old servers stop when they reach their recovered cluster, but a restored copy stops nobody."""
+"""Old servers stop when they reach their recovered cluster, and a restored copy asks them first."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import trio
 import quorum
 from quorum._cli.app import main
 from quorum.batteries import Counter
-from quorum.errors import WrongCluster
+from quorum.errors import ClusterRecovered, QuorumError, WrongCluster
+from quorumkit._tls.secret import new_secret
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.trio.site import NAMES, Site
@@ -146,6 +147,59 @@ async def test_a_restored_server_replaces_an_original_without_a_quorum(site):
     await site.start("n3", disk="new")
     await wait_until(lambda: "n1" in site.refusals)
     assert 2 == await site.running["n3"].do(Counter.add, 1)
+
+
+async def test_a_trial_at_another_address_does_not_hinder_a_later_recovery(site):
+    """The original had a leader during the trial, and has lost its quorum since."""
+    await site.bootstrap()
+    await site.stop("n3")
+    await site.restore()
+    await site.start("n3", disk="new", members={}, listen=site.free.pop())
+    await site.stop("n2", "n3")
+    await wait_until(lambda: site.running["n1"].server.leader is None)
+    await site.start("n3", disk="new")
+    await wait_until(lambda: "n1" in site.refusals)
+
+
+async def test_a_server_that_was_recovered_twice_still_asks_its_original(site):
+    """The operator repeats the command after a refusal. The settings name no other server."""
+    await site.bootstrap()
+    await site.stop("n3")
+    for _ in range(2):
+        await run("recover", site.home / "n3", "--members", "n3", "--yes")
+        with pytest.raises(WrongCluster, match=STILL_RUNNING):
+            await site.start("n3", members={}, listen=site.members["n3"])
+
+
+async def test_the_advice_undoes_a_takeover_by_a_copy_that_could_not_ask(site):
+    """Its first start had the wrong secret. The original keeps all of its writes."""
+    secret = new_secret()
+    await site.start(*NAMES, secret=secret)
+    await site.wait_converged(site.members)
+    async with quorum.connect(site.members.values(), Counter, secret=secret, timeout=5) as client:
+        await client.backup(site.home / "backup")
+        await site.stop("n3")
+        assert 10 == await client.do(Counter.add, 9)
+        await site.restore()
+        await site.start("n3", disk="new", secret=new_secret())
+        await site.stop("n3")
+        await site.start("n3", disk="new", secret=secret)
+        await wait_until(lambda: len(site.refusals) == 2)
+        with pytest.raises(ClusterRecovered):
+            await client.read(Counter.get)
+
+        await site.stop("n3")
+        for name, advice in site.refusals.items():
+            marker = site.home / name / "superseded"
+            assert f"move {marker} aside, and restart all servers and clients" in advice
+            marker.rename(site.home / f"{name}.superseded")
+        await site.start("n1", "n2", secret=secret)
+        await site.start("n3", disk="empty", secret=secret)
+        await site.wait_converged(site.members)
+        with pytest.raises(QuorumError, match="not a member of the cluster"):
+            await client.read(Counter.get)
+    async with quorum.connect(site.members.values(), Counter, secret=secret) as restarted:
+        assert 11 == await restarted.read(Counter.get)
 
 
 async def test_a_recovered_copy_that_connects_stops_no_server(site, caplog):

@@ -58,10 +58,11 @@ def _marker_path(storage: Storage) -> Path | None:
 
 
 def _superseded_error(ours: Statistics, successor: ClusterId, file: Path | None) -> WrongCluster:
-    undo = f" and move {file} aside" if file else ""
+    undo = f"move {file} aside, " if file else ""
     return WrongCluster(
         f"{ours.id} has the data of the cluster with ID {ours.cluster_id}, which was recovered as "
-        f"{successor}, so it stops with its data intact. Check with `quorum status` that the "
-        f"recovered cluster is the current one. If so, move this directory aside, and start the "
-        f"server with `join`. If the recovery was a mistake, stop the recovered cluster{undo}"
+        f"{successor}, so it stops with its data intact. Check that the recovered cluster has the "
+        f"data that you want to keep. If so, move this directory aside, and start the server with "
+        f"`join`. If the recovery was a mistake, stop the recovered servers, move their "
+        f"directories aside, {undo}and restart all servers and clients"
     )
