@@ -135,7 +135,7 @@ def on_request_failed(state: State, ticket: int) -> None:
     """Note that a request failed. If it belongs to no join, a timer will start the next attempt."""
     request = state.pending_requests.pop(ticket, None)
     if request is not None:
-        self_check.on_stream_failed(state, request.recipient)
+        self_check.on_stream_failed(state, request.recipient, request.to)
         _ping_if_dead(state, request.recipient)
         _end_request(state, request, has_answered=False)
 

@@ -40,10 +40,10 @@ FAULT_CLEAR_INTERVALS = 12
 some members may work all the time, as when a firewall stands between two groups."""
 
 
-def on_stream_failed(state: State, name: Name | None) -> None:
-    """Tell a live member that a stream to it has failed."""
-    if name is not None and is_live(state, name):
-        _send_stream_failed(state, state.members.view[name].address, name, is_answer=False)
+def on_stream_failed(state: State, name: Name | None, address: Address) -> None:
+    """Tell a live member that a stream to it has failed, unless it has a new address by now."""
+    if name is not None and is_live(state, name) and state.members.view[name].address == address:
+        _send_stream_failed(state, address, name, is_answer=False)
 
 
 def on_report(state: State, source: Address, report: StreamFailed) -> None:

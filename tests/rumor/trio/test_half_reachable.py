@@ -356,6 +356,30 @@ async def test_loss_partitions_and_crashes_are_not_reported_as_partial_reachabil
         assert [set()] * 8 == [causes(member) for member in members]
 
 
+@pytest.mark.long
+async def test_the_successor_of_a_frozen_member_reports_no_firewall(
+    autojump_clock, caplog, firewall
+):
+    """Streams to the old address time out after the successor has taken over the name."""
+    async with open_cluster() as cluster:
+        await cluster.boot(5)
+        firewall.add(Fault.STREAMS_IN)
+        cluster.network.cut([VICTIM])
+        async with open_agent(
+            "m4",
+            cluster="c",
+            bind="10.0.0.6:7946",
+            seeds=["10.0.0.1:7946"],
+            open_port=cluster.network.open_port,
+            random=Random(5),
+        ) as successor:
+            for load in range(60):
+                await successor.publish("load", bytes([load]))
+                await trio.sleep(0.5)
+
+        assert "half reachable" not in caplog.text
+
+
 async def test_a_member_does_not_complain_about_its_own_address_among_the_seeds(
     autojump_clock, caplog
 ):
