@@ -72,8 +72,13 @@ class BootstrapTask:
 
     async def run(self, waiting: Callable[[str], None]) -> None:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
+        previous: Pending | None = None
+        log_at = 0.0
         while (pending := await self._advance()) is not None:
-            self._log(pending.text, ERROR if pending.problem else INFO)
+            if pending != previous:
+                previous, log_at = pending, trio.current_time() + pending.log_delay
+            if trio.current_time() >= log_at:
+                self._log(pending.text, ERROR if pending.problem else INFO)
             waiting((pending.servers and self._join_error) or pending.text)
             if await self._request_admission(pending.servers, waiting):
                 continue

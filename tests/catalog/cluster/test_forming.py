@@ -44,7 +44,7 @@ async def voters_of(node) -> list[str]:
 
 
 @pytest.mark.long
-async def test_new_servers_do_not_bootstrap_while_the_old_ones_are_down(autojump_clock):
+async def test_new_servers_do_not_bootstrap_while_the_old_ones_are_down(autojump_clock, caplog):
     """They meet only client agents, which tell them of no failed member."""
     seeds: list[str] = []
 
@@ -66,6 +66,36 @@ async def test_new_servers_do_not_bootstrap_while_the_old_ones_are_down(autojump
         assert "waits for the servers of this cluster" in await cluster.nodes["s4"].call(
             AgentStatus.ready
         )
+        assert "start them with their data" in caplog.text
+
+        for name in ("s1", "s2", "s3"):
+            cluster.start_soon(name)
+        await trio.sleep(1)
+        await cluster.settle()
+        assert 6 == len(cluster.servers)
+        assert (await cluster.nodes["s4"].call(Operator.health)).healthy
+
+
+@pytest.mark.long
+async def test_a_server_that_soon_finds_its_cluster_logs_no_error(autojump_clock, caplog):
+    """A client agent tells it the cluster ID before gossip shows a live server."""
+    seeds: list[str] = []
+
+    def configure(config):
+        return evolve(config, join=seeds) if config.name == "s2" else config
+
+    async with open_cluster(Tickets, servers=1, clients=2, configure=configure) as cluster:
+        seeds.append(cluster.nodes["c1"].address)
+        await trio.sleep(1)
+        await cluster.crash("s1")
+        await trio.sleep(15)
+        joiner = await cluster.start("s2")
+        assert "waits for the servers of this cluster" in await joiner.call(AgentStatus.ready)
+
+        first = await cluster.start("s1")
+        await joiner.call(Membership.join_gossip, (first.address,))
+        await cluster.settle()
+        assert "restore a backup" not in caplog.text
 
 
 @pytest.mark.long
