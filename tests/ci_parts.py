@@ -40,6 +40,7 @@ LONG_TESTS = {
     "upgrades": (
         "tests/compatibility/",
         "*/test_soak.py",
+        "*/test_following_advice.py",
         "tests/catalog/cluster/test_restored.py",
     ),
     "docs": (

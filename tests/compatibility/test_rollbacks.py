@@ -114,6 +114,9 @@ async def test_if_no_server_knows_a_logged_command_all_stop_and_keep_their_data(
 
     await servers.start(NEW, "abc")
     await check(servers, "a", ["first"], {})
+    for name in "abc":
+        await restart(servers, OLD, name)
+        await check(servers, name, ["first"], {})
 
 
 @pytest.mark.long

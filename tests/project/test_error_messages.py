@@ -3,6 +3,7 @@
 import ast
 import pickle
 import re
+import tomllib
 from copy import copy
 from pathlib import Path
 
@@ -108,3 +109,19 @@ def test_no_message_advises_deleting_data():
         for text in texts(ast.parse(source))
         if DELETION.search(text.value) and not NOT_ABOUT_FILES.search(text.value)
     ]
+
+
+@pytest.mark.long
+def test_the_list_of_advice_names_existing_messages_and_tests():
+    """If you change the advice in a message, make its test follow the new advice."""
+    advice = tomllib.loads(Path(__file__).with_name("advice.toml").read_text("utf-8"))
+    sources = "".join(path.read_text("utf-8") for path in SOURCES)
+    messages = re.sub(r'"\n +f?"', "", sources)  # joins the lines of each string
+    missing = []
+    for file, tests in advice.items():
+        code = (ROOT / file).read_text("utf-8")
+        for test, phrases in tests.items():
+            if f"def {test}(" not in code:
+                missing.append(f"{file}::{test}")
+            missing += [phrase for phrase in phrases if phrase not in messages]
+    assert not missing

@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 import quorum_sqlite
-from apps.sqlite.tests.cluster import TEST_TIMEOUT, wait_until
+from apps.sqlite.tests.cluster import TEST_TIMEOUT, Cluster, wait_until
 from quorum._cli.app import main as quorum_command
 from quorum_sqlite import cli
 
@@ -81,3 +81,38 @@ def test_the_recommended_import_loads_a_file_in_the_place_of_the_directory(tmp_p
     with quorum_sqlite.serve(directory=data):
         assert cli.main(["import", str(tmp_path / "moved.db"), str(data)]) == 0
     assert count_orders(data) == 1
+
+
+def test_the_recommended_import_keeps_the_commits_in_a_local_wal_file(tmp_path):
+    """The application was killed before its database was to be replicated."""
+    (tmp_path / "live").mkdir()
+    with closing(sqlite3.connect(tmp_path / "live/shop.db", isolation_level=None)) as db:
+        db.execute("PRAGMA journal_mode = WAL")
+        db.execute("CREATE TABLE orders AS SELECT 1")
+        database = shutil.copytree(tmp_path / "live", tmp_path / "app") / "shop.db"
+    with pytest.raises(FileExistsError, match="together with its -wal"):
+        quorum_sqlite.declare(database)
+
+    for name in ("shop.db", "shop.db-wal"):
+        (tmp_path / "app" / name).rename(tmp_path / name)
+    with quorum_sqlite.serve(directory=tmp_path / "data", database=database):
+        assert cli.main(["import", str(tmp_path / "shop.db"), str(database)]) == 0
+    assert count_orders(tmp_path / "data") == 1
+
+
+def test_a_server_with_a_damaged_checkpoint_gets_the_data_from_the_others(tmp_path, capfd):
+    """It restarts with the same settings."""
+    with Cluster(tmp_path) as cluster:
+        cluster.connect("ann").execute("CREATE TABLE orders AS SELECT 1")
+        cluster.assert_equal()
+        cluster.kill("ann")
+        (cluster.directory("ann") / "state/checkpoint").write_bytes(b"damaged")
+        cluster.start("ann")
+        assert cluster.processes["ann"].wait(TEST_TIMEOUT) == 1
+        assert "no command can repair that" in capfd.readouterr().err
+
+        cluster.directory("ann").rename(tmp_path / "damaged")
+        cluster.start("ann")
+        cluster.connect("ann").execute("INSERT INTO orders VALUES (2)")
+        assert cluster.connect("ann").execute("SELECT * FROM orders").fetchall() == [(1,), (2,)]
+        cluster.assert_equal()

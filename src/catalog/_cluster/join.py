@@ -145,7 +145,8 @@ async def other_cluster(
                     return (
                         f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. Check "
                         f"with `catalog operator peers` which cluster is the current one. To move "
-                        f"an agent there, stop it and move its data_dir aside. {OTHER_DATACENTERS}"
+                        f"an agent there, stop it, move its data_dir aside, and start it with a "
+                        f"member of that cluster in `join`. {OTHER_DATACENTERS}"
                     )
                 continue  # no agent runs there, or it refuses this one
             if info.datacenter != config.datacenter:

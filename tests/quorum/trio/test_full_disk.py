@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -15,10 +16,11 @@ from quorum._core.effects import Persist
 from quorum._core.messages import Entries
 from quorum._trio import full_disk
 from quorum._trio.full_disk import POLL_SECONDS, RETRY_SECONDS
-from quorum.errors import DiskFull, Overloaded, SnapshotFailed
+from quorum.errors import DiskFull, Overloaded, SnapshotFailed, StorageError
 from quorum.lowlevel import CommandMachine, JournalStorage, Members, MemoryNetwork, open_server
 from tests.quorum.disk_cluster import FileJournal
 from tests.quorum.storage.faulty_disk import FaultyDisk
+from tests.quorum.storage.test_journal_storage import failing
 
 SPACE = 400_000
 QUICK = Config(heartbeat=0.02, election_timeout=0.1)
@@ -316,3 +318,30 @@ async def test_leaders_and_followers_recover_from_full_disks(autojump_clock):
             await leader.propose(bytes(5_000))
         await trio.sleep(3)
     assert [200] * 3 == [machine.total for machine in machines]
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        (errno.ENOSPC, "Free some space, then restart it"),
+        (errno.EACCES, "to the server's user, then restart it"),
+        (errno.EIO, "Repair the disk, then restart it"),
+    ],
+)
+async def test_a_server_restarts_with_its_data_after_a_disk_error(autojump_clock, code, advice):
+    """The write that failed was not acknowledged, so it may or may not have been stored."""
+    disk = FaultyDisk()
+
+    async def write_until_it_fails():
+        async with alone(disk, Counter()) as server:
+            await server.wait_leader()
+            await server.propose(b"acknowledged")
+            disk.before = failing("sync", 1, code)
+            server.submit(b"failed")
+            await trio.sleep(60)
+
+    with pytest.raises(StorageError, match=advice):
+        await write_until_it_fails()
+    async with alone(disk, Counter()) as server:
+        await server.wait_leader()
+        assert await server.propose(b"") in (2, 3)
