@@ -11,10 +11,15 @@ import shutil
 import pytest
 import trio
 
-from catalog import Service
+from catalog import AccessConfig, AgentConfig, Service, open_replica
+from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog.errors import StartError, Unavailable
-from catalog.operator import AgentStatus, Membership, Operator
+from catalog.operator import AgentStatus, KeyAction, Membership, Operator
+from quorum.batteries import Counter
+from tests.catalog.cluster.test_key_rotation import NEW, NEW_TEXT, OLD_TEXT
+from tests.catalog.cluster.test_restored import SHARED, Production, read, start_client
 from tests.catalog.conftest import TEST_TIMEOUT
+from tests.catalog.test_quorum_command import DENY, ROOT
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.trio.test_superseded import run
 
@@ -219,3 +224,97 @@ async def test_a_first_server_without_bootstrap_expect_rejoins_after_losing_its_
         await agents.start_server(one.name, bind=one.address, join=join) for one in (*others, first)
     ]
     await expect_healthy(*servers)
+
+
+async def test_the_original_is_kept_after_a_conflict_with_a_restored_copy(agents, eventually):
+    """Each side has a client agent, and gossip has merged their pools."""
+    production = await Production(agents).start()
+    open_copy, operator = await production.restore(), production.server.with_token(ROOT)
+
+    async def is_reported() -> bool:
+        return bool((await operator.call(Operator.health)).conflicting)
+
+    async with open_copy() as copy:
+        assert b"old" == await read(await start_client(agents, "c2", copy))
+        await copy.node.gossip.join([production.server.address])
+        await eventually(is_reported)
+
+    for name in ("s1", "c1", "c2"):
+        await agents.crash(name)
+    move_aside(agents.directory / "copy")
+    move_aside(agents.directory / "s1/members.json")
+    server = await agents.start_server("s1", bind=production.server.address, **SHARED)
+    for name in ("c1", "c2"):
+        assert b"new" == await read(await start_client(agents, name, server))
+    assert not (await server.with_token(ROOT).call(Operator.health)).conflicting
+
+
+async def test_an_agent_with_damaged_gossip_keys_rejoins(agents):
+    """The key was rotated, and the agent's settings have the new one."""
+    server = await agents.start_server("s1", bootstrap_expect=1, encrypt=OLD_TEXT)
+    await server.put("key", b"value")
+    settings = {"join": [server.address], "data_dir": agents.directory / "c1"}
+    client = await agents.start("c1", encrypt=OLD_TEXT, **settings)
+    await server.call(Membership.change_keys, KeyAction.ROTATE, NEW)
+    await agents.crash("c1")
+    (agents.directory / "c1/keyring.json").write_text("damaged")
+    settings |= {"bind": client.address, "encrypt": NEW_TEXT}
+    with pytest.raises(StartError, match="restore it, or move it aside"):
+        await agents.start("c1", **settings)
+
+    move_aside(agents.directory / "c1/keyring.json")
+    client = await agents.start("c1", **settings)
+    assert b"value" == (await client.get("key")).value
+
+
+async def test_an_agent_with_damaged_tokens_gets_them_again(agents):
+    """It is a client agent, whose settings contain no token."""
+    server = await agents.start_server("s1", bootstrap_expect=1, acl=AccessConfig(**DENY))
+    await server.with_token(ROOT).put("key", b"value")
+    settings = {"join": [server.address], "data_dir": agents.directory / "c1"}
+    await agents.start("c1", **settings)
+    await agents.crash("c1")
+    (agents.directory / "c1/tokens.json").write_text("damaged")
+    with pytest.raises(StartError, match="move it aside, and set the tokens again"):
+        await agents.start("c1", **settings)
+
+    move_aside(agents.directory / "c1/tokens.json")
+    client = await agents.start("c1", **settings)
+    await client.with_token(ROOT).call(AgentTokens.set, AgentToken.AGENT, ROOT)
+    await client.with_token(ROOT).register(Service("web"))
+    assert 1 == len((await server.with_token(ROOT).lookup("web")).instances)
+    assert b"value" == await read(client)
+
+
+async def test_servers_bootstrap_once_all_have_access_control(agents, caplog):
+    """The corrected server keeps its directory."""
+    acl = AccessConfig(enabled=True)
+    first = await agents.start_server("s1", bootstrap_expect=2, acl=acl)
+    settings = {"bootstrap_expect": 2, "join": [first.address]}
+    second = await agents.start_server("s2", **settings)
+    await wait_until(lambda: "start it with the same `acl` settings" in caplog.text)
+
+    await agents.crash("s2")
+    second = await agents.start_server("s2", bind=second.address, acl=acl, **settings)
+    await first.wait_leader()
+    await first.put("key", b"value")
+    await expect_healthy(first, second)
+
+
+async def test_a_server_of_another_kind_joins_with_the_right_class(agents, caplog, unused_address):
+    """It keeps its directory."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await first.put("key", b"value")
+    settings = {"bind": unused_address, "join": [first.address]}
+    config = AgentConfig("s2", server=True, data_dir=agents.directory / "s2", **settings)
+
+    async def serve_a_counter():
+        async with open_replica(config, Counter()):
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(serve_a_counter)
+        await wait_until(lambda: "start all servers with the same class" in caplog.text)
+        nursery.cancel_scope.cancel()
+
+    await expect_healthy(first, await agents.start_server("s2", **settings))

@@ -9,6 +9,7 @@ import re
 import shutil
 
 import pytest
+from attrs import evolve
 
 import quorum
 from quorum._trio.lifecycle import divergence
@@ -16,6 +17,7 @@ from quorum.batteries import Counter
 from quorum.errors import CorruptJournal, WrongDirectory
 from quorum.health import check
 from tests.quorum.net.helpers import wait_until
+from tests.quorum.net.test_tls import Issuer
 from tests.quorum.trio.site import NAMES
 from tests.quorum.trio.test_superseded import RecoveredSite, run
 
@@ -242,3 +244,80 @@ async def test_a_diverged_server_that_cannot_save_its_state_is_repaired(
         move_aside(site, "n3")
         await site.start("n3")
     await expect_healthy(site)
+
+
+async def test_a_server_with_a_duplicate_name_joins_under_another_name(site, caplog):
+    """Its settings were copied from a running server."""
+    address = site.free.pop()
+    settings = {"name": "n3", "directory": site.home / "n4", "members": site.members}
+    async with quorum.serve(Counter(), listen=address, **settings):
+        await wait_until(lambda: "give each server a unique name" in caplog.text)
+
+    site.members["n4"] = address
+    with pytest.raises(WrongDirectory, match="correct the directory or the name"):
+        await site.start("n4", join=site.members["n1"])
+    await site.start("n4", disk="new", join=site.members["n1"])
+    await expect_healthy(site)
+
+
+async def test_a_server_accepts_a_new_member_that_was_among_its_clients(nursery, tmp_path, caplog):
+    """It was down when that member joined."""
+    site, issuer = RecoveredSite(nursery, tmp_path), Issuer(tmp_path)
+    site.tls = {name: evolve(issuer.issue(name), clients=["n4"]) for name in (*NAMES, "n4")}
+    await site.bootstrap()
+    await site.stop("n3")
+    initial, site.members["n4"] = dict(site.members), site.free.pop()
+    await site.start("n4", join=f"n1={initial['n1']}")
+    await wait_until(lambda: "n4" in site.running["n4"].server.statistics().members.voters)
+    await site.wait_converged(site.members)
+    await site.stop("n1", "n2")
+    caplog.clear()
+    await site.start("n3", members=initial)
+    await wait_until(lambda: "take its name out of `clients`" in caplog.text)
+
+    await site.stop("n3")
+    await site.start("n3", members=initial, tls=issuer.issue("n3"))
+    await site.start("n1", "n2", members=initial)
+    await expect_healthy(site, writes=2)
+
+
+async def reset_a_majority_to_copies(site):
+    """Leave n3 stopped with a total of 2, and the others running on copies with a total of 101."""
+    await site.stop(*NAMES)
+    for name in ("n1", "n2"):
+        shutil.copytree(site.home / name, site.home / f"copy-{name}")
+    await site.start(*NAMES)
+    await expect_healthy(site)
+    await site.stop("n1", "n2")
+    await site.running["n3"].server.take_snapshot()
+    last_term = site.running["n3"].server.statistics().term
+    await site.stop("n3")
+    while True:  # until the copies have a later term, so that n3 cannot be elected
+        for name in ("n1", "n2"):
+            await site.start(name, disk=f"copy-{name}")
+        await site.running["n1"].read(Counter.get)
+        if site.running["n1"].server.statistics().term > last_term:
+            break
+        await site.stop("n1", "n2")
+    await site.running["n1"].do(Counter.add, 100)
+
+
+@pytest.mark.parametrize("kept", ["this server's data", "the leader's"])
+async def test_either_side_can_be_kept_if_the_leader_lacks_committed_entries(site, caplog, kept):
+    """Each side has acknowledged a write that the other lacks."""
+    await reset_a_majority_to_copies(site)
+    await site.start("n3")
+    await wait_until(lambda: f"To keep {kept}" in caplog.text)
+
+    if kept == "the leader's":
+        await site.stop("n3")
+        move_aside(site, "n3")
+        await site.start("n3")
+        await expect_healthy(site, writes=101)
+    else:
+        await site.stop(*NAMES)
+        await run("recover", site.home / "n3", "--members", "n3", "--yes")
+        await site.start("n3")
+        for name in ("n1", "n2"):
+            await site.start(name, disk=f"empty-{name}", join=site.members["n3"])
+        await expect_healthy(site, writes=2)

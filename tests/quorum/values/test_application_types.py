@@ -432,8 +432,13 @@ def test_a_server_that_cannot_look_up_a_value_does_not_drop_it():
     older = Replicated(keeper(kind)())
     with pytest.raises(MachineTooOld):
         apply(older, payload)
-    with pytest.raises(MachineTooOld):
+    with pytest.raises(MachineTooOld, match="install the newer release"):
         older.restore(snapshot)
+
+    known.append(Currency("CHF"))
+    upgraded = Replicated(keeper(kind)())
+    upgraded.restore(snapshot)
+    assert snapshot == upgraded.snapshot()
 
 
 def test_a_tagged_union_member_cannot_be_renamed():

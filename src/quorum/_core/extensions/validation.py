@@ -68,9 +68,9 @@ def _rejection_reason(state: State, message: AppendEntries | InstallSnapshot) ->
         return f"more than {ENTRIES_MAX} entries have arrived at once"
     if message.previous_index <= state.commit and contradicts_commit(state, message):
         return (
-            "its log differs from entries that are committed here. Stop the server whose data "
-            "directory was restored or copied, and check with `quorum status` that the others are "
-            "ready. Then move that directory aside, and start the server again"
+            "its log differs from entries that are committed here. To keep this server's data, "
+            "stop all servers, run `quorum recover` here, and let the others join with new "
+            "directories. To keep the leader's, restart this server with its directory moved aside"
         )
     return ""
 
