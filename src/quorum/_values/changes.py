@@ -6,7 +6,7 @@ with `compare=False`, ignores the order of a dict, takes 1 for True, and finds N
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import compress
 from operator import attrgetter, is_not, methodcaller
 from typing import Any
@@ -62,8 +62,11 @@ def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:
     if not any(is_replaced := list(map(is_not, old, new))):
         return False
     old, new = list(compress(old, is_replaced)), list(compress(new, is_replaced))
-    kinds = _classes_of(old)
-    if kinds != _classes_of(new) or depth_max == 0:
+    kinds, new_kinds = _classes_of(old), _classes_of(new)
+    if kinds != new_kinds:
+        old, new = list(map(_comparable, old, new_kinds)), list(map(_comparable, new, kinds))
+        kinds, new_kinds = _classes_of(old), _classes_of(new)
+    if kinds != new_kinds or depth_max == 0:
         return True
     for kind in set(kinds):
         is_chosen = [each is kind for each in kinds]
@@ -71,6 +74,12 @@ def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:
         if _any_instance_changed(kind, before, after, depth_max):
             return True
     return False
+
+
+def _comparable(value: Any, other_kind: type) -> Any:
+    """Convert a table that is compared with a dict, which is how a client decodes a `Mapping`."""
+    is_table = isinstance(value, Mapping) and field_names(type(value))
+    return dict(value.items()) if is_table and other_kind is dict else value
 
 
 def _any_instance_changed(kind: type, old: list[Any], new: list[Any], depth_max: int) -> bool:
