@@ -90,7 +90,7 @@ require_go() {
 # apps/sqlite runs Python's and Django's own tests, which their usual packages leave out.
 install_sqlite_test_suites() {
     local other tests
-    for other in $(type -aP python3); do  # Debian 12 has no package with them, but pyenv has them
+    for other in $(type -ap python3); do  # Debian 12 has no package with them, but pyenv has them
         tests=$("$other" -c "import sysconfig; print(sysconfig.get_path('stdlib'))")/test
         [ ! -d "$tests/test_sqlite3" ] || export QUORUMKIT_PYTHON_TESTS=$tests
     done
