@@ -6,7 +6,7 @@ with `compare=False`, ignores the order of a dict, takes 1 for True, and finds N
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import compress
 from operator import attrgetter, is_not, methodcaller
 from typing import Any
@@ -21,6 +21,7 @@ from quorum._values.object_graph import (
     differ,
     field_names,
     have_no_hidden_state,
+    is_table,
 )
 from quorum._values.pydantic_models import is_model
 from quorum._values.table_fields import TableBase
@@ -78,8 +79,7 @@ def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:
 
 def _comparable(value: Any, other_kind: type) -> Any:
     """Convert a table that is compared with a dict, which is how a client decodes a `Mapping`."""
-    is_table = isinstance(value, Mapping) and field_names(type(value))
-    return dict(value.items()) if is_table and other_kind is dict else value
+    return dict(value.items()) if other_kind is dict and is_table(value) else value
 
 
 def _any_instance_changed(kind: type, old: list[Any], new: list[Any], depth_max: int) -> bool:

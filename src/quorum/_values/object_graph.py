@@ -157,6 +157,11 @@ def _parts(value: Any) -> Collection[Any]:
     return value if isinstance(value, (*_SEQUENCES, set, frozenset)) else ()
 
 
+def is_table(value: Any) -> bool:
+    """Return whether a value is a mapping that keeps its rows in declared fields."""
+    return isinstance(value, Mapping) and bool(field_names(value.__class__))
+
+
 def columns_of(kind: type, values: list[Any]) -> list[Iterator[Any]]:
     """Return the parts of values of one class: each field, or the lengths and all the items."""
     if (names := field_names(kind)) is not None:
@@ -219,7 +224,7 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
     if copy is _MISSING:
         return "", "would be lost: declare it as a field of its class"
     if kind is not copy.__class__ and not _is_acceptable_substitute(value, copy):
-        if _ARE_TABLES_DICTS.get() and isinstance(value, Mapping) and field_names(kind):
+        if _ARE_TABLES_DICTS.get() and is_table(value):
             return difference(dict(value.items()), copy, depth_max)
         return "", f"{_describe_change(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
     parts = _paired_children(value, copy)
