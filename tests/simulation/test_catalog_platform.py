@@ -6,17 +6,31 @@ import logging
 from collections import Counter
 
 import pytest
+import trio
 
 from tests.simulation.platform.__main__ import main
 from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.run import run
-from tests.simulation.platform.steps import STARTS, STEPS, upgrade
+from tests.simulation.platform.steps import STARTS, STEPS, start_together, upgrade
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_a_few_seeds_break_no_guarantee(seed):
     """Servers are replaced, and the cluster is scaled."""
     assert run(seed).violation is None
+
+
+def test_followers_that_have_just_moved_can_elect_a_leader():
+    """Gossip still lists both at their old addresses when the leader stops."""
+
+    async def kill_in_turn(cluster):
+        await trio.sleep(20)
+        for pod in sorted(cluster.servers, key=lambda pod: pod.node.raft.is_leader):
+            await cluster.check_stop(pod)
+            pod.start()
+            await cluster.wait_ready()
+
+    assert run(23, start_together, kill_in_turn).violation is None
 
 
 @pytest.mark.long

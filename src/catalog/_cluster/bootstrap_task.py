@@ -164,9 +164,9 @@ async def follow_servers(agents: KnownAgents, links: Link) -> None:
     get its address, because they would wait for it before a bootstrap.
     """
     while True:
-        for name, address in agents.servers.items():
-            if name != agents.me.name and agents.known[name].metadata.in_raft:
-                links.learn(name, format_address(address))
+        for server in (agents.known[name] for name in agents.servers):
+            if server.name != agents.me.name and server.metadata.in_raft:
+                links.learn(server.name, format_address(agents.likely_address(server)))
         await agents.wait_change()
 
 

@@ -67,6 +67,14 @@ class KnownAgents:
         """This agent."""
         return self.known[self._gossip.name]
 
+    def likely_address(self, agent: KnownAgent) -> Address:
+        """Return an agent's address, or the new one if it seems to have restarted elsewhere.
+
+        Gossip lists the old address until the suspicion ends, which is too late for an election.
+        """
+        rival = self._gossip.conflicts.get(agent.name)
+        return rival if rival and agent.health is MemberHealth.SUSPECT else agent.address
+
     def is_foreign(self, agent: KnownAgent) -> bool:
         """Return true for a server with the data of another cluster."""
         return agent.metadata.in_raft and agent.metadata.cluster_id not in ("", self.identity.id)
@@ -83,8 +91,10 @@ class KnownAgents:
     async def run(self) -> None:
         """Follow gossip until cancelled."""
         async with self._gossip.subscribe(records=False) as events:
-            async for _ in events:
+            async for event in events:
                 self.read()
+                if isinstance(event, rumor.Conflicted):
+                    self.wake()  # `likely_address` may have changed
 
     def read(self) -> None:
         """Update the agents from gossip now."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -19,15 +19,15 @@ from tests.simulation.platform.application import make_release
 from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.deployment import Deployment, Platform
 from tests.simulation.platform.network import Network
-from tests.simulation.platform.steps import STARTS, STEPS
+from tests.simulation.platform.steps import STARTS, STEPS, Step
 from tests.simulation.settings import draw_autopilot
 
 
-def run(seed: int) -> Report:
-    """Play the run of a seed. Any exception counts as a violation."""
+def run(seed: int, *steps: Step) -> Report:
+    """Play these steps, or those that the seed draws. Any exception counts as a violation."""
     random, report = Random(seed), Report(seed, "")
     with TemporaryDirectory() as directory, _reproducible(Random(seed)):
-        return play(partial(_play, Path(directory), random, report), report, random)
+        return play(partial(_play, Path(directory), random, report, steps), report, random)
 
 
 @contextmanager
@@ -48,16 +48,21 @@ def _reproducible(source: Random) -> Iterator[None]:
         yield
 
 
-async def _play(directory: Path, random: Random, report: Report) -> None:
+def _draw_steps(seed: int, random: Random) -> list[Step]:
+    steps = [random.choice(STARTS), STEPS[seed % len(STEPS)], random.choice(STEPS)]
+    if seed % 3 == 2:
+        steps.append(COPIES[seed // 3 % len(COPIES)])
+    return steps
+
+
+async def _play(directory: Path, random: Random, report: Report, steps: Sequence[Step]) -> None:
     faults: list[str] = []
     releases = [
         make_release(faults.append),
         make_release(faults.append, adds=True),
         make_release(faults.append, adds=True, port=8080),
     ]
-    steps = [random.choice(STARTS), STEPS[report.seed % len(STEPS)], random.choice(STEPS)]
-    if report.seed % 3 == 2:
-        steps.append(COPIES[report.seed // 3 % len(COPIES)])
+    steps = steps or _draw_steps(report.seed, random)
     network = Network(random)
     with network.installed():
         async with trio.open_nursery() as nursery:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
@@ -16,6 +17,8 @@ from tests.simulation.api.checks import require
 from tests.simulation.platform.deployment import WAIT_MAX, Deployment
 from tests.simulation.platform.ledger import RECOVERY_INDEXES, Caller
 from tests.simulation.platform.pods import Pod
+
+Step = Callable[[Deployment], Awaitable[None]]
 
 # The first start.
 
