@@ -7,7 +7,9 @@ from collections import Counter
 
 import pytest
 import trio
+from attrs import evolve
 
+from tests.simulation.platform import deployment
 from tests.simulation.platform.__main__ import main
 from tests.simulation.platform.copies import COPIES
 from tests.simulation.platform.run import run
@@ -20,8 +22,11 @@ def test_a_few_seeds_break_no_guarantee(seed):
     assert run(seed).violation is None
 
 
-def test_followers_that_have_just_moved_can_elect_a_leader():
-    """Gossip still lists both at their old addresses when the leader stops."""
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(8))
+def test_followers_that_have_just_moved_can_elect_a_leader(seed, monkeypatch):
+    """Suspicions last long, so gossip lists both at their old addresses when the leader stops."""
+    monkeypatch.setattr(deployment, "GOSSIP", evolve(deployment.GOSSIP, suspicion_multiplier=15))
 
     async def kill_in_turn(cluster):
         await trio.sleep(20)
@@ -30,7 +35,7 @@ def test_followers_that_have_just_moved_can_elect_a_leader():
             pod.start()
             await cluster.wait_ready()
 
-    assert run(23, start_together, kill_in_turn).violation is None
+    assert run(seed, start_together, kill_in_turn).violation is None
 
 
 @pytest.mark.long
