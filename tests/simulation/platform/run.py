@@ -48,7 +48,7 @@ def _reproducible(source: Random) -> Iterator[None]:
         yield
 
 
-def _draw_steps(seed: int, random: Random) -> list[Step]:
+def _draw_steps(seed: int, random: Random) -> Sequence[Step]:
     steps = [random.choice(STARTS), STEPS[seed % len(STEPS)], random.choice(STEPS)]
     if seed % 3 == 2:
         steps.append(COPIES[seed // 3 % len(COPIES)])
