@@ -71,6 +71,7 @@ class KnownAgents:
         """Return an agent's address, or the new one if it seems to have restarted elsewhere.
 
         Gossip lists the old address until the suspicion ends, which is too late for an election.
+        It reports the new one as a conflict, unless the new process has a lower incarnation.
         """
         rival = self._gossip.conflicts.get(agent.name)
         return rival if rival and agent.health is MemberHealth.SUSPECT else agent.address
