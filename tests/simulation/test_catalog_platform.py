@@ -39,6 +39,30 @@ def test_followers_that_have_just_moved_can_elect_a_leader(seed, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seed", range(4))
+def test_of_two_servers_with_one_name_the_unready_one_can_be_stopped(seed):
+    """Follow the advice in limits.md for a server that was replaced while it was only cut off."""
+
+    async def replace_during_partition(cluster):
+        await trio.sleep(20)
+        network = cluster.platform.network
+        original = next(pod for pod in cluster.servers if not pod.node.raft.is_leader)
+        replacement = cluster.add_server(name=original.name)
+        replacement.may_fail = True
+        replacement.start()
+        network.cut(links := network.links_of(original.host))
+        await trio.sleep(8.5)
+        network.heal(links)
+        await trio.sleep(60)
+
+        [unready] = [pod for pod in cluster.servers if await pod.probe()]
+        await cluster.stop([unready])
+        cluster.servers.remove(unready)
+
+    assert run(seed, start_together, replace_during_partition).violation is None
+
+
+@pytest.mark.long
 def test_no_step_breaks_a_guarantee():
     """Each step comes first twice, and each kind of first start occurs."""
     counts: Counter[str] = Counter()
