@@ -12,6 +12,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(not hasattr(os, "fork"), reas
 
 PROGRAM = """
 import asyncio, ctypes, os, signal, sys, tempfile, time, traceback
+from pathlib import Path
 import quorum
 from quorum import aio, blocking
 from quorum.batteries import Counter
@@ -19,10 +20,29 @@ from quorum.batteries import Counter
 port, style = int(sys.argv[1]), sys.argv[2]
 config = quorum.Config(heartbeat=0.5, election_timeout=1.5)
 
+def activity_of_other_threads():
+    files = Path("/proc/self/task").glob("*/schedstat")
+    return {file: file.read_text() for file in files if int(file.parent.name) != os.getpid()}
+
+def fork_in_c():
+    # CPython supports such a fork only while no other thread wants the GIL. If one has woken up
+    # meanwhile, the child is discarded before it does any work.
+    while True:
+        go, give_go = os.pipe()
+        before = activity_of_other_threads()
+        time.sleep(0.05)
+        if (worker := ctypes.PyDLL(None).fork()) == 0:
+            signal.alarm(30)
+            os.read(go, 1)
+            return 0
+        if activity_of_other_threads() == before:
+            os.write(give_go, b".")
+            return worker
+        os.kill(worker, signal.SIGKILL)
+        os.waitpid(worker, 0)
+
 def in_worker(work):
-    time.sleep(0.23)  # such a fork is only safe while no other thread wants the GIL
-    if (worker := ctypes.PyDLL(None).fork()) == 0:
-        signal.alarm(30)
+    if (worker := fork_in_c()) == 0:
         try:
             work()
         except BaseException:
