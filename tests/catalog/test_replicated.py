@@ -332,11 +332,17 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
 
 
 @pytest.mark.long
-async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path):
+async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path, monkeypatch):
     """Its program and its clients would go on writing to the former cluster.
 
     But if it has a leader when they meet, the restored server is a copy, and stops instead.
     """
+    rejoin = rumor.Agent.rejoin
+
+    async def rejoin_slowly(agent, members):
+        """Delay the restored server's check, so that the old one has time to elect itself."""
+        await trio.sleep(1 if agent.name == "b" else 0)
+        return await rejoin(agent, members)
 
     def configure(name, directory, **settings):
         return AgentConfig(
@@ -365,6 +371,7 @@ async def test_an_old_server_stops_when_it_learns_of_a_recovery(tmp_path):
         assert 62 == await original.do(Counter.add, 10)
     async with catalog.open_replica(new, Counter()) as recovered:
         assert 43 == await recovered.do(Counter.add, 1)
+        monkeypatch.setattr(rumor.Agent, "rejoin", rejoin_slowly)
         with pytest.raises(catalog.AgentFailed, match="was recovered"):
             async with catalog.open_replica(evolve(old, join=[new.bind]), Counter()):
                 raise AssertionError("the block has begun")
