@@ -31,7 +31,7 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
         return await self._catalog.query(options, Keys.tree, self.prefix)
 
     async def _fetch_next(self) -> Reply[tuple[KeyValue, ...]]:
-        return await self._fetch(Following(after=self.index))
+        return await self._fetch(Following(after=self.index, is_known=lambda _: self.connected))
 
     def _key_of(self, row: KeyValue) -> str:
         return row.key

@@ -2,10 +2,6 @@
 
 An entry serves any number of identical blocking queries, subscriptions and cached reads. It stays
 available even if every server is down.
-
-New entries are queued, and each starts when an earlier one receives its first result. If thousands
-began at once, their work would stall the event loop of the server, and their timeouts would run
-while they wait for each other. Turns do not prevent that, because they do not wait for responses.
 """
 
 from __future__ import annotations
@@ -24,11 +20,6 @@ from catalog._turns import current_turns
 
 UNUSED_MAX: Final = 512
 """The maximum number of entries without a reader. The least recently used one is evicted."""
-STARTING_MAX: Final = 32
-"""The number of entries that wait for their first result at the same time."""
-
-STARTING_SECONDS: Final = 2.0
-"""An entry without a result lets the next one start after this time, as in an outage."""
 
 CONTACT_SECONDS: Final = 0.5
 """The interval at which all entries are checked for contact with their servers."""
@@ -57,10 +48,6 @@ class CacheEntry:
         self._replied_at = -inf
         self.lost_at = trio.current_time()
         """When it began, or else when it last lost its server."""
-        self.started = trio.Event()
-        """Set when it has left the queue. Its readers send their own first reads only then."""
-        self.answered = trio.Event()
-        """Set by its first result, or by its end."""
         self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
@@ -87,12 +74,10 @@ class CacheEntry:
                     self.index_resets += self.reply is not None and reply.index < self.reply.index
                     self.reply, self.connected = reply, True
                     self.current_at = self._replied_at = trio.current_time()
-                    self.answered.set()
                     current_turns().wake_in_batches(self._waiters)
         except Exception as error:  # noqa: BLE001 - its readers get it
             self._error = error
             current_turns().wake_in_batches(self._waiters)
-        self.answered.set()
 
     def check_contact(self) -> None:
         """Wake the readers if the watch has lost or found its server."""
@@ -115,7 +100,6 @@ class QueryCache:
         self._entries: dict[Hashable, CacheEntry] = {}
         self._idle_entries: dict[Hashable, CacheEntry] = {}
         """The entries without a reader, the least recently used one first."""
-        self._start_slots = trio.Semaphore(STARTING_MAX)
         self._is_monitor_running = False
 
     @property
@@ -149,18 +133,7 @@ class QueryCache:
             if self._entries.get(key) is entry:
                 self._evict(key)
 
-        async def begin() -> None:
-            try:
-                async with self._start_slots:
-                    entry.lost_at = trio.current_time()
-                    entry.started.set()
-                    self._start(follow)
-                    with trio.move_on_after(STARTING_SECONDS):
-                        await entry.answered.wait()
-            finally:
-                entry.started.set()  # its readers learn that the agent or the client is closed
-
-        self._start(begin)
+        self._start(follow)
         if not self._is_monitor_running:
             self._is_monitor_running = True
             self._start(self._monitor)

@@ -59,8 +59,8 @@ class Following(ReadOptions):
     """The options of a subscriber, which takes the silence of its read as proof of no change.
 
     The read returns as soon as the result changes or its watch loses contact. If there is no such
-    watch, it returns well within `FAILURE_DETECTION_SECONDS`, with `Overloaded` if the watch is
-    still queued. These options never leave their process.
+    watch, it raises `Unavailable` well within `FAILURE_DETECTION_SECONDS`. These options never
+    leave their process.
     """
 
     consistency: Consistency = Consistency.STALE

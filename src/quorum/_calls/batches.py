@@ -1,7 +1,8 @@
 """Batches concurrent `do` or `read` calls into one task, one request and one log entry.
 
 A batch accepts calls until its task starts, on the next turn of the event loop. No call waits for a
-batch to fill, and all calls in a batch share one deadline.
+batch to fill, and all calls in a batch share one deadline. Calls that exceed the congestion window
+wait in a `Throttle`, and join a batch later.
 """
 
 from __future__ import annotations
@@ -16,14 +17,17 @@ import trio
 from outcome import Error
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
+from quorum._calls.retry import unavailable
+from quorum._calls.throttle import Throttle
 from quorum._machine.state_machine import Failed, WithoutResult, error_of
 from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL
 from quorum._objects.commands import CommandMethod
 from quorum._objects.failures import as_original_type
 from quorum._trio.counters import CANCELLED, CallMeter
-from quorum.errors import CommandFailed
+from quorum.errors import CommandFailed, Indeterminate, Unavailable
 from quorum.pending._futures import Result
 from quorumkit._bridge.portal import Reply
+from quorumkit._tasks.wakeup import Wakeup
 
 R = TypeVar("R")
 
@@ -72,7 +76,7 @@ class QueuedCall(Generic[R]):
         """`finish` decodes the answer into the caller's result, or raises `Postponed`.
 
         `request` is the encoded call. If the call cannot be encoded yet, it is the `Write`
-        for `encode_call`, and the call gets a batch of its own.
+        for `encode_call`, and the call gets a batch of its own. So does a `Query` for a thread.
         """
         self._batches, self._finish = batches, finish
         self.command: CommandMethod | None = command
@@ -115,8 +119,13 @@ class QueuedCall(Generic[R]):
         if batch is not None:
             self._latency_seconds, batch.has_cancelled_call = batch.waited, True
             batch.cancel_if_abandoned()
-            if self._reply is not None:
-                self._batches.meter.record(self._latency_seconds, CANCELLED)
+        elif (made_at := self._batches.throttle.waiting.get(self)) is not None:
+            self._latency_seconds = trio.current_time() - made_at
+            self._batches.throttle.withdraw(self)
+        else:
+            return
+        if self._reply is not None:
+            self._batches.meter.record(self._latency_seconds, CANCELLED)
 
     def succeed(self, answer: bytes, seconds: float) -> None:
         """Give the caller its result, if it still waits."""
@@ -167,10 +176,10 @@ class QueuedCall(Generic[R]):
             self._outcome = outcome
 
     async def _perform_unbatched(self) -> None:
+        if self.command is not None:
+            await trio.lowlevel.checkpoint_if_cancelled()
         batch = CallBatch(self._batches, self)
         try:
-            if self.command is not None:
-                await trio.lowlevel.checkpoint_if_cancelled()
             await self._batches.perform(batch)
         except BaseException:
             self._latency_seconds = batch.waited
@@ -190,10 +199,18 @@ class CallBatch:
 
     def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
         self._batches = batches
-        self.calls: list[QueuedCall[Any]] = [first]
-        first.batch = self
+        self.calls: list[QueuedCall[Any]] = []
+        self.load = 0
+        """The calls in flight, up to and including this batch."""
         self.started_at: float = trio.current_time()
         """The time from which the timeout of its calls counts."""
+        self.append(first)
+
+    def append(self, call: QueuedCall[Any]) -> None:
+        """Add a call, which counts as in flight from now on."""
+        throttle, call.batch = self._batches.throttle, self
+        self.calls.append(call)
+        self.load = throttle.in_flight = throttle.in_flight + 1
 
     @property
     def waited(self) -> float:
@@ -239,6 +256,7 @@ class Batches:
         nursery: runs the tasks. Its end fails the remaining calls with the error of `closed`.
         perform: sends a batch until it has settled all its calls, or raises an error for them.
         closed: returns an error; its argument is True if the call may have taken effect.
+        throttle: limits the calls in flight.
         meter: counts the calls when they end.
         writes: False if the calls change nothing.
         bytes_max: the size limit of a command, which may be below `BATCH_BYTES_MAX`.
@@ -251,6 +269,7 @@ class Batches:
         perform: Callable[[CallBatch], Awaitable[None]],
         closed: Callable[[bool], Exception],
         *,
+        throttle: Throttle[QueuedCall[Any]],
         meter: CallMeter,
         writes: bool,
         bytes_max: float = inf,
@@ -259,57 +278,99 @@ class Batches:
         self._perform = perform
         self.closed: Callable[[bool], Exception] = closed
         self.meter = meter
+        self.throttle = throttle
         self.writes: bool = writes
         self._bytes_max = bytes_max
         self._open_batch: CallBatch | None = None
         """The batch that takes further calls."""
-        self._bytes_left = 0.0
-        self._in_flight_count = 0
+        self._bytes_left, self._calls_max = 0.0, 0
+        self._batch_ended: Wakeup | None = None
+        """Wakes the task that serves the waiting calls, if there is one."""
         self._was_single_call = True
 
     @property
     def is_idle(self) -> bool:
         """True if calls come one at a time: none is in flight, and the last one ran alone."""
-        return self._was_single_call and not self._in_flight_count and self._open_batch is None
+        return self._was_single_call and not self.throttle.in_flight and not self.throttle.waiting
 
     def add(self, call: QueuedCall[Any]) -> None:
+        """Send a call with the next batch, or let it wait for room in the window."""
+        if self.throttle.admits(1):
+            self._add_to_batch(call)
+            return
+        if self._batch_ended is None:
+            self._start(self._serve_waiting_calls, batch_ended := Wakeup())
+            self._batch_ended = batch_ended
+        self.throttle.add(call, trio.current_time())
+
+    def _add_to_batch(self, call: QueuedCall[Any]) -> CallBatch:
         """Add a call to the open batch if it fits, or else to a new one."""
         batch = self._open_batch
         needs_own_batch = type(call.request) is not bytes
         size = inf if needs_own_batch else len(call.request) + CALL_OVERHEAD_BYTES
-        if batch is not None and size <= self._bytes_left and len(batch.calls) < BATCH_CALLS_MAX:
-            batch.calls.append(call)
-            call.batch = batch
+        if batch is not None and size <= self._bytes_left and len(batch.calls) < self._calls_max:
+            batch.append(call)
             self._bytes_left -= size
-            return
-        batch = self._start(CallBatch(self, call))
+            return batch
+        self._start(self._run, batch := CallBatch(self, call))
         bytes_left = min(BATCH_BYTES_MAX, self._bytes_max) - size
         if bytes_left > 0:
             self._open_batch, self._bytes_left = batch, bytes_left
+            self._calls_max = min(BATCH_CALLS_MAX, self.throttle.batch_calls_max)
+        return batch
+
+    async def _serve_waiting_calls(self, batch_ended: Wakeup) -> None:
+        throttle = self.throttle
+        outage = Unavailable("earlier calls have no answer yet: check that most servers are up")
+        try:
+            while throttle.waiting and not self.nursery.cancel_scope.cancel_called:
+                now = trio.current_time()
+                for call, made_at in throttle.take_overdue(now).items():
+                    waited, refusal = now - made_at, throttle.refusal(now)
+                    call.fail(refusal or unavailable(waited, outage, in_doubt=False), waited)
+                while calls := throttle.take_batch():
+                    for call, made_at in calls.items():
+                        batch = self._add_to_batch(call)
+                        batch.started_at = min(batch.started_at, made_at)
+                    self._open_batch = None  # later calls have a later deadline
+                if throttle.waiting:
+                    with trio.move_on_at(throttle.deadline):
+                        await batch_ended.wait()
+        finally:
+            self._batch_ended = None
+            while throttle.waiting:
+                throttle.waiting.popitem()[0].fail(self.closed(False), 0.0)
 
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_single_call = len(batch.calls) == 1
-        self._in_flight_count += 1
+        sent_at, is_answered = trio.current_time(), False
         try:
-            await self._perform(batch)
+            if batch.calls:
+                await self._perform(batch)
+                is_answered = True
         except Exception as error:  # noqa: BLE001 - raised where the callers wait
+            is_answered = not isinstance(error, Unavailable | Indeterminate)
             batch.fail(error)
         finally:
-            self._in_flight_count -= 1
+            if is_answered:
+                self.throttle.answered(len(batch.calls), batch.load, sent_at, trio.current_time())
+            else:
+                self.throttle.abandoned(len(batch.calls))
+            if self._batch_ended is not None:
+                self._batch_ended.wake()
 
-    def _start(self, batch: CallBatch) -> CallBatch:
+    def _start(self, task: Callable[[R], Awaitable[None]], argument: R) -> None:
         if self.nursery.cancel_scope.cancel_called:
             raise self.closed(False)
-        self.nursery.start_soon(self._run, batch)
-        return batch
+        self.nursery.start_soon(task, argument)
 
     async def _run(self, batch: CallBatch) -> None:
         if batch is self._open_batch:
             self._open_batch = None
-        batch.calls = [call for call in batch.calls if not call.is_done]
-        if not batch.calls:
-            return
+        remaining = [call for call in batch.calls if not call.is_done]
+        self.throttle.in_flight -= len(batch.calls) - len(remaining)
+        batch.calls = remaining
         try:
             with trio.CancelScope() as batch.scope:
                 await self.perform(batch)

@@ -1,0 +1,145 @@
+"""Congestion control: excess calls wait at their caller, where a refusal means "not applied".
+
+Clients and replicas follow the same rule. They keep only as many calls in flight as the cluster
+answers within a target latency, so the servers' queues stay far shorter than any timeout or lease.
+The other calls wait, and are refused once too little of their timeout is left for an answer.
+
+Calls leave the queue in order, until the oldest one is refused or cancelled. From then until the
+queue is empty, the newest go first (adaptive LIFO; Maurer, "Fail at Scale", 2015). Otherwise
+sustained overload would send every call just before its caller gives up.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from logging import WARNING
+from math import ceil, inf
+from typing import Final, Generic, TypeVar
+
+from quorum._log import log_event
+from quorum.errors import Overloaded
+from quorumkit._tasks.outage import Outage
+
+T = TypeVar("T")
+
+WINDOW_INITIAL: Final = 16
+"""The calls that may be in flight before anything is known about their cost."""
+
+WINDOW_UNUSED_MAX: Final = 128
+"""A larger window is kept only while it is used, because later calls may cost more."""
+
+QUERY_WINDOW_MIN: Final = 4
+"""Queries may run concurrently, so one slow query must not hold up all others."""
+
+UNLIMITED: Final = 1 << 30
+"""The window for lease renewals, which never wait."""
+
+GROWTH_MAX: Final = 8
+"""The factor by which a window can grow in one round trip."""
+
+TARGET_SECONDS_MIN: Final = 0.5
+TARGET_SECONDS_MAX: Final = 2.0
+"""The bounds of the target latency, which is three times the latency of a lone call."""
+
+BATCH_SECONDS: Final = 0.1
+"""The work in one batch, during which a server sends no heartbeats. Also the most by which the
+deadlines of its calls may differ."""
+
+
+class Throttle(Generic[T]):
+    """The congestion window and the queue for one kind of call. It does no I/O."""
+
+    def __init__(self, timeout: float, window_min: int = 1) -> None:
+        self.waiting: OrderedDict[T, float] = OrderedDict()
+        """The calls that were not sent yet, with the times at which they were made."""
+        self.in_flight = 0
+        """The owner adds the calls that it sends, and then reports `answered` or `abandoned`."""
+        self.window: int = max(WINDOW_INITIAL, window_min)
+        self.batch_calls_max: int = self.window
+        self.timeout: float = timeout
+        self._window_min = window_min
+        self._base_latency, self._answered_at, self._waiting_since = inf, -inf, inf
+        self._reserve = 0.0
+        """The part of its timeout that a waiting call needs for its answer."""
+        self._is_newest_first = False
+        self._overload = Outage()
+
+    @property
+    def deadline(self) -> float:
+        """The time at which the oldest waiting call times out."""
+        return next(iter(self.waiting.values()), inf) + self.timeout
+
+    def admits(self, count: int) -> bool:
+        """Return whether this many new calls may be sent without waiting."""
+        return not self.waiting and self.in_flight + count <= self.window
+
+    def add(self, call: T, now: float) -> None:
+        """Let a call wait until `take_batch` or `take_overdue` returns it."""
+        if not self.waiting:
+            self._waiting_since, self._reserve, self._is_newest_first = now, 0.0, False
+        self.waiting[call] = now
+
+    def withdraw(self, call: T) -> None:
+        """Remove a call that will not be sent, if it is waiting."""
+        if call in self.waiting:
+            self._is_newest_first |= call is next(iter(self.waiting))
+            del self.waiting[call]
+
+    def take_batch(self) -> dict[T, float]:
+        """Remove and return the waiting calls that may now be sent together."""
+        room = min(self.window - self.in_flight, self.batch_calls_max)
+        batch: dict[T, float] = {}
+        calls = self.waiting.items()
+        for call, made_at in reversed(calls) if self._is_newest_first else calls:
+            first_made_at = next(iter(batch.values()), made_at)
+            if len(batch) >= room or abs(made_at - first_made_at) > BATCH_SECONDS:
+                break
+            batch[call] = made_at
+        for call in batch:
+            del self.waiting[call]
+        return batch
+
+    def take_overdue(self, now: float) -> dict[T, float]:
+        """Remove and return the waiting calls that can no longer be answered in time."""
+        overdue: dict[T, float] = {}
+        while now + self._reserve >= self.deadline:
+            call, made_at = self.waiting.popitem(last=False)
+            overdue[call], self._is_newest_first = made_at, True
+        return overdue
+
+    def refusal(self, now: float) -> Overloaded | None:
+        """Log and return the error for overdue calls. Return None if the cause is an outage."""
+        if now - self._answered_at > self.timeout / 2:
+            return None
+        if self._overload.failed("", now):
+            text = (
+                "calls arrive faster than the cluster answers them, so some are refused with "
+                "Overloaded: reduce the load, or make the calls cheaper"
+            )
+            log_event(WARNING, "overloaded", text)
+        return Overloaded(
+            f"the cluster is too busy to answer within {self.timeout:g} s, so the call was not "
+            f"sent: back off, then retry"
+        )
+
+    def answered(self, count: int, load: int, sent_at: float, now: float) -> None:
+        """Resize the window after an answer. `load` is `in_flight` just after it was requested."""
+        self.in_flight -= count
+        self._answered_at, latency = now, now - sent_at + 1e-9  # a virtual clock may stand still
+        if latency < self._base_latency or load <= self._window_min:
+            self._base_latency = latency  # a smaller window cannot cure distance or a slow disk
+        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
+            self._reserve = min(2 * latency, self.timeout / 4)
+        target = min(3 * self._base_latency, TARGET_SECONDS_MAX, self.timeout / 4)
+        target, rate = max(target, TARGET_SECONDS_MIN), load / latency
+        if latency > target:
+            self.window = max(int(rate * target), self._window_min)
+        else:
+            proven = min(ceil(rate * target), max(GROWTH_MAX * load, WINDOW_INITIAL))
+            self.window = max(proven, min(self.window, WINDOW_UNUSED_MAX), self._window_min)
+        self.batch_calls_max = max(ceil(rate * BATCH_SECONDS), self._window_min)
+
+    def abandoned(self, count: int) -> None:
+        """Note calls that ended unanswered. They free no room, as a server may still run them."""
+        self.in_flight -= count
+        self.window = max(self.window - count, self._window_min)
