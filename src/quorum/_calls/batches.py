@@ -18,7 +18,7 @@ from outcome import Error
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from quorum._calls.retry import unavailable
-from quorum._calls.throttle import Throttle
+from quorum._calls.throttle import SUSPENDED_SECONDS, Throttle
 from quorum._machine.state_machine import Failed, WithoutResult, error_of
 from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL
 from quorum._objects.commands import CommandMethod
@@ -319,22 +319,26 @@ class Batches:
             self._calls_max = min(BATCH_CALLS_MAX, self.throttle.batch_calls_max)
         return batch
 
+    def _refuse_or_send(self, now: float) -> None:
+        for call, made_at in self.throttle.take_overdue(now).items():
+            waited, refusal = now - made_at, self.throttle.refusal(now)
+            outage = Unavailable("earlier calls have no answer yet: check that most servers are up")
+            call.fail(refusal or unavailable(waited, outage, in_doubt=False), waited)
+        while calls := self.throttle.take_batch():
+            for call, made_at in calls.items():
+                batch = self._add_to_batch(call)
+                batch.started_at = min(batch.started_at, made_at)
+            self._open_batch = None  # later calls have a later deadline
+
     async def _serve_waiting_calls(self, batch_ended: Wakeup) -> None:
-        throttle = self.throttle
-        outage = Unavailable("earlier calls have no answer yet: check that most servers are up")
+        throttle, due = self.throttle, inf
         try:
             while throttle.waiting and not self.nursery.cancel_scope.cancel_called:
-                now = trio.current_time()
-                for call, made_at in throttle.take_overdue(now).items():
-                    waited, refusal = now - made_at, throttle.refusal(now)
-                    call.fail(refusal or unavailable(waited, outage, in_doubt=False), waited)
-                while calls := throttle.take_batch():
-                    for call, made_at in calls.items():
-                        batch = self._add_to_batch(call)
-                        batch.started_at = min(batch.started_at, made_at)
-                    self._open_batch = None  # later calls have a later deadline
+                if (now := trio.current_time()) - due >= SUSPENDED_SECONDS:
+                    throttle.extend_deadlines(now - due, now)
+                self._refuse_or_send(now)
                 if throttle.waiting:
-                    with trio.move_on_at(throttle.deadline):
+                    with trio.move_on_at(due := min(throttle.deadline, now + SUSPENDED_SECONDS)):
                         await batch_ended.wait()
         finally:
             self._batch_ended = None

@@ -45,6 +45,12 @@ BATCH_SECONDS: Final = 0.1
 """The work in one batch, during which a server sends no heartbeats. Also the most by which the
 deadlines of its calls may differ."""
 
+BATCH_CALLS_INITIAL: Final = 8
+"""The batch size until concurrent calls have shown the throughput."""
+
+SUSPENDED_SECONDS: Final = 2.0
+"""A timer that fires this late shows that the caller did not run, as in a blocked event loop."""
+
 
 class Throttle(Generic[T]):
     """The congestion window and the queue for one kind of call. It does no I/O."""
@@ -55,7 +61,7 @@ class Throttle(Generic[T]):
         self.in_flight = 0
         """The owner adds the calls that it sends, and then reports `answered` or `abandoned`."""
         self.window: int = max(WINDOW_INITIAL, window_min)
-        self.batch_calls_max: int = self.window
+        self.batch_calls_max: int = BATCH_CALLS_INITIAL
         self.timeout: float = timeout
         self._window_min = window_min
         self._base_latency, self._answered_at, self._waiting_since = inf, -inf, inf
@@ -84,6 +90,11 @@ class Throttle(Generic[T]):
         if call in self.waiting:
             self._is_newest_first |= call is next(iter(self.waiting))
             del self.waiting[call]
+
+    def extend_deadlines(self, seconds: float, now: float) -> None:
+        """Give the waiting calls back the time for which their process was suspended."""
+        for call, made_at in list(self.waiting.items()):
+            self.waiting[call] = min(made_at + seconds, now)
 
     def take_batch(self) -> dict[T, float]:
         """Remove and return the waiting calls that may now be sent together."""
@@ -137,7 +148,9 @@ class Throttle(Generic[T]):
         else:
             proven = min(ceil(rate * target), max(GROWTH_MAX * load, WINDOW_INITIAL))
             self.window = max(proven, min(self.window, WINDOW_UNUSED_MAX), self._window_min)
-        self.batch_calls_max = max(ceil(rate * BATCH_SECONDS), self._window_min)
+        self.batch_calls_max = ceil(rate * BATCH_SECONDS)
+        if load == 1:
+            self.batch_calls_max = max(self.batch_calls_max, BATCH_CALLS_INITIAL)
 
     def abandoned(self, count: int) -> None:
         """Note calls that ended unanswered. They free no room, as a server may still run them."""

@@ -332,10 +332,11 @@ async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
         return ask(self, options, query, *arguments)
 
     async def slow(self, route):
-        await trio.sleep(1)
+        async with queue:
+            await trio.sleep(1)
         return await next_result(self, route)
 
-    monkeypatch.setattr("catalog._servers.copies.STARTING_MAX", 1)
+    queue = trio.Lock()
     monkeypatch.setattr(Servers, "_query_once", counted)
     monkeypatch.setattr(Results, "_next", slow)
     async with open_cluster(servers=1, clients=0) as cluster, AsyncExitStack() as stack:
