@@ -43,6 +43,7 @@ LONG_TESTS = {
         "*/test_following_advice.py",
         "tests/catalog/cluster/test_restored.py",
     ),
+    "load": ("tests/load/",),
     "docs": (
         "tests/docs/",
         "tests/examples/",

@@ -129,8 +129,7 @@ class Throttle(Generic[T]):
             )
             log_event(WARNING, "overloaded", text)
         return Overloaded(
-            f"the cluster is too busy to answer within {self.timeout:g} s, so the call was not "
-            f"sent: back off, then retry"
+            f"the cluster is too busy to answer within {self.timeout:g} s: back off, then retry"
         )
 
     def answered(self, count: int, load: int, sent_at: float, now: float) -> None:
