@@ -36,10 +36,10 @@ def second_vote(patch):
     """A server grants a second vote in a term."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
+    def mutated(state, sender, request, origin):
         if not request.pre_vote and request.term == state.term:
             state.vote = None
-        handle(state, sender, request, server_id)
+        handle(state, sender, request, origin)
 
     patch.setattr(election, "on_request_vote", mutated)
 
@@ -177,12 +177,13 @@ def refused_vote_granted_later(patch):
     """Notes a candidate that it refused as the one it voted for, and says yes when asked again."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
+    def mutated(state, sender, request, origin):
         if not request.pre_vote and (request.term, sender) == (state.term, state.vote):
             request = evolve(request, last_term=10**9, last_index=10**9)
-        handle(state, sender, request, server_id)
+        handle(state, sender, request, origin)
         if not request.pre_vote and request.term == state.term and state.vote is None:
-            state.vote, state.vote_server_id, state.hard_state_changed = sender, server_id, True
+            state.vote, state.vote_server_id = sender, origin.server_id
+            state.hard_state_changed = True
 
     patch.setattr(election, "on_request_vote", mutated)
 
@@ -198,8 +199,8 @@ def log_not_compared(patch):
     """A server votes for candidates whose log is behind its own."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
-        handle(state, sender, evolve(request, last_term=10**9, last_index=10**9), server_id)
+    def mutated(state, sender, request, origin):
+        handle(state, sender, evolve(request, last_term=10**9, last_index=10**9), origin)
 
     patch.setattr(election, "on_request_vote", mutated)
 
@@ -212,8 +213,8 @@ def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
-        handle(state, sender, evolve(request, last_term=max(state.log.last_term, 1)), server_id)
+    def mutated(state, sender, request, origin):
+        handle(state, sender, evolve(request, last_term=max(state.log.last_term, 1)), origin)
 
     patch.setattr(election, "on_request_vote", mutated)
 
@@ -223,7 +224,7 @@ def both_must_be_newer(patch):
     """A server demands that a candidate's last term and its length are both at least its own."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
+    def mutated(state, sender, request, origin):
         behind = request.last_index < state.log.last_index
         handle(state, sender, evolve(request, last_term=-1) if behind else request)
 
@@ -261,9 +262,9 @@ def newcomers_do_not_vote(patch):
     """A new voter refuses to vote until it learns of its promotion."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
+    def mutated(state, sender, request, origin):
         if state.log.members.is_voter(state.id):
-            handle(state, sender, request, server_id)
+            handle(state, sender, request, origin)
 
     patch.setattr(election, "on_request_vote", mutated)
 
@@ -304,8 +305,8 @@ def pre_vote_resets_election_timer(patch):
     """A yes to PreVote counts as hearing from a leader."""
     handle = election.on_request_vote
 
-    def mutated(state, sender, request, server_id):
-        handle(state, sender, request, server_id)
+    def mutated(state, sender, request, origin):
+        handle(state, sender, request, origin)
         if request.pre_vote:
             state.last_leader_contact = state.now
             state.restart_election_timer()

@@ -7,7 +7,7 @@ from attrs import evolve
 from quorum._core import election, membership, replication, snapshots, transfer
 from quorum._core.effects import Answer
 from quorum._core.extensions import identity, validation
-from quorum._core.messages import Members
+from quorum._core.messages import ANONYMOUS, Members
 from quorum._core.state import State
 from tests.mutation.framework import RAFT_SWEEP, NamedTest, Scenario, Seeds, caught_by
 from tests.simulation.raft.world import Faults
@@ -63,7 +63,7 @@ def new_voters_cannot_vote(patch):
 def vote_for_a_name(patch):
     """Gives its vote to every disk that campaigns under the same name."""
     vote = election.on_request_vote
-    patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3]))
+    patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3], ANONYMOUS))
 
 
 @caught_by(

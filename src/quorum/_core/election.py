@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from quorum._core import forwarding, membership, reads, transfer
 from quorum._core.effects import Role
-from quorum._core.extensions import clock, readiness
+from quorum._core.extensions import clock, identity, readiness
 from quorum._core.majority import lost, won
-from quorum._core.messages import NodeId, RequestVote, ServerId, TimeoutNow, VoteReply
+from quorum._core.messages import Identity, NodeId, RequestVote, ServerId, TimeoutNow, VoteReply
 from quorum._core.roles import become_follower, become_leader, quorum_contact
 from quorum._core.state import State
 from quorum.errors import describe_loss
@@ -109,9 +109,7 @@ def on_own_vote_durable(state: State) -> None:
         _tally_votes(state)
 
 
-def on_request_vote(
-    state: State, sender: NodeId, request: RequestVote, server_id: ServerId = ""
-) -> None:
+def on_request_vote(state: State, sender: NodeId, request: RequestVote, origin: Identity) -> None:
     """Receiver's side of RequestVote (Figure 2; §5.4.1 for what "up-to-date" means)."""
     # "If the logs have last entries with different terms, then the log with the later term is more
     # up-to-date. If the logs end with the same term, then whichever log is longer [...]"
@@ -126,7 +124,8 @@ def on_request_vote(
             and not _is_second_bootstrap(state, request)
         )
         removed = membership.has_removed(state, sender, request)
-        state.send(sender, VoteReply(state.term, granted, pre_vote=True, removed=removed))
+        reply = VoteReply(state.term, granted, pre_vote=True, removed=removed)
+        identity.send_vote_reply(state, sender, origin, reply)
         return
     # "If a server receives a RequestVote within the minimum election timeout of hearing from a
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
@@ -136,7 +135,7 @@ def on_request_vote(
         if is_sticky:
             return
         become_follower(state, request.term, None, f"{sender} campaigns in term {request.term}")
-    is_repeated = (state.vote, state.vote_server_id) == (sender, server_id)
+    is_repeated = (state.vote, state.vote_server_id) == (sender, origin.server_id)
     may_vote = is_repeated or (state.vote is None and not is_sticky)
     granted = (
         request.term == state.term
@@ -146,11 +145,11 @@ def on_request_vote(
     )
     if granted:
         if state.vote is None:
-            state.vote, state.vote_server_id = sender, server_id
+            state.vote, state.vote_server_id = sender, origin.server_id
             state.hard_state_changed = True
         state.restart_election_timer()
     time = clock.latest(state) if request.last_term == state.log.last_term else 0
-    state.send(sender, VoteReply(state.term, granted, time=time))
+    identity.send_vote_reply(state, sender, origin, VoteReply(state.term, granted, time=time))
 
 
 def _is_second_bootstrap(state: State, request: RequestVote) -> bool:
@@ -167,6 +166,8 @@ def _has_leader(state: State) -> bool:
 
 def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: ServerId = "") -> None:
     """Count a vote or pre-vote, if it answers this server's current request."""
+    if identity.is_for_other_disk(state, reply):
+        return
     readiness.note_vote_reply(state, sender, reply, server_id)
     if reply.term > state.term:
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")

@@ -7,7 +7,9 @@ or one `InstallSnapshot` and its chunks. A body is version u8 · type u8 · fiel
 A `Hello` offers a range of versions (`quorumkit._net.versions`), and has the same layout in all of
 them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five strings · additions from
 later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
-lengths u16 · two addresses. All other bodies use the highest version that both ends offer.
+lengths u16 · two addresses. All other bodies carry the oldest version that can express them. The
+core learns a peer's version from its `Identity` and sends nothing newer, so `encode` does not need
+to know the recipient.
 
 Every other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons. Nothing is guessed or coerced: anything that `encode` would not produce is a
@@ -27,7 +29,7 @@ from itertools import accumulate, pairwise
 from math import inf
 from typing import Any, assert_never
 
-from attrs import astuple, frozen
+from attrs import Factory, astuple, frozen
 
 from quorum._config import Config
 from quorum._core.effects import Refusal
@@ -40,6 +42,7 @@ from quorum._core.messages import (
     ID_LENGTH_MAX,
     MEMBERS_BYTES_MAX,
     NAME_BYTES_MAX,
+    OLDEST_PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
     ConfirmLeader,
@@ -81,8 +84,8 @@ __all__ = [
     "is_hello",
 ]
 
-VERSION = 8
-"""The only version of the protocol that this release speaks."""
+_V8, _V9 = 8, 9
+"""The first byte of a body: the protocol version that introduced its layout."""
 
 CHUNK_BYTES_MAX = 1 << 20
 """Payload bytes in one `SnapshotChunk`."""
@@ -117,9 +120,9 @@ class Hello:
     sender: NodeId
     purpose: Purpose = Purpose.MESSAGES
     identity: Identity = ANONYMOUS
-    version: int = VERSION
+    version: int = Factory(lambda hello: hello.identity.protocol_version, takes_self=True)
     """The newest protocol version that the sender supports."""
-    oldest_version: int = VERSION
+    oldest_version: int = OLDEST_PROTOCOL_VERSION
     announcement: Announcement = Announcement()
 
 
@@ -178,8 +181,8 @@ def decode(data: bytes) -> Message:
     if len(data) < _HEAD.size:
         raise ProtocolError(f"a message of {len(data)} bytes is cut short")
     version, type_ = data[0], data[1]
-    if version != VERSION:
-        raise ProtocolError(f"a message of protocol version {version}; this is {VERSION}")
+    if version != _V8 and (version, type_) != (_V9, _VOTE_REPLY):
+        raise ProtocolError(f"a message of type {type_} has the unknown version {version}")
     reader = _READERS.get(type_)
     if reader is None:
         raise ProtocolError(f"a message of unknown type {type_}")
@@ -191,45 +194,46 @@ def decode(data: bytes) -> Message:
 
 def _encode(message: Message) -> bytes:
     if type(message) is ConfirmLeader:  # `match` is too slow for the frequent messages
-        return _CONFIRM_BODY.pack(VERSION, _CONFIRM_LEADER, message.term, message.round)
+        return _CONFIRM_BODY.pack(_V8, _CONFIRM_LEADER, message.term, message.round)
     if type(message) is ConfirmReply:
-        return _CONFIRM_BODY.pack(VERSION, _CONFIRM_REPLY, message.term, message.round)
+        return _CONFIRM_BODY.pack(_V8, _CONFIRM_REPLY, message.term, message.round)
     if type(message) is AppendEntries:
         return _APPEND_ENTRIES_BODY.pack(
-            VERSION, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
+            _V8, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
             message.commit, message.round, message.time,
         ) + pack(message.entries)  # fmt: skip
     if type(message) is AppendReply:
         return _APPEND_REPLY_BODY.pack(
-            VERSION, _APPEND_REPLY, message.term, message.round, message.match is not None,
+            _V8, _APPEND_REPLY, message.term, message.round, message.match is not None,
             message.match or 0, message.hint_index, message.hint_term, message.version,
             message.read_lease, message.release,
         )  # fmt: skip
     match message:
         case RequestVote(term, index, last_term, pre_vote, disrupt):
             numbers = (term, index, last_term, pre_vote, disrupt)
-            return _REQUEST_VOTE_BODY.pack(VERSION, _REQUEST_VOTE, *numbers)
-        case VoteReply(term, granted, pre_vote, removed, time):
-            flags = (granted, pre_vote, removed)
-            return _VOTE_REPLY_BODY.pack(VERSION, _VOTE_REPLY, term, *flags, time)
+            return _REQUEST_VOTE_BODY.pack(_V8, _REQUEST_VOTE, *numbers)
+        case VoteReply(term, granted, pre_vote, removed, time, candidate):
+            version, flags = _V9 if candidate else _V8, (granted, pre_vote, removed)
+            head = _VOTE_REPLY_BODY.pack(version, _VOTE_REPLY, term, *flags, time)
+            return head + candidate.encode()
         case InstallSnapshot(term, round_, mark):
-            head = _INSTALL_SNAPSHOT_BODY.pack(VERSION, _INSTALL_SNAPSHOT, term, round_)
+            head = _INSTALL_SNAPSHOT_BODY.pack(_V8, _INSTALL_SNAPSHOT, term, round_)
             return head + pack_mark(mark)
         case TimeoutNow(term):
-            return _TIMEOUT_NOW_BODY.pack(VERSION, _TIMEOUT_NOW, term)
+            return _TIMEOUT_NOW_BODY.pack(_V8, _TIMEOUT_NOW, term)
         case ReadIndex(term, context, wants_lease):
-            return _READ_INDEX_BODY.pack(VERSION, _READ_INDEX, term, context, wants_lease)
+            return _READ_INDEX_BODY.pack(_V8, _READ_INDEX, term, context, wants_lease)
         case ReadIndexReply(term, context, index, lease):
             answer = (index is not None, index or 0, lease)
-            return _READ_INDEX_REPLY_BODY.pack(VERSION, _READ_INDEX_REPLY, term, context, *answer)
+            return _READ_INDEX_REPLY_BODY.pack(_V8, _READ_INDEX_REPLY, term, context, *answer)
         case Forward(term, context, commands, kind, expected):
             count = len(commands)
             run = Entries(1, (0,) * count, (0,) * count, bytes(count), commands)
             head_fields = (term, context, kind, expected is not None, expected or 0)
-            return _FORWARD_BODY.pack(VERSION, _FORWARD, *head_fields) + pack(run)
+            return _FORWARD_BODY.pack(_V8, _FORWARD, *head_fields) + pack(run)
         case ForwardReply(term, context, first, refusal, detail):
             optional = (first is not None, first or 0)
-            head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
+            head = _FORWARD_REPLY_BODY.pack(_V8, _FORWARD_REPLY, term, context, *optional)
             refusal = _REFUSALS_TO_WIRE.get(refusal, refusal)
             return head + (f"{detail}\n{refusal}" if detail else refusal).encode()
         case Digests():
@@ -242,7 +246,7 @@ def _pack_digests(message: Digests) -> bytes:
     counts = len(message.rows), len(message.schemas)
     fields = message.term, *counts, message.diverged, message.losing_code
     parts = [
-        _DIGESTS_BODY.pack(VERSION, _DIGESTS, *fields),
+        _DIGESTS_BODY.pack(_V8, _DIGESTS, *fields),
         *map(_pack_server_digests, message.rows),
     ]
     for name, schemas in message.schemas:
@@ -295,8 +299,12 @@ def _read_request_vote(data: bytes) -> RequestVote:
 
 
 def _read_vote_reply(data: bytes) -> VoteReply:
-    _, _, term, granted, pre_vote, removed, time = _VOTE_REPLY_BODY.unpack(data)
-    return VoteReply(term, _boolean(granted), _boolean(pre_vote), _boolean(removed), time)
+    version, _, term, granted, pre_vote, removed, time = _VOTE_REPLY_BODY.unpack_from(data)
+    candidate = data[_VOTE_REPLY_BODY.size :].decode()
+    if bool(candidate) != (version == _V9):
+        raise ValueError("a vote names its candidate in version 9, and only there")
+    flags = _boolean(granted), _boolean(pre_vote), _boolean(removed)
+    return VoteReply(term, *flags, time, candidate)
 
 
 def _read_install_snapshot(data: bytes) -> InstallSnapshot:
@@ -465,7 +473,9 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
         offsets = list(accumulate(lengths, initial=_HELLO_BODY.size))
         cluster, sender, *ids = [data[start:stop].decode() for start, stop in pairwise(offsets)]
         announced = _read_announcement(data[offsets[-1] :])
-        hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version, oldest, announced)
+        server_id, cluster_id, proposed_id = ids
+        identity = Identity(server_id, cluster_id, proposed_id, version)
+        hello = Hello(cluster, sender, Purpose(purpose), identity, version, oldest, announced)
     except (struct.error, ValueError) as error:
         raise ProtocolError(f"the first frame is not a handshake: {error}") from error
     if type_ != _HELLO or offsets[-1] > len(data) or not all(lengths[:2]):
@@ -486,12 +496,12 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
 def encode_chunk(chunk: SnapshotChunk) -> bytes:
     """Encode a chunk as a frame body."""
     assert len(chunk.data) <= CHUNK_BYTES_MAX, "a chunk has a limit"
-    return _CHUNK_BODY.pack(VERSION, _CHUNK, chunk.offset, chunk.total) + chunk.data
+    return _CHUNK_BODY.pack(_V8, _CHUNK, chunk.offset, chunk.total) + chunk.data
 
 
 def decode_chunk(data: bytes) -> SnapshotChunk:
     """Decode a chunk; raise ProtocolError if it is malformed or exceeds its total size."""
-    if len(data) < _CHUNK_BODY.size or data[0] != VERSION or data[1] != _CHUNK:
+    if len(data) < _CHUNK_BODY.size or data[0] != _V8 or data[1] != _CHUNK:
         raise ProtocolError("this is not a chunk of a snapshot")
     _, _, offset, total = _CHUNK_BODY.unpack_from(data)
     chunk = SnapshotChunk(offset, total, data[_CHUNK_BODY.size :])

@@ -28,6 +28,7 @@ from quorum._config import Config
 from quorum._core.effects import Send
 from quorum._core.events import Received
 from quorum._core.messages import (
+    OLDEST_PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
     ConfirmLeader,
@@ -184,7 +185,7 @@ async def carries_every_message(make: LinkFactory, config: Config = DEFAULTS) ->
     entries = Entries(4, (2, 3), (5, 6), bytes(2), (b"", bytes(range(256))))
     messages: list[Message] = [
         RequestVote(3, last_index=5, last_term=2),
-        VoteReply(3, granted=True),
+        VoteReply(3, granted=True, candidate="disk-of-bob"),
         AppendEntries(3, previous_index=3, previous_term=2, commit=1, round=9, entries=entries),
         AppendReply(3, 9, 5),
         ConfirmLeader(3, 10),
@@ -209,12 +210,13 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
     async with running(make, config, "ann", "bob") as (ann, bob):
         first = ann.mailbox.identity
         stages = first, evolve(first, proposed_id="c" * 16), evolve(first, cluster_id="c" * 16)
-        for term, identity in enumerate(stages):
+        older = evolve(stages[-1], protocol_version=OLDEST_PROTOCOL_VERSION)  # as in an upgrade
+        for term, identity in enumerate((*stages, older)):
             ann.mailbox.identity = identity
             await send_until_received(ann, bob, Send("bob", TimeoutNow(term)))
             assert bob.mailbox.last_identity == identity, (
                 "each `Received` must have the `Receiver.identity` that its sender had when it "
-                "sent the message; read it again for each one"
+                "sent the message, with all its fields; read it again for each message"
             )
 
 

@@ -14,6 +14,7 @@ from quorum._core.effects import Refusal
 from quorum._core.messages import (
     MEMBERS_BYTES_MAX,
     NAME_BYTES_MAX,
+    PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
     ConfirmLeader,
@@ -41,7 +42,6 @@ from quorum.errors import ProtocolError, WrongCluster
 from quorum.net._framing import FRAME_BYTES_MAX
 from quorum.net.wire import (
     CHUNK_BYTES_MAX,
-    VERSION,
     Hello,
     Purpose,
     SnapshotChunk,
@@ -101,6 +101,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(AppendReply, NUMBERS, NUMBERS, st.none() | NUMBERS, NUMBERS, NUMBERS),
     st.builds(RequestVote, NUMBERS, NUMBERS, NUMBERS, st.booleans(), st.booleans()),
     st.builds(VoteReply, NUMBERS, st.booleans(), st.booleans(), st.booleans()),
+    st.builds(VoteReply, NUMBERS, st.booleans(), candidate=st.text("0123abcd", max_size=32)),
     st.builds(InstallSnapshot, NUMBERS, NUMBERS, MARKS),
     st.builds(ConfirmLeader, NUMBERS, NUMBERS),
     st.builds(ConfirmReply, NUMBERS, NUMBERS),
@@ -247,10 +248,21 @@ def test_a_number_that_does_not_fit_is_the_senders_error() -> None:
 def test_other_versions_and_types_are_refused() -> None:
     """A body of another version, or of a type that we do not know, is not guessed at."""
     body = encode(TimeoutNow(1))
-    with pytest.raises(ProtocolError, match=f"version {VERSION + 1}"):
-        decode(bytes([VERSION + 1]) + body[1:])
+    with pytest.raises(ProtocolError, match=f"version {PROTOCOL_VERSION + 1}"):
+        decode(bytes([PROTOCOL_VERSION + 1]) + body[1:])
     with pytest.raises(ProtocolError, match="unknown type 99"):
-        decode(bytes([VERSION, 99]) + body[2:])
+        decode(bytes([body[0], 99]) + body[2:])
+
+
+def test_only_a_vote_that_names_its_candidate_needs_version_9() -> None:
+    """Release 0.9 can decode everything else."""
+    named, plain = encode(VoteReply(8, True, candidate="a1")), encode(VoteReply(8, True))
+
+    assert {8} == {encode(message)[0] for message in SAMPLES}
+    assert 9 == named[0]
+    for mislabelled in (plain[:1] + named[1:], named[:1] + plain[1:]):
+        with pytest.raises(ProtocolError, match="names its candidate"):
+            decode(mislabelled)
 
 
 def test_a_forged_entry_count_allocates_nothing() -> None:
@@ -300,8 +312,8 @@ def test_a_cluster_of_the_same_name_is_refused_by_its_id() -> None:
 
 def test_another_version_is_refused_by_number() -> None:
     """A handshake of another version is understood well enough to say so."""
-    hello = encode_hello(evolve(Hello("blue", "n1"), version=9, oldest_version=9))
-    with pytest.raises(WrongCluster, match="version 9"):
+    hello = encode_hello(evolve(Hello("blue", "n1"), version=10, oldest_version=10))
+    with pytest.raises(WrongCluster, match="version 10"):
         decode_hello(hello, ours=Hello("blue", "me"))
 
 
