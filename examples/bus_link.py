@@ -36,6 +36,7 @@ Carrier: TypeAlias = Callable[[str, Arrived], AbstractAsyncContextManager[Publis
 """Connects the named server. It must be ready to receive frames when the block is entered."""
 
 FRAMES_MAX = 100_000  # the maximum number of queued frames; any more are dropped
+SENDERS_MAX = 4  # the processes that are remembered for each name
 PROGRESS_BYTES = 8192  # the interval at which both ends report a large message's progress
 RECEIPT_SECONDS = (0.5, 1, 2, 4, 8)  # the timeout of each attempt to send a snapshot piece
 HEAD = struct.Struct("!BQQQQIIH")
@@ -76,19 +77,32 @@ class Head(NamedTuple):
 
 
 class Peer:
-    """What this link knows about another server."""
+    """What this link knows about another server's name."""
 
     def __init__(self) -> None:
-        self.run = 0
-        self.sent = self.received = 0  # the sequence numbers of the newest frames
-        self.body = bytearray()  # the part of a packet that has arrived
+        self.run = 0  # of the process that was heard last
+        self.sent = 0  # the sequence number of the newest frame
         self.last_sent: Packet | None = None
+        self.senders: dict[int, Sender] = {}  # by run: a replaced process may still be alive
+
+    def sender(self, run: int) -> "Sender":
+        """Return the process with this run, and forget the one that has been silent longest."""
+        self.senders[run] = self.senders.pop(run, None) or Sender()
+        if len(self.senders) > SENDERS_MAX:
+            del self.senders[next(iter(self.senders))]
+        return self.senders[run]
+
+
+class Sender:
+    """What this link has received from one process."""
+
+    def __init__(self) -> None:
+        self.received = 0  # the sequence number of the newest frame
+        self.body = bytearray()  # the part of a packet that has arrived
         self.pieces: trio.MemorySendChannel[Packet] | None = None  # its incoming snapshot
 
     def add(self, head: Head, part: bytes) -> bool:
         """Add a frame to `body`; return False if it is a duplicate or follows a gap."""
-        if head.sender_run != self.run:
-            self.run, self.received = head.sender_run, 0
         if head.sequence <= self.received:
             return False
         if head.offset == 0:
@@ -113,7 +127,6 @@ class BusLink:
             raise ValueError(f"frame_bytes must be above {frame_bytes - self.room}")
         self.peers: dict[str, Peer] = {}
         self.receipts: dict[int, trio.Event] = {}
-        self.piece_numbers = count(secrets.randbits(62))
         self.next_warning = float("-inf")
 
     async def run(self, receiver: Receiver, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -148,10 +161,12 @@ class BusLink:
         self, to: str, message: InstallSnapshot, snapshot: StoredSnapshot
     ) -> None:
         """Send one piece at a time, and return when the peer has saved the snapshot."""
-        await self._send_piece(to, Kind.BEGIN, wire.encode(message))
+        numbers = count(secrets.randbits(62))
+        await self._send_piece(to, Kind.BEGIN, next(numbers), wire.encode(message))
         for offset in range(0, snapshot.size, self.room):
-            await self._send_piece(to, Kind.CHUNK, await snapshot.read(offset, self.room))
-        await self._send_piece(to, Kind.END, b"")
+            chunk = await snapshot.read(offset, self.room)
+            await self._send_piece(to, Kind.CHUNK, next(numbers), chunk)
+        await self._send_piece(to, Kind.END, next(numbers), b"")
 
     def learn(self, peer: str, address: str) -> None:
         """Do nothing, because the carrier finds peers by name."""
@@ -184,22 +199,25 @@ class BusLink:
         body_start = HEAD.size + head.hello_size
         hello = wire.decode_hello(frame[HEAD.size : body_start], ours=self._hello())
         name, peer = hello.sender, self.peers.setdefault(hello.sender, Peer())
-        if head.recipient_run != self.own_run:
+        # A sender's first frame must name our run, because a broker may retain old frames.
+        is_first = head.sender_run not in peer.senders
+        if is_first and head.recipient_run != self.own_run:
             if head.kind != Kind.GREETING and head.offset == 0:
                 self._send_frames(name, head.sender_run, Packet(Kind.GREETING, self._hello()))
             return
-        is_new_run = head.sender_run != peer.run
-        if not peer.add(head, frame[body_start:]):
+        sender = peer.sender(head.sender_run)
+        if not sender.add(head, frame[body_start:]):
             return
-        if is_new_run and peer.last_sent is not None:
+        is_other_run, peer.run = head.sender_run != peer.run, head.sender_run
+        if is_other_run and (is_first or head.kind == Kind.GREETING) and peer.last_sent:
             self._send(name, peer.last_sent)  # the peer dropped it: it was for the wrong run
-        if len(peer.body) == head.body_size:
-            self._receive(peer, Packet(head.kind, hello, bytes(peer.body), head.piece))
-        elif len(peer.body) // PROGRESS_BYTES > head.offset // PROGRESS_BYTES:
+        if len(sender.body) == head.body_size:
+            self._receive(sender, Packet(head.kind, hello, bytes(sender.body), head.piece))
+        elif len(sender.body) // PROGRESS_BYTES > head.offset // PROGRESS_BYTES:
             self.receiver.chunk_received(name, hello.identity.server_id)
             self._send(name, Packet(Kind.PROGRESS, self._hello()))
 
-    def _receive(self, peer: Peer, packet: Packet) -> None:
+    def _receive(self, sender: Sender, packet: Packet) -> None:
         name, identity = packet.hello.sender, packet.hello.identity
         match packet.kind:
             case Kind.MESSAGE:
@@ -209,18 +227,17 @@ class BusLink:
             case Kind.RECEIPT if packet.piece in self.receipts:
                 self.receipts[packet.piece].set()
             case Kind.BEGIN:
-                if peer.pieces is not None:
-                    peer.pieces.close()
-                peer.pieces, pieces = trio.open_memory_channel[Packet](len(RECEIPT_SECONDS))
+                if sender.pieces is not None:
+                    sender.pieces.close()
+                sender.pieces, pieces = trio.open_memory_channel[Packet](len(RECEIPT_SECONDS))
                 self.nursery.start_soon(self._receive_snapshot, packet, pieces)
-            case Kind.CHUNK | Kind.END if peer.pieces is not None:
+            case Kind.CHUNK | Kind.END if sender.pieces is not None:
                 with suppress(trio.WouldBlock):
-                    peer.pieces.send_nowait(packet)
+                    sender.pieces.send_nowait(packet)
 
     # Snapshots.
 
-    async def _send_piece(self, to: str, kind: Kind, body: bytes) -> None:
-        piece = next(self.piece_numbers)
+    async def _send_piece(self, to: str, kind: Kind, piece: int, body: bytes) -> None:
         self.receipts[piece] = receipt = trio.Event()
         try:
             for seconds in RECEIPT_SECONDS:
@@ -252,8 +269,8 @@ class BusLink:
                 self._send(name, Packet(Kind.RECEIPT, self._hello(), piece=last.piece))
                 with trio.fail_after(sum(RECEIPT_SECONDS)):
                     packet = await pieces.receive()
-                if packet.piece <= last.piece:
-                    continue  # its receipt was lost or late
+                if packet.piece != last.piece + 1:
+                    continue  # it is a repetition, or we have missed a piece
                 if packet.kind == Kind.END:
                     await self.receiver.snapshot_received(name, message, incoming)
                 else:

@@ -21,7 +21,10 @@ import trio
 from attrs import define, evolve, field
 
 from quorum import Config
+from quorum.core import InstallSnapshot, Send, TimeoutNow
+from quorum.storage._memory_storage import MemorySnapshot
 from quorum.testing import LINK_CHECKS
+from quorum.testing._link_checks import MARK, running, send_until_received
 from quorum.testing._link_cluster import LinkCluster
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -78,6 +81,69 @@ async def test_the_link_works_on_a_lossy_radio(check, autojump_clock):
     """It has frames of 250 bytes at 115 kbit/s, and the settings that the guide advises."""
     config = evolve(Config.wan(), message_bytes_max=1000, command_bytes_max=1000)
     await check(SimulatedBroker(250, 14_400, loss=0.02).link, config)
+
+
+class Topics:
+    """A carrier that delivers each frame to all subscribers of a name, as MQTT does."""
+
+    def __init__(self):
+        self.subscribers = []
+        self.loses = lambda _sender, _receiver, _frame: False
+        """Selects the frames that are lost between two links."""
+        self.published = 0
+
+    def link(self, name):
+        @asynccontextmanager
+        async def connect(_, arrived):
+            self.subscribers.append((link, arrived))
+            try:
+                yield partial(self.publish, link)
+            finally:
+                self.subscribers.remove((link, arrived))
+
+        link = BusLink(name, "test", connect)
+        return link
+
+    def publish(self, sender, to, frame):
+        self.published += 1
+        assert self.published < 100_000, "the links answer each other without end"
+        for link, arrived in self.subscribers:
+            if link.id == to and not self.loses(sender, link, frame):
+                arrived(frame)
+
+
+@asynccontextmanager
+async def ann_and_two_bobs(topics):
+    async with (
+        running(topics.link, Config(), "ann", "bob") as (ann, bob),
+        running(topics.link, Config(), "bob") as (twin,),
+    ):
+        for end in (bob, twin):
+            await send_until_received(ann, end, Send("bob", TimeoutNow(1)))
+        yield ann, bob, twin
+
+
+async def test_two_processes_with_one_name_cause_no_extra_traffic(autojump_clock):
+    """In 0.9, each asked for the frame that was addressed to the other, for ever."""
+    topics = Topics()
+    async with ann_and_two_bobs(topics) as (ann, bob, twin):
+        before = topics.published
+        for end in (bob, twin):
+            await send_until_received(ann, end, Send("bob", TimeoutNow(2)))
+
+        assert before + 1 == topics.published
+
+
+async def test_a_process_that_misses_a_chunk_saves_no_snapshot(autojump_clock):
+    """The other process of its name acknowledges the chunk, so it is not sent again."""
+    topics, data = Topics(), bytes(70_000) + b"lost" + bytes(70_000)
+    async with ann_and_two_bobs(topics) as (ann, bob, twin):
+        topics.loses = lambda _, receiver, frame: receiver is twin.link and b"lost" in frame
+        await ann.link.send_snapshot("bob", InstallSnapshot(3, 1, MARK), MemorySnapshot(data))
+        await trio.sleep(1)
+
+        assert [data] == [saved for _, _, saved in bob.mailbox.snapshots]
+        assert [] == twin.mailbox.snapshots
 
 
 class Mosquitto:
