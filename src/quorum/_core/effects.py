@@ -136,7 +136,11 @@ class Snapshot:
 
 @frozen
 class Trim:
-    """The snapshot at `mark` is now current; delete older ones and the log before `first`."""
+    """The snapshot at `mark` is now current; delete older ones and the log before `first`.
+
+    It may overtake pending writes, or lag behind them. Skip it if the stored snapshot is newer, or
+    if the stored log begins after `first`.
+    """
 
     mark: SnapshotMark
     first: Index

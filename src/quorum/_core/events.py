@@ -45,7 +45,7 @@ class Recovered:
     """The term of the entry just before `entries.first`. Required unless the log begins at entry 1
     or directly after the snapshot."""
     server_id: ServerId = ""
-    """Identifies the data directory."""
+    """Identifies the data directory, which must never be copied or rolled back."""
 
     @base_term.default
     def _implied_base_term(self) -> Term:

@@ -123,7 +123,8 @@ def on_compacted(state: State, event: Compacted) -> None:
     """Our snapshot is durable: "discard the log up through lastIncludedIndex", but for a tail."""
     state.snapshotting = False
     log, mark = state.log, event.mark
-    if not event.keep_tail and mark.index >= log.mark.index:
+    # A trim may overtake pending writes, so it must not cover the one that installs a snapshot.
+    if not event.keep_tail and log.mark.index <= mark.index <= state.gate.durable:
         log.compact(mark, 0)
         state.effects.append(Trim(mark, log.first, log.base_term))
     elif mark.index > log.mark.index:  # else a newer snapshot of the leader was installed meanwhile

@@ -455,3 +455,15 @@ def test_expensive_entries_are_not_kept_for_a_silent_follower(make_group):
     fill(group, "a", 20)
 
     assert 0 == compact_without_cheap_entries(group)
+
+
+def test_no_trim_can_overtake_the_write_that_installs_a_snapshot(make_group):
+    """With a full disk it did, and the waiting writes then no longer fitted the log."""
+    group = make_group()
+    group.slow_disks.add("b")
+    mark = SnapshotMark(50, 3, members=Members(voters=("a", "b", "c")))
+    group.step("b", SnapshotArrived("a", 3, 1, mark))
+
+    group.step("b", Compacted(mark, keep_tail=False))
+
+    assert [] == group.effects("b", Trim)
