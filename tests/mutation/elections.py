@@ -114,7 +114,7 @@ def vote_and_term_in_two_writes(patch):
 @caught_by(Seeds("Term durability|Vote durability"), RAFT_SWEEP)
 def term_written_after_entries(patch):
     """Writes entries at once, and the term that they came with only with the next write."""
-    carry_out = SimulatedDisk._execute
+    carry_out = SimulatedDisk.execute
     behind = {}
 
     def mutated(disk, order):
@@ -124,7 +124,7 @@ def term_written_after_entries(patch):
             order = evolve(order, term=term, vote=vote)
         carry_out(disk, order)
 
-    patch.setattr(SimulatedDisk, "_execute", mutated)
+    patch.setattr(SimulatedDisk, "execute", mutated)
 
 
 @caught_by(

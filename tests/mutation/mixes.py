@@ -23,6 +23,11 @@ CRASHES = Faults(
 PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.3, drift=0.1)
 """Leaders that sleep, and wake up believing that they lead."""
 
+TWINS = Faults(
+    timed=("twin", "leader cut off", "leader cut off"), interval=2.0, delay=0.3, duplicate=0.2
+)
+"""Elections while a replaced server still runs."""
+
 NARROW_LINKS: dict[str, Any] = {
     "faults": Faults(
         timed=("crash", "partition", "slow disk"), loss=0.02, duplicate=0.1, bandwidth=10_000

@@ -364,7 +364,7 @@ def tail_forgotten(patch):
 )
 def disk_loses_writes(patch):
     """A server reports one write in ten as durable although its entries are lost."""
-    carry_out, calls = SimulatedDisk._execute, [0]
+    carry_out, calls = SimulatedDisk.execute, [0]
 
     def mutated(disk, order):
         calls[0] += 1
@@ -372,7 +372,7 @@ def disk_loses_writes(patch):
             order = evolve(order, entries=None)
         carry_out(disk, order)
 
-    patch.setattr(SimulatedDisk, "_execute", mutated)
+    patch.setattr(SimulatedDisk, "execute", mutated)
 
 
 class Raising(CommandMachine):

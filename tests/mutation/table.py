@@ -38,6 +38,7 @@ from tests.mutation import (
     simulators,
     storage,
     table_rules,
+    twins,
 )
 from tests.mutation.framework import ROOT, Mutation
 
@@ -75,6 +76,7 @@ MODULES = (
     api,
     rollouts,
     simulators,
+    twins,
 )
 
 MUTATIONS: dict[str, Mutation] = {

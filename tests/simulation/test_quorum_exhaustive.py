@@ -67,6 +67,31 @@ def test_thrifty_rounds_keep_all_invariants_up_to_depth_8():
     assert (None, 8) == (search.violation, search.depth)
 
 
+def test_a_replaced_server_that_still_runs_breaks_no_invariant_up_to_depth_7():
+    """Each message for its name reaches it, its replacement, both or neither."""
+    search = searched(3, 7, replaced=True, instant_disks=True)
+
+    assert (None, 7) == (search.violation, search.depth)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("budget", "depth"),
+    [
+        ({"twin": True, "requests": 1, "heartbeats": 1}, 8),
+        ({"twin": True, "timeouts": 0, "requests": 1, "heartbeats": 1}, 14),
+        ({"replaced": True, "reads": 1, "crashes": 1}, 7),
+        ({"replaced": True, "protected": True}, 10),
+    ],
+    ids=["election", "replacement", "read", "protected"],
+)
+def test_two_processes_with_one_name_keep_all_invariants(budget, depth):
+    """The histories begin before the replacement, or after it."""
+    search = searched(3, depth, instant_disks=True, **budget)
+
+    assert (None, depth) == (search.violation, search.depth)
+
+
 def test_equal_searches_visit_equal_states():
     """Nothing depends on chance, or on the order in which sets are kept."""
     one, two = (searched(2, 12, requests=1, crashes=1) for _ in range(2))

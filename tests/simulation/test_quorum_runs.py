@@ -15,6 +15,7 @@ from quorum._config import Config, Tuning
 from quorum._core.messages import Members
 from quorum._machine.state_machine import CommandMachine
 from quorum.storage._journal_files import JournalFiles
+from tests.mutation.mixes import TWINS
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
 from tests.simulation.raft.world import Faults, Report, run
@@ -36,6 +37,12 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
         assert total.faults[fault], fault
     for fault in ("leader cut off", "slow links", "wiped disk", "second bootstrap"):
         assert total.faults[fault], fault
+    for fault in ("twin", "false hint", "full disk", "trim out of order", "identity read late"):
+        assert total.faults[fault], fault
+    for fault in ("machine kept its state", "pause not reported", "snapshot not saved"):
+        assert total.faults[fault], fault
+    for fault in ("no tail kept", "snapshot arrived after its timeout"):
+        assert total.faults[fault], fault
     events = ("election", "step-down", "truncation", "joint configuration", "disk replaced")
     quieter = ("snapshot taken", "active snapshot", "learner promoted", "read under a lease")
     for event in (*events, *quieter, "pause reported", "snapshot cheaper than the tail"):
@@ -44,6 +51,16 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
     assert total.commits > 1000
     for what in ("repeated", "repeated although answered", "session ended"):
         assert total.operations[what], what
+
+
+def test_invariants_hold_while_two_processes_have_one_name():
+    """A replaced server keeps running while leaders fail, and messages reach either or both."""
+    total = Report()
+    for seed in range(1, 16):
+        total.add(run(seed, steps=1500, faults=TWINS))
+        assert total.violations == [], str(total.violations[0])
+
+    assert total.events["twin took over"]
 
 
 @pytest.mark.long

@@ -34,6 +34,7 @@ from quorum._core.messages import (
 from tests.simulation.raft.local import Local, LogEntry, Outcome, Post, Servers, digest
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.logs import is_quorum
+from tests.simulation.raft.world.twins import twin_of
 
 
 @frozen
@@ -61,6 +62,10 @@ class Budget:
     """Leaders send all rounds but heartbeats to a bare majority."""
     established: bool = False
     """Like `protected`, and the history begins with the first server as leader."""
+    twin: bool = False
+    """The first server leads, and a process with an empty disk shares the last server's name."""
+    replaced: bool = False
+    """Like `twin`, and that process has replaced the last server, which has not heard of it."""
 
 
 @frozen
@@ -73,6 +78,9 @@ class History:
     floors: tuple[tuple[int, int], ...] = ()
     """The commit index at the start of each read, by tag."""
 
+
+REPLACEMENT_HEARTBEATS = 4
+"""Rounds in which a leader notices a new disk, sends it the log, and gives it the vote."""
 
 _CALM = ("receives", "completes a write")
 """The moves that are possible without timeouts and requests."""
@@ -121,18 +129,26 @@ class Search:
         one = self.budget
         self._names = tuple("abcdefg"[: self.nodes])
         initial_voters = self._names[:-1] if one.changes else self._names
+        shared_name = self._names[-1] if one.twin or one.replaced else None
+        if shared_name:
+            self._names += (twin_of(shared_name),)
         self._servers = Servers(
             initial_voters,
             protected=one.protected or one.established,
             rounds=bool(one.reads),
             thrifty=one.thrifty,
+            shared_name=shared_name,
         )
-        left = (one.timeouts,) * self.nodes
+        left = (one.timeouts,) * len(self._names)
         left += (one.requests, one.heartbeats, one.crashes, one.repeats, one.reads, one.changes)
         left += (one.transfers,)
         start: World = (tuple(map(self._servers.boot, self._names)), (), left, 0)
-        if one.established:
-            start = self._with_leader(start)
+        if one.established or shared_name:
+            start = self._settled(start, ("times out", 0, -1), cut_off=self._names[self.nodes :])
+        for _ in range(REPLACEMENT_HEARTBEATS if one.replaced else 0):
+            start = self._settled(start, ("sends heartbeats", 0, -1), cut_off=self._names[-2:-1])
+        members = start[0][0].state.log.members
+        assert not one.replaced or (shared_name, self._names[-1]) in members.server_ids
         visited = {self._key(start)}
         frontier: list[tuple[World, Path]] = [(start, ())]
         while frontier and self.depth < depth:
@@ -161,9 +177,8 @@ class Search:
         self.states = len(visited)
         self.complete = not frontier
 
-    def _with_leader(self, start: World) -> World:
-        """The state in which the first server was elected, and everything sent has arrived."""
-        move: Move | None = ("times out", 0, -1)
+    def _settled(self, start: World, move: Move | None, cut_off: tuple[str, ...]) -> World:
+        """The state after a move, once all messages have arrived, except those for `cut_off`."""
         world = start
         while move is not None:
             world = self._apply_move(world, move) or (
@@ -172,8 +187,8 @@ class Search:
                 *world[2:],
             )
             arrivals = (each for each in self._moves(world) if each[0] in _CALM)
-            move = next(arrivals, None)
-        return world[0], world[1], start[2], world[3]
+            move = next((due for due in arrivals if self._names[due[1]] not in cut_off), None)
+        return world[0], (), start[2], world[3]
 
     @staticmethod
     def _key(world: World) -> tuple[int, ...]:
@@ -182,7 +197,8 @@ class Search:
 
     def _moves(self, world: World) -> Iterator[Move]:
         servers, in_flight, left, _ = world
-        requests, heartbeats, crashes, repeats, reads, changes, transfers = left[self.nodes :]
+        processes = len(servers)
+        requests, heartbeats, crashes, repeats, reads, changes, transfers = left[processes:]
         places = {name: place for place, name in enumerate(self._names)}
         for post in dict.fromkeys(in_flight):
             place = places[self._posts[post][1]]
@@ -190,7 +206,7 @@ class Search:
             if repeats:
                 yield "receives, not for the last time,", place, post
         initial_voters = self._servers.members.voters
-        spent = sum(left[: self.nodes]) < self.nodes * self.budget.timeouts
+        spent = sum(left[:processes]) < processes * self.budget.timeouts
         first = not spent and initial_voters == self._names and not self.budget.established
         for place, server in enumerate(servers):
             if server.disk.queue:
@@ -243,23 +259,24 @@ class Search:
         return servers, in_flight, self._spend_budget(left, what, place), history
 
     def _spend_budget(self, left: tuple[int, ...], what: str, place: int) -> tuple[int, ...]:
+        processes = len(self._names)
         match what:
             case "times out":
                 spent = place
             case "takes a request":
-                spent = self.nodes
+                spent = processes
             case "sends heartbeats":
-                spent = self.nodes + 1
+                spent = processes + 1
             case "loses power and restarts":
-                spent = self.nodes + 2
+                spent = processes + 2
             case "receives, not for the last time,":
-                spent = self.nodes + 3
+                spent = processes + 3
             case "is asked to read":
-                spent = self.nodes + 4
+                spent = processes + 4
             case "changes the members":
-                spent = self.nodes + 5
+                spent = processes + 5
             case "is to hand over":
-                spent = self.nodes + 6
+                spent = processes + 6
             case _:
                 return left
         return (*left[:spent], left[spent] - 1, *left[spent + 1 :])
@@ -330,7 +347,7 @@ class Search:
             floor = dict(self._histories[number].floors).get(tag, 0)  # none: a transfer is over
             if index < floor:
                 raise Violation("Read linearizability", f"{after.name} read {index} after {floor}")
-        for _, _, message in outcome.sends:
+        for _, _, message, _ in outcome.sends:
             if isinstance(message, AppendReply) and message.match:
                 _check_acknowledged(servers, after, message.term, message.match)
         if after is before:
@@ -430,9 +447,10 @@ def _commit(history: History, servers: tuple[Local, ...], force: Local, server: 
     if not force.leads or server.log[commit - 1][0] != term:
         raise Violation("Commit", f"{server.name} counted replicas of an older term's {commit}")
     holders = {
-        each.name
-        for each in servers
-        if len(each.durable) >= commit and each.durable[:commit] == server.log[:commit]
+        holder.state.id
+        for holder in servers
+        if holder.durable[:commit] == server.log[:commit]
+        and force.state.log.members.counts(holder.state.id, holder.disk.server_id)
     }
     if not is_quorum(force.state.log.members, holders):
         raise Violation("Commit", f"{server.name} committed {commit}, durable on {sorted(holders)}")

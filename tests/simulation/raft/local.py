@@ -39,6 +39,7 @@ from quorum._core.messages import (
     AppendReply,
     ConfirmReply,
     Entries,
+    Identity,
     Index,
     Members,
     Message,
@@ -51,6 +52,7 @@ from quorum._core.raft import Raft
 from quorum._core.state import State
 from tests.simulation.raft.world.invariants import Violation
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.twins import name_of, twin_of
 
 PLAIN = Config(commit_delay=10**6, tuning=Tuning(pre_vote=False, check_quorum=False, entries_max=1))
 """Plain Raft, which allows every history that PreVote and CheckQuorum allow, and more; one entry
@@ -61,8 +63,8 @@ PROTECTED = tuned(PLAIN, pre_vote=True, check_quorum=True)
 """The same with PreVote and CheckQuorum."""
 
 LogEntry: TypeAlias = tuple[Term, bytes]
-Post: TypeAlias = tuple[NodeId, NodeId, Message]
-"""Sender, receiver, message."""
+Post: TypeAlias = tuple[str, str, Message, Identity]
+"""The labels of sender and receiver (see `twins`), the message, and the sender's identity."""
 
 
 class Steady(Random):
@@ -79,7 +81,8 @@ class Local:
 
     number: int
     """Equal states have equal numbers."""
-    name: NodeId
+    name: str
+    """The label of the process. In a search with twins it is also the server ID."""
     state: State
     disk: SimulatedDisk
     log: tuple[LogEntry, ...]
@@ -183,7 +186,8 @@ def _normalise_message(message: Message) -> Message:
 class Servers:
     """Every local state that was met, and every local transition.
 
-    `initial_voters` bootstrap the cluster; with `rounds`, round numbers are part of a state.
+    `initial_voters` bootstrap the cluster; with `rounds`, round numbers are part of a state. Two
+    processes have the name `shared_name`, and each gets its own copy of a message.
     """
 
     def __init__(
@@ -193,7 +197,9 @@ class Servers:
         protected: bool = False,
         rounds: bool = False,
         thrifty: bool = False,
+        shared_name: NodeId | None = None,
     ) -> None:
+        self._shared_name = shared_name
         self.members = Members(voters=initial_voters)
         self._config = PROTECTED if protected else PLAIN
         if thrifty:
@@ -204,10 +210,9 @@ class Servers:
 
     def boot(self, name: NodeId) -> Local:
         """A server that has never run."""
-        initial_voter = name in self.members.voters
-        return self.restart(
-            name, SimulatedDisk.bootstrap(self.members if initial_voter else Members())
-        )
+        members = self.members if name_of(name) in self.members.voters else Members()
+        server_id = name if self._shared_name else ""
+        return self.restart(name, SimulatedDisk.bootstrap(members, server_id))
 
     def restart(self, name: NodeId, disk: SimulatedDisk) -> Local:
         """A server that starts on what its disk holds; writes under way are lost.
@@ -217,7 +222,7 @@ class Servers:
         """
         disk = fork(disk)
         disk.queue.clear()
-        raft = Raft(name, disk.load(), self._config, now=0.0, random=self._random)
+        raft = Raft(name_of(name), disk.load(), self._config, now=0.0, random=self._random)
         raft.step((), now=0.0)
         return self._intern(raft._state, disk)
 
@@ -268,9 +273,23 @@ class Servers:
         return self._step(before, fork(before.disk), event)
 
     def receive(self, before: Local, post: Post) -> Outcome:
-        """A message arrives."""
-        sender, _, message = post
-        return self._step(before, fork(before.disk), Received(sender, message))
+        """A message arrives.
+
+        A leader switches to a follower's twin as soon as it answers. The other choice, to ignore
+        the answer, equals a lost message.
+        """
+        sender, _, message, identity = post
+        name = name_of(sender)
+        peer = before.state.peers.get(name)
+        if peer and isinstance(message, AppendReply) and peer.server_id not in ("", sender):
+            before = evolve(before, state=fork(before.state))
+            before.state.peers[name].last_contact = float("-inf")
+        return self._step(before, fork(before.disk), Received(name, message, identity))
+
+    def _posts(self, sender: str, send: Send, identity: Identity) -> list[Post]:
+        message = send.message if self._rounds else _normalise_message(send.message)
+        labels = (send.to, twin_of(send.to)) if send.to == self._shared_name else (send.to,)
+        return [(sender, label, message, identity) for label in labels]
 
     def _step(
         self,
@@ -299,9 +318,7 @@ class Servers:
             match effect:
                 case Send(to, message):
                     _check_sent(before.name, disk, to, message)
-                    sends.append(
-                        (before.name, to, message if self._rounds else _normalise_message(message))
-                    )
+                    sends += self._posts(before.name, effect, state.identity)
                 case Answer(tag, index):
                     answers.append((tag, index))
                 case Persist():
@@ -340,12 +357,12 @@ class Servers:
             mine, theirs = state.log.slice(1, state.log.last_index + 1), disk.load().entries
             known = self._known[key] = Local(
                 len(self._known),
-                state.id,
+                disk.server_id or state.id,
                 state,
                 disk,
                 tuple(zip(mine.terms, mine.payloads, strict=True)),
                 tuple(zip(theirs.terms, theirs.payloads, strict=True)),
-                tuple((name, peer.match) for name, peer in state.peers.items()),
+                tuple((peer.server_id or name, peer.match) for name, peer in state.peers.items()),
             )
         return known
 
@@ -392,5 +409,9 @@ def _check_local(before: Local, after: Local) -> None:
     for peer, progress in now.peers.items():
         if progress.match >= progress.next:
             raise Violation("Match", f"{name}: next is not above match for {peer}")
-    if after.leads and not before.leads and (after.disk.term, after.disk.vote) != (now.term, name):
+    if (
+        after.leads
+        and not before.leads
+        and (after.disk.term, after.disk.vote) != (now.term, now.id)
+    ):
         raise Violation("Vote durability", f"{name} leads {now.term} by a vote not on disk")

@@ -37,11 +37,11 @@ LIMITS: dict[str, int | str] = {
 """The most items in each collection: a number, or the name of a field of `Tuning`."""
 
 
-def check_bounds(core: Raft, servers: int) -> None:
+def check_bounds(core: Raft, servers: int, *, snapshot_deferred: bool = False) -> None:
     """Raise `Violation` if a core retains more than it may in a cluster of so many servers."""
     state = core._state
     check_collections(state, servers)
-    _check_log(state)
+    _check_log(state, snapshot_deferred=snapshot_deferred)
 
 
 def check_collections(state: State, servers: int) -> None:
@@ -61,13 +61,13 @@ def _collections(kind: type) -> list[str]:
     return [field.name for field in fields(kind) if str(field.type).startswith(types)]
 
 
-def _check_log(state: State) -> None:
+def _check_log(state: State, *, snapshot_deferred: bool) -> None:
     log, config = state.log, state.config
     stop = log.mark.index + 1
     if stop - log.first > config.tail_entries:
         size = log.size(log.first, stop) + ENTRY_BYTES * (stop - log.first)
         _check(state, "bytes before the snapshot", size, catch_up_bytes_max(config))
-    if not state.snapshotting and config.tuning.snapshot_entries:
+    if not (state.snapshotting or snapshot_deferred) and config.tuning.snapshot_entries:
         applied = state.applying_index - log.mark.index
         _check(state, "applied entries after the snapshot", applied, config.tuning.snapshot_entries)
     waiting = state.applying_index - max(state.applied, log.mark.index)

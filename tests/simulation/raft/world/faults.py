@@ -25,6 +25,9 @@ TIMED = (
     "members",
     "wiped disk",
     "second bootstrap",
+    "twin",
+    "false hint",
+    "full disk",
 )
 """Faults and operator actions that happen at random times. The others have a probability per
 message."""
@@ -44,6 +47,8 @@ class Faults:
     """Chance that a write fails: the server stops, and restarts with what was synced before."""
     crash_in_effects: float = 0.0
     """Chance, per step, that the server dies between two of the step's effects."""
+    unusual_driver: float = 0.0
+    """Chance that the driver does something that its contract allows, but that is unusual."""
     drift: float = 0.0
     """Clocks run at a rate within this fraction of true time."""
     timed: tuple[str, ...] = ()
@@ -70,6 +75,7 @@ class Faults:
             delay=sometimes(0.3),
             disk_error=sometimes(0.01),
             crash_in_effects=sometimes(0.02),
+            unusual_driver=sometimes(0.5),
             drift=sometimes(0.1),
             timed=tuple(kind for kind in TIMED for _ in range(random.choice((0, 0, 1, 1, 2)))),
             interval=random.choice((0.5, 1.0, 2.0, 4.0)),

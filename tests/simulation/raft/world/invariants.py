@@ -38,6 +38,7 @@ from quorum._core.effects import (
     Send,
     SendSnapshot,
     Snapshot,
+    Trim,
 )
 from quorum._core.messages import (
     AppendReply,
@@ -57,6 +58,7 @@ from quorum._core.raft import Statistics
 from quorum.testing._divergence import describe_divergence
 from tests.simulation.raft.world.logs import Chain, Ledger, Log, View, is_quorum
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.twins import name_of, twin_of
 
 ROUNDING = 1e-7
 """Seconds that a sum of floating-point times may be off."""
@@ -103,18 +105,20 @@ class Invariants:
 
     # Starts and crashes
 
-    def started(self, name: NodeId) -> None:
+    def started(self, name: NodeId, applied: Index = 0) -> None:
         """Check the state that a starting server has recovered."""
         recovered = self.disks[name].load()
         if recovered.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} forgot term {self._terms[name]}")
-        vote = self._votes.get((name, self.disks[name].server_id, recovered.term))
+        vote = self._votes.get(self._ballot(name, recovered.term))
         if vote is not None and recovered.vote != vote:
             raise Violation("Vote durability", f"{name} forgot its vote for {vote}")
         log = Log.recovered(self.ledger, recovered)
         if log is None:
             raise Violation("Log Matching", f"{name} recovered a log that no server wrote")
-        self.views[name] = View(log, term=recovered.term, members=log.members)
+        self.views[name] = View(
+            log, term=recovered.term, members=log.members, applying_index=applied
+        )
 
     def wiped(self, name: NodeId, empty: SimulatedDisk) -> None:
         """Note that a stopped server has got an empty disk."""
@@ -122,15 +126,22 @@ class Invariants:
         self.disks[name] = empty
         self._terms.pop(name, None)
 
+    def retired(self, label: str) -> None:
+        """Note that a twin has stopped for good."""
+        self.lost_disks.append((name_of(label), self.disks.pop(label)))
+        del self.views[label]
+
+    def holds(self, name: NodeId, index: Index) -> bool:
+        """Return whether this committed entry is on the server's disk."""
+        return index > 0 and self.disks[name].holds(index, self.committed[index][0])
+
     def synced(self, name: NodeId, order: Persist) -> None:
         """Check a write that has become durable, by a sync or by chance before a crash."""
         if order.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} went back to term {order.term}")
         self._terms[name] = order.term
         if order.vote is not None:
-            vote = self._votes.setdefault(
-                (name, self.disks[name].server_id, order.term), order.vote
-            )
+            vote = self._votes.setdefault(self._ballot(name, order.term), order.vote)
             if vote != order.vote:
                 raise Violation(
                     "Vote durability",
@@ -158,6 +169,8 @@ class Invariants:
                     raise Violation("Snapshot", f"{name} restores what was never committed, {mark}")
                 view.applying_index = mark.index
                 self.counts["active snapshot"] += 1
+            case Trim(mark) if not self.disks[name].holds(mark.index, mark.term):
+                raise Violation("Snapshot", f"{name} trims up to {mark.index}, ahead of its disk")
             case Report("entries_lost", text):
                 raise Violation("Acknowledgement", f"{name} {text}")
             case Snapshot(mark) if mark.index != self.views[name].applying_index:
@@ -195,7 +208,7 @@ class Invariants:
                 self._check_elected(name, view)
             elif view.members[0] > members[0]:
                 self._check_change(name, view, members, statistics.commit)
-            if not view.members[1].is_voter(name) and statistics.commit >= view.members[0]:
+            if not view.members[1].is_voter(name_of(name)) and statistics.commit >= view.members[0]:
                 raise Violation("Configuration", f"{name} leads a cluster that it has left")
             self._check_match(name, view, statistics)
         elif before[0] is Role.LEADER:
@@ -240,6 +253,9 @@ class Invariants:
 
     # Details
 
+    def _ballot(self, label: str, term: Term) -> tuple[NodeId, str, Term]:
+        return name_of(label), self.disks[label].server_id, term
+
     def _check_message(self, name: NodeId, to: NodeId, message: Message) -> None:
         """Figure 2: state is "updated on stable storage before responding to RPCs"."""
         disk = self.disks[name]
@@ -247,7 +263,7 @@ class Invariants:
             case RequestVote(pre_vote=True) | VoteReply(pre_vote=True):
                 return  # PreVote changes no durable state
             case VoteReply(term=term, granted=True) if (
-                self._votes.get((name, self.disks[name].server_id, term)) != to
+                self._votes.get(self._ballot(name, term)) != to
             ):
                 raise Violation(
                     "Vote durability", f"{name} told {to} of a vote in {term} that is not on disk"
@@ -340,12 +356,12 @@ class Invariants:
         leader = self._leaders.setdefault(view.term, name)
         if leader != name:
             raise Violation("Election Safety", f"{leader} and {name} lead term {view.term}")
-        if self._votes.get((name, self.disks[name].server_id, view.term)) != name:
+        if self._votes.get(self._ballot(name, view.term)) != name_of(name):
             raise Violation("Vote durability", f"{name} leads {view.term} by a vote not on disk")
         voted = {
             voter
             for voter, disk in self._counting(view.members[1])
-            if self._votes.get((voter, disk.server_id, view.term)) == name
+            if self._votes.get((voter, disk.server_id, view.term)) == name_of(name)
         }
         if not is_quorum(view.members[1], voted):
             raise Violation("Election", f"{name} leads {view.term} by the votes of {sorted(voted)}")
@@ -376,7 +392,7 @@ class Invariants:
 
     def _check_match(self, name: NodeId, view: View, statistics: Statistics) -> None:
         for peer, match in statistics.match:
-            if self.lost_disks and peer in dict(self.lost_disks):
+            if twin_of(peer) in self.disks or peer in dict(self.lost_disks):
                 continue  # the leader may mean any of its disks
             known = view.match.get(peer, 0)
             if match < known and match:
@@ -420,7 +436,8 @@ class Invariants:
 
     def _counting(self, members: Members) -> list[tuple[NodeId, SimulatedDisk]]:
         """Return the disks, present or lost, that count in this configuration."""
-        ids, disks = dict(members.server_ids), (*self.disks.items(), *self.lost_disks)
+        ids = dict(members.server_ids)
+        disks = [(name_of(label), disk) for label, disk in self.disks.items()] + self.lost_disks
         known = {*ids, *(members.outgoing or members.voters)} if ids else ()
         return [
             pair for pair in disks if pair[0] not in known or ids.get(pair[0]) == pair[1].server_id

@@ -10,7 +10,17 @@ from itertools import combinations
 
 from attrs import define, evolve
 
-from quorum._core.events import Event, MembersProposed, ReadRequested, Received, TransferRequested
+from quorum._core.events import (
+    ChunkReceived,
+    DiskFullChanged,
+    Event,
+    MembersProposed,
+    PeerStopped,
+    ReadRequested,
+    Received,
+    SnapshotRequested,
+    TransferRequested,
+)
 from quorum._core.messages import Forward, Kind, Members, NodeId
 from quorum.storage import new_server_id
 from tests.simulation.raft.world.faults import Faults
@@ -18,6 +28,7 @@ from tests.simulation.raft.world.logs import Log, is_quorum
 from tests.simulation.raft.world.node import Node
 from tests.simulation.raft.world.second_cluster import bootstrap_again
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.twins import twin_of
 from tests.simulation.raft.world.world import World
 
 
@@ -101,13 +112,19 @@ class Nemesis:
                 world.after(timeout * random.expovariate(0.3), self._heal, self._partition)
             case "wiped disk":
                 self._wipe(node)
+            case "twin":
+                self._start_twin(node)
+            case "false hint":
+                self._give_false_hint(node)
+            case "full disk":
+                self._fill_disk(node)
             case "second bootstrap":
                 bootstrap_again(world)
             case "transfer":
                 world.counts[kind] += 1
                 self._tag -= 1
                 world.count_within_lease("transfer")
-                world.post(self._leader(), TransferRequested(self._tag, node.id))
+                world.post(self._leader(), TransferRequested(self._tag, node.name))
             case _:
                 world.counts[kind] += 1
                 self._tag -= 1
@@ -115,19 +132,68 @@ class Nemesis:
                 world.post(self._leader(), MembersProposed(self._tag, self._members()))
         self._later()
 
-    def _wipe(self, node: Node) -> None:
-        """Restart a server with an empty disk, if the other disks are a majority."""
+    def _give_false_hint(self, node: Node) -> None:
+        world, peer = self.world, self._leader()
+        world.counts["false hint"] += 1
+        hints: list[Event] = [PeerStopped(peer.name), ChunkReceived(peer.name, peer.disk.server_id)]
+        if peer.name != node.name:
+            world.post(node, world.random.choice(hints))
+            world.post(peer, ChunkReceived(node.name, node.disk.server_id))
+
+    def _fill_disk(self, node: Node) -> None:
         world = self.world
-        rest = {name for name, other in world.nodes.items() if other is not node}
-        bootstrapped = {name for name in rest if world.nodes[name].disk.is_bootstrapped}
-        if node.up and is_quorum(world.initial_voters, bootstrapped) and self._is_majority(rest):
-            world.crash(node, "wiped disk")
-            knows_initial_voters = (
-                node.id in world.initial_voters.voters and world.random.random() < 0.7
+        world.counts["full disk"] += 1
+        world.post(node, DiskFullChanged(is_full=True))
+        world.post(node, SnapshotRequested())
+        duration = world.spread(world.config.election_timeout)
+        world.after(duration, world.post, node, DiskFullChanged(is_full=False))
+
+    def _wipe(self, node: Node) -> None:
+        """Restart a server with an empty disk."""
+        if self._is_replaceable(node):
+            self.world.replace_disk(node, self._empty_disk(node), "wiped disk")
+
+    def _start_twin(self, node: Node) -> None:
+        """Replace a server that is only cut off for a while."""
+        world = self.world
+        if self._is_replaceable(node):
+            world.counts["twin"] += 1
+            world.start_twin(node, self._empty_disk(node))
+            self._cut_off(node.id)
+            world.after(
+                world.spread(2 * world.config.election_timeout), self._heal, self._partition
             )
-            members = world.initial_voters if knows_initial_voters else Members()
-            node.disk = SimulatedDisk.bootstrap(members, new_server_id(world.random))
-            world.observer.wiped(node.id, node.disk)
+
+    def _stop_twins(self) -> None:
+        """Leave one process of each name, with the disk that the cluster counts."""
+        world = self.world
+        members = max(world.observer.views.values(), key=lambda view: view.log.newest).members[1]
+        for name in world.names:
+            if twin := world.nodes.get(twin_of(name)):
+                world.stop_twin(twin)
+                if members.counts(name, twin.disk.server_id):
+                    world.observer.counts["twin took over"] += 1
+                    world.replace_disk(world.nodes[name], twin.disk, "twin stopped")
+                    world.start(world.nodes[name])
+
+    def _is_replaceable(self, node: Node) -> bool:
+        """Return whether the other servers that have no twin are a majority."""
+        world = self.world
+        single = {name for name in world.names if twin_of(name) not in world.nodes}
+        rest = single - {node.name}
+        bootstrapped = {name for name in rest if world.nodes[name].disk.is_bootstrapped}
+        return (
+            node.up
+            and node.name in single
+            and is_quorum(world.initial_voters, bootstrapped)
+            and self._is_majority(rest)
+        )
+
+    def _empty_disk(self, node: Node) -> SimulatedDisk:
+        world = self.world
+        knows_voters = node.name in world.initial_voters.voters and world.random.random() < 0.7
+        members = world.initial_voters if knows_voters else Members()
+        return SimulatedDisk.bootstrap(members, new_server_id(world.random))
 
     def _is_majority(self, names: set[NodeId]) -> bool:
         """Return whether the disks of these servers are a majority in every configuration."""
@@ -165,7 +231,7 @@ class Nemesis:
 
     def _members(self) -> Members:
         """Return a random configuration of voters, learners and joining learners."""
-        names = list(self.world.nodes)
+        names = self.world.names
         self.world.random.shuffle(names)
         voters = self.world.random.randint(1, len(names))
         learners = self.world.random.randint(voters, len(names))
@@ -182,6 +248,7 @@ class Nemesis:
         """Stop injecting faults, repair all but a minority, and return the healthy servers."""
         world = self.world
         self.active = False
+        self._stop_twins()
         self._partition += 1
         world.network.heal()
         world.network.extra = {}

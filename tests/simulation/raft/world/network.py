@@ -48,7 +48,10 @@ class Network:
         extra = self.extra.get((sender, to), 0.0)
         delays = [self._delay() + extra]
         if self._fault_occurs("duplicate", self.faults.duplicate):
-            delays.append(self._delay() + extra + self.latency * self.random.expovariate(0.1))
+            latencies = self.random.choice((10, 10, 10, 1000))  # some outlast terms and restarts
+            delays.append(
+                self._delay() + extra + self.latency * self.random.expovariate(1 / latencies)
+            )
         return tuple(delays)
 
     def enqueue(self, sender: NodeId, to: NodeId, size: int, now: float) -> tuple[float, float]:

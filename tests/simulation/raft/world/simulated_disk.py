@@ -101,14 +101,14 @@ class SimulatedDisk:
         done, self.queue = self.queue[: self.writing], self.queue[self.writing :]
         self.writing = 0
         for order in done:
-            self._execute(order)
+            self.execute(order)
         return done
 
     def crash(self, random: Random) -> list[Order]:
         """Simulate a power cut; return the random prefix of pending operations that survives."""
         survivors = self.queue[: random.randint(0, len(self.queue))]
         for order in survivors:
-            self._execute(order)
+            self.execute(order)
         self.queue.clear()
         self.writing = 0
         return survivors
@@ -130,7 +130,8 @@ class SimulatedDisk:
             server_id=self.server_id,
         )
 
-    def _execute(self, order: Order) -> None:
+    def execute(self, order: Order) -> None:
+        """Make an operation durable now, ahead of the queue."""
         match order:
             case Persist():
                 self.term, self.vote = order.term, order.vote

@@ -83,17 +83,18 @@ class Trace:
     def stepped(
         self,
         now: float,
+        label: str,
         statistics: Statistics,
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
         """Record the events and effects of a step."""
-        self._hash.update(f"{now!r}{statistics.id}{events}{effects}".encode())
+        self._hash.update(f"{now!r}{label}{events}{effects}".encode())
         if self.keep:
             self.records.append(
                 Step(
                     now,
-                    statistics.id,
+                    label,
                     statistics.role,
                     statistics.term,
                     statistics.commit,

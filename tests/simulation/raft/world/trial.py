@@ -188,7 +188,7 @@ class Trial:
         """
         world, before, session = self.world, client.calls, client.session
         name = world.random.choice(list(world.nodes))
-        if before and before[0].outcome is Outcome.OK:
+        if before and before[0].outcome is Outcome.OK and before[0].node in world.nodes:
             name = before[0].node
         elif world.leader is not None and not world.nodes[world.leader].frozen:
             name = world.leader if world.random.random() < 0.7 else name
