@@ -106,7 +106,7 @@ class Topics:
 
     def publish(self, sender, to, frame):
         self.published += 1
-        assert self.published < 100_000, "the links answer each other without end"
+        assert self.published < 10_000, "the links answer each other without end"
         for link, arrived in self.subscribers:
             if link.id == to and not self.loses(sender, link, frame):
                 arrived(frame)

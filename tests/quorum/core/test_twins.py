@@ -74,9 +74,11 @@ def after_a_replacement(seed: int = 0) -> Bus:
         bus.start(disk, seed)
     bus.run(3)
     bus.transfer_to("ann")
+    bus.inboxes["ann"].append(core.Proposed(1, (b"first order",)))
+    bus.run(0.3)
     bus.cut_off.add("cem-old")
     bus.start("cem-new", seed)
-    bus.inboxes["ann"].append(core.Proposed(1, (b"order",)))
+    bus.inboxes["ann"].append(core.Proposed(2, (b"second order",)))
     bus.run(3)
     assert bus.cores["cem-new"].statistics().vote_counts
     bus.cut_off.clear()
