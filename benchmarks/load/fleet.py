@@ -31,30 +31,38 @@ class Orders:
 
     @quorum.command
     def place(self, work: int) -> None:
+        """Compute, and count an order."""
         sum(range(work))
         self.placed += 1
 
     def count(self, work: int) -> int:
+        """Compute, and return the number of orders."""
         sum(range(work))
         return self.placed
 
 
 @define
 class Shop:
+    """The class under test."""
+
     orders: Orders = Factory(Orders)
     lock: Lock = Factory(Lock)
     routes: Table[str, str] = Factory(Table)
 
     @quorum.command
     def add_route(self, name: str, target: str) -> None:
+        """Change a watched row."""
         self.routes.put(name, target)
 
     def route(self, name: str) -> str | None:
+        """Return a watched row."""
         return self.routes.get(name)
 
 
 @define
 class ShopRegistry(catalog.Registry):
+    """The registry under test."""
+
     orders: Orders = Factory(Orders)
 
 

@@ -200,17 +200,15 @@ class CallBatch:
     def __init__(self, batches: Batches, first: QueuedCall[Any]) -> None:
         self._batches = batches
         self.calls: list[QueuedCall[Any]] = []
-        self.load = 0
-        """The calls in flight, up to and including this batch."""
         self.started_at: float = trio.current_time()
         """The time from which the timeout of its calls counts."""
         self.append(first)
 
     def append(self, call: QueuedCall[Any]) -> None:
         """Add a call, which counts as in flight from now on."""
-        throttle, call.batch = self._batches.throttle, self
+        call.batch = self
         self.calls.append(call)
-        self.load = throttle.in_flight = throttle.in_flight + 1
+        self._batches.throttle.in_flight += 1
 
     @property
     def waited(self) -> float:
@@ -348,7 +346,8 @@ class Batches:
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_single_call = len(batch.calls) == 1
-        sent_at, is_answered = trio.current_time(), False
+        throttle, is_answered = self.throttle, False
+        sent_at, answers_before = trio.current_time(), throttle.answer_count
         try:
             if batch.calls:
                 await self._perform(batch)
@@ -358,9 +357,9 @@ class Batches:
             batch.fail(error)
         finally:
             if is_answered:
-                self.throttle.answered(len(batch.calls), batch.load, sent_at, trio.current_time())
+                throttle.answered(len(batch.calls), answers_before, sent_at, trio.current_time())
             else:
-                self.throttle.abandoned(len(batch.calls))
+                throttle.abandoned(len(batch.calls))
             if self._batch_ended is not None:
                 self._batch_ended.wake()
 

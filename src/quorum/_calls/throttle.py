@@ -60,6 +60,7 @@ class Throttle(Generic[T]):
         """The calls that were not sent yet, with the times at which they were made."""
         self.in_flight = 0
         """The owner adds the calls that it sends, and then reports `answered` or `abandoned`."""
+        self.answer_count = 0
         self.window: int = max(WINDOW_INITIAL, window_min)
         self.batch_calls_max: int = BATCH_CALLS_INITIAL
         self.timeout: float = timeout
@@ -132,23 +133,26 @@ class Throttle(Generic[T]):
             f"the cluster is too busy to answer within {self.timeout:g} s: back off, then retry"
         )
 
-    def answered(self, count: int, load: int, sent_at: float, now: float) -> None:
-        """Resize the window after an answer. `load` is `in_flight` just after it was requested."""
+    def answered(self, count: int, answers_before: int, sent_at: float, now: float) -> None:
+        """Resize the window after an answer. `answers_before` was `answer_count` at `sent_at`."""
         self.in_flight -= count
+        self.answer_count += count
         self._answered_at, latency = now, now - sent_at + 1e-9  # a virtual clock may stand still
-        if latency < self._base_latency or load <= self._window_min:
+        answers = self.answer_count - answers_before
+        is_unloaded = answers <= self._window_min and self.in_flight < self._window_min
+        if is_unloaded or latency < self._base_latency:
             self._base_latency = latency  # a smaller window cannot cure distance or a slow disk
-        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
-            self._reserve = min(2 * latency, self.timeout / 4)
         target = min(3 * self._base_latency, TARGET_SECONDS_MAX, self.timeout / 4)
-        target, rate = max(target, TARGET_SECONDS_MIN), load / latency
+        target, rate = max(target, TARGET_SECONDS_MIN), answers / latency
+        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
+            self._reserve = min(2 * max(latency, TARGET_SECONDS_MIN), self.timeout / 4)
         if latency > target:
             self.window = max(int(rate * target), self._window_min)
         else:
-            proven = min(ceil(rate * target), max(GROWTH_MAX * load, WINDOW_INITIAL))
+            proven = min(ceil(rate * target), max(GROWTH_MAX * answers, WINDOW_INITIAL))
             self.window = max(proven, min(self.window, WINDOW_UNUSED_MAX), self._window_min)
         self.batch_calls_max = ceil(rate * BATCH_SECONDS)
-        if load == 1:
+        if is_unloaded:
             self.batch_calls_max = max(self.batch_calls_max, BATCH_CALLS_INITIAL)
 
     def abandoned(self, count: int) -> None:

@@ -14,7 +14,7 @@ import trio
 SLICE_SECONDS: Final = 0.01
 """After queries have run this long, other tasks may run."""
 
-CONTENDERS_MAX: Final = 64
+CONTENDERS_MAX: Final = 16
 """The tasks that compete for the next slice. All others sleep, in the order of their arrival."""
 
 
@@ -27,11 +27,11 @@ class TimeSlices:
         self._task_count = 0
         self._sleepers = trio.lowlevel.ParkingLot()
 
-    async def wait(self) -> None:
+    async def wait(self, *, keeps_place: bool = False) -> None:
         """Wait for a slice that has time left. This is not always a checkpoint."""
         self._task_count += 1
         try:
-            if self._task_count > 1:
+            if self._task_count > 1 and not keeps_place:
                 await self._sleepers.park()
             while self._now() >= (ended_at := self._ends_at):
                 await trio.lowlevel.checkpoint()

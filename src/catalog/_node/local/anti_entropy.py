@@ -20,7 +20,7 @@ from catalog._node.local.owners import REREGISTER_SECONDS
 from catalog._node.local.registrations import NODE, LocalState
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
-from catalog.errors import CatalogError, PermissionDenied, ProtocolError
+from catalog.errors import CatalogError, Overloaded, PermissionDenied, ProtocolError
 from quorumkit._tasks.outage import Outage
 
 REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
@@ -70,6 +70,10 @@ class AntiEntropy:
             self.write_soon()
             raise
         return self._indexes.get(key, self.index)
+
+    def was_shed(self, key: str) -> bool:
+        """Return whether a new registration got `Overloaded`, so that its caller must undo it."""
+        return isinstance(self._errors.get(key), Overloaded) and key not in self._catalog_keys
 
     def write_soon(self) -> None:
         """Start writing the changed registrations, without waiting for completion."""
@@ -157,12 +161,20 @@ class AntiEntropy:
         keys_to_write = [
             key for key in keys if key in self._catalog_keys or self._local.in_raft(key)
         ]
+        new_keys = set(keys_to_write) - self._catalog_keys
         self._catalog_keys.update(keys_to_write)
         failures: list[CatalogError] = []
 
         async def write(key: str) -> None:
             try:
                 await self._write_one(key)
+            except Overloaded as error:  # the rest of the group may have been written
+                self._errors[key] = error
+                if key in new_keys and self._writer.is_registering(key):
+                    self._catalog_keys.discard(key)
+                else:
+                    self._local.changed[key] = None
+                    self.write_soon()
             except CatalogError as error:
                 failures.append(error)
 
