@@ -58,6 +58,21 @@ async def stall_disk(world: World, host: Host) -> None:
         host.disk_works.set()
 
 
+async def delay_storage_calls(world: World, host: Host) -> None:
+    """Let some calls of a storage be slow while others go on, even during the next faults."""
+    host.erratic_until = trio.current_time() + world.random.uniform(0, SECONDS_MAX)
+
+
+async def fill_disk(world: World, host: Host) -> None:
+    """Let no file grow for a while."""
+    disk = host.disk
+    disk.space = 0
+    try:
+        await trio.sleep(world.random.uniform(0, SECONDS_MAX))
+    finally:
+        disk.space = None
+
+
 async def run_out_of_memory(_: World, host: Host) -> None:
     """Let a command fail on one server alone."""
     host.is_short_of_memory = True
@@ -79,6 +94,8 @@ FAULTS = (
     crash,
     fail_disk,
     stall_disk,
+    delay_storage_calls,
+    fill_disk,
     run_out_of_memory,
 )
 

@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from itertools import islice
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
 from quorum import Config, QuorumError, Replica
-from quorum._core.effects import Persist
+from quorum._core.effects import Persist, Trim
+from quorum._core.messages import SnapshotMark
 from quorum.errors import WrongCluster
 from quorum.health import check
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
+from quorum.storage._journal_storage import JournalSnapshot
 from tests.quorum.storage.faulty_disk import FaultyDisk, PowerCut
 from tests.simulation.api.application import ALLOCATE, OLD
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE, Listener, Network
 from tests.simulation.raft.world.invariants import Violation
+
+T = TypeVar("T")
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 """Most runs have three servers, and the other machines are spares."""
@@ -37,7 +41,7 @@ def members_of(*names: str) -> Members:
 
 
 class Volume(JournalStorage):
-    """A journal whose writes wait while the machine's disk is slow or stalled."""
+    """A journal whose calls wait while the machine's disk is slow or stalled."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(
@@ -62,7 +66,30 @@ class Volume(JournalStorage):
         """See `Storage.persist`."""
         await trio.sleep(self._host.write_seconds)
         await self._host.disk_works.wait()
-        await super().persist(batch)
+        async with self._delayed():
+            await super().persist(batch)
+
+    async def trim(self, order: Trim) -> None:
+        """See `Storage.trim`."""
+        async with self._delayed():
+            await super().trim(order)
+
+    async def open_snapshot(self, mark: SnapshotMark) -> JournalSnapshot:
+        """See `Storage.open_snapshot`. Reads are not delayed: a simulated thread cannot wait."""
+        snapshot = await super().open_snapshot(mark)
+        return JournalSnapshot(snapshot._file, super()._call_in_other_thread)
+
+    async def _call_in_other_thread(self, call: Callable[[], T]) -> T:
+        """Delay the work on snapshots and on the applied record."""
+        async with self._delayed():
+            return call()
+
+    @asynccontextmanager
+    async def _delayed(self) -> AsyncIterator[None]:
+        """Wait before and after a call, so that concurrent calls act and return in any order."""
+        await self._host.storage_delay()
+        yield
+        await self._host.storage_delay()
 
 
 class Host:
@@ -81,6 +108,8 @@ class Host:
         self.write_seconds = random.choice((0.0, 0.0, 0.0, 0.02))
         self.disk_works = trio.Event()
         self.disk_works.set()
+        self.erratic_until = 0.0
+        """Until this time, any call of the storage may be slow."""
         self.replica: Replica[Any] | None = None
         """None while the process does not run."""
         self.is_short_of_memory = False
@@ -129,7 +158,8 @@ class Host:
     @property
     def is_healthy(self) -> bool:
         """True if the server runs on a working disk, has caught up, and votes."""
-        if self.replica is None or not self.disk_works.is_set():
+        is_impaired = self.disk.space is not None or trio.current_time() < self.erratic_until
+        if self.replica is None or is_impaired or not self.disk_works.is_set():
             return False
         statistics = self.replica.server.statistics()
         return statistics.caught_up and statistics.vote_counts
@@ -180,6 +210,12 @@ class Host:
         """Let one of the next operations of the disk fail."""
         error = PowerCut() if power_cut else OSError(errno.EIO, "a simulated error")
         self._disk_fault = self.disk.operations + self.random.randint(1, 6), error
+
+    async def storage_delay(self) -> None:
+        """Wait as long as the storage hesitates now. A killed process waits for nothing."""
+        remaining = self.erratic_until - trio.current_time()
+        if remaining > 0 and not self._is_killed and self.random.random() < 0.3:
+            await trio.sleep(remaining * self.random.random())
 
     def repair(self) -> None:
         """Drop the faults that have not struck yet."""

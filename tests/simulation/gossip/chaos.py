@@ -86,6 +86,9 @@ class Chaos:
         self.notified: Counter[tuple[str, Name]] = Counter()
         self.world = World(random, config=config, trace=Trace(keep=trace), listen=self._listen)
         self.world.network.latency = self.period * 0.005
+        self.world.varies_drivers = random.random() < 0.5
+        self.world.dns.delay = self.period * random.choice((0, 0, 10))
+        self.rivals: list[Host] = []
         self.recorded: list[tuple[Name, Name, bytes]] = []
         self.replay = (
             f"python -m tests.simulation gossip --seeds 1 --first {seed} --periods {periods:g}"
@@ -164,6 +167,16 @@ class Chaos:
             case "proxy":
                 world.stop_proxy(name, with_datagrams=random.random() < 0.5)
                 world.after(lasts, world.network.heal)
+            case "reset":
+                world.close_streams(name)
+            case "rival":
+                self.rivals.append(world.start_rival(name, self.seeds))
+                world.after(lasts, world.stop_rival, self.rivals[-1])
+            case "readdress":
+                world.release(name)
+                world.move(name)
+            case "join":
+                self._join_again(name, other)
             case "leave":
                 world.leave(name)
                 world.after(lasts + world.config.leave_timeout, self._start, name)
@@ -210,6 +223,11 @@ class Chaos:
             case _:
                 raise AssertionError(kind)
 
+    def _join_again(self, name: Name, other: Name) -> None:
+        """Join through one more seed, with the tag of the previous join if that has completed."""
+        if self.world.hosts[name].settled.pop(1, None) is not None:
+            self.world.join(name, dict.fromkeys([*self.seeds, other]))
+
     def _end_starvation(self, name: Name) -> None:
         self.world.hosts[name].lateness = (0.0, 0.0)
 
@@ -223,18 +241,21 @@ class Chaos:
         world.inject(name, source, Wire("another", name).pack(name, encode(Gossip())))
 
     def _replay(self) -> None:
-        """Let datagrams from the past arrive again."""
+        """Let datagrams and a request from the past arrive again."""
         random, world = self.random, self.world
         self.recorded.extend(world.recent)
         del self.recorded[:-RECORDED_MAX]
-        for source, reader, data in random.choices(self.recorded, k=10):
+        for source, reader, data in random.choices(self.recorded, k=min(10, len(self.recorded))):
             world.inject(reader, world.hosts[source].address, data)
+        world.streams.replay()
 
     # --- calm ---
 
     def _heal_and_converge(self) -> None:
         world = self.world
         world.network.calm()
+        for rival in self.rivals:
+            world.stop_rival(rival)
         world.dns.repair({host.name: host.address for host in world.hosts.values()})
         for host in world.hosts.values():
             host.lateness = (0.0, 0.0)

@@ -18,6 +18,8 @@ class Dns:
     """Names that cannot be resolved; asked for membership, never iterated."""
     frozen: set[str] = field(factory=set)
     """Names whose records are not updated, as with a long time to live."""
+    delay: float = 0.0
+    """The longest additional time that a lookup takes, in seconds."""
 
     def set(self, name: str, *addresses: Address) -> None:
         """Replace the records of a name."""
@@ -28,6 +30,7 @@ class Dns:
         """Let all names resolve to these addresses, and follow changes again."""
         self.broken.clear()
         self.frozen.clear()
+        self.delay = 0.0
         for name, address in addresses.items():
             self.set(name, address)
 

@@ -37,6 +37,10 @@ TIMED = (
     "vanish",
     "reject",
     "proxy",
+    "reset",
+    "rival",
+    "readdress",
+    "join",
 )
 """Faults and operator actions that happen at random times. The others have a probability per
 datagram."""
