@@ -60,6 +60,11 @@ class StorageWriter:
         """True while a trim is pending or in progress."""
         return not self._trims_done.is_set()
 
+    async def wait_for_trims(self) -> None:
+        """Wait until no trim is pending or in progress."""
+        if self.is_trimming:
+            await self._trims_done.wait()
+
     async def run(self) -> None:
         """Perform writes until cancelled, or until the storage fails."""
         async with trio.open_nursery() as nursery:

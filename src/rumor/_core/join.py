@@ -31,6 +31,8 @@ a ``Join``
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from rumor._core import self_check
 from rumor._core.anti_entropy import (
     answer_comparison,
@@ -73,6 +75,10 @@ def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
     if state.has_left:
         state.effects.append(Completed(tag, 0))
         return
+    # A completed join with this tag may still wait for its slower seeds.
+    for ticket, request in state.pending_requests.items():
+        if request.join is not None and request.join[0] == tag:
+            state.pending_requests[ticket] = evolve(request, join=None)
     join = state.pending_joins[tag] = PendingJoin(
         {seed: PendingSeed(PARALLEL_DIALS) for seed in seeds}
     )

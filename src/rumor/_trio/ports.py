@@ -29,6 +29,7 @@ class Port(Protocol):
 
     Datagrams may be lost, duplicated and reordered. A stream delivers its bytes in order, or
     breaks. An address is an IP address and a port number, but only the transport interprets it.
+    It belongs to one port at a time, even across processes.
     """
 
     @property

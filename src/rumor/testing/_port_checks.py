@@ -92,6 +92,14 @@ async def tolerates_a_closed_port(open_port: OpenPort) -> None:
             await trio.aclose_forcefully(await ann.dial(gone))
 
 
+async def refuses_an_address_in_use(open_port: OpenPort) -> None:
+    """Two ports never share an address, because it tells two processes with one name apart."""
+    async with closing_port(await open_port(ANY_ADDRESS, listener=None)) as ann:
+        with suppress(OSError):
+            async with closing_port(await open_port(ann.address, listener=None)):
+                raise AssertionError("opening a port at an address in use must raise `OSError`")
+
+
 async def carries_a_cluster(open_port: OpenPort) -> None:
     """A real agent joins another, stops, and returns at the same address with new metadata."""
     async with open_agent("ann", bind=ANY_ADDRESS, open_port=open_port) as ann:
@@ -110,6 +118,7 @@ PORT_CHECKS: tuple[Callable[[OpenPort], Awaitable[None]], ...] = (
     carries_datagrams,
     carries_streams,
     tolerates_a_closed_port,
+    refuses_an_address_in_use,
     carries_a_cluster,
 )
 """The checks that each `rumor.Port` must pass. Await each one with the function that opens it."""

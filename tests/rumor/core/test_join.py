@@ -281,3 +281,17 @@ def test_an_unrelated_reply_does_not_affect_a_pending_join() -> None:
     bench.join(address_of("b"), tag=0)
 
     assert [] == only(Completed, bench.step(ReplyReceived(exchange.ticket, Same())))
+
+
+@pytest.mark.parametrize("seeds", [["b"], ["b", "silent"]])
+def test_the_tag_of_a_completed_join_can_be_used_again(seeds: list[str]) -> None:
+    """The earlier join's request to a silent seed ends during the later join."""
+    bench = Bench(config=QUIET)
+    a, silent = only(SendRequest, bench.join(address_of("a"), address_of("silent"), tag=8))
+    bench.step(ReplyReceived(a.ticket, Push((record("a"),))))
+    assert [Completed(8, 1)] == only(Completed, bench.run(QUIET.probe_timeout, dead=()))
+    *others, last = only(SendRequest, bench.join(*map(address_of, seeds), tag=8))
+    failures = [RequestFailed(request.ticket) for request in (silent, *others)]
+
+    assert [] == only(Completed, bench.step(*failures))
+    assert [Completed(8, 1)] == only(Completed, bench.step(ReplyReceived(last.ticket, Push(()))))

@@ -48,3 +48,13 @@ async def test_a_faulty_transport_fails_the_port_checks(kind, check, monkeypatch
     monkeypatch.setattr("rumor._trio.memory.MemoryPort", kind)
     with pytest.RaisesGroup(AssertionError, flatten_subgroups=True, allow_unwrapped=True):
         await check(MemoryNetwork().open_port)
+
+
+async def test_a_transport_that_shares_an_address_fails_the_port_checks():
+    """A broker lets any number of processes subscribe to one topic."""
+
+    async def open_port(bind, *, listener):
+        return await MemoryNetwork().open_port(bind, listener=listener)
+
+    with pytest.raises(AssertionError, match="in use"):
+        await port_checks.refuses_an_address_in_use(open_port)

@@ -256,6 +256,7 @@ class Host:
                 await self._serve()
         except QuorumError as error:
             self._may_fail |= self.is_superseded and isinstance(error, WrongCluster)
+            self._may_fail |= "no space is left" in str(error)  # not even for a start or a trim
             if self.may_refuse and "The old code must run once" in str(error):
                 self.has_refused = True
             # A killed process is only cancelled here, so it may still raise. A real one cannot.
