@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from quorum.errors import DiskFull
+from quorum.lowlevel import Members, MemoryStorage
 from quorum.storage import SPARE_SNAPSHOTS_MAX
+from tests.quorum.conftest import NAMES, Journal, JournalCluster
+from tests.quorum.disk_cluster import FileJournal
 from tests.quorum.trio.test_snapshots import CONFIG, leave_behind
 
 
@@ -49,7 +53,7 @@ async def test_newer_snapshots_do_not_displace_one_whose_trim_is_slow(cluster, a
 
 
 async def test_newer_snapshots_do_not_displace_one_whose_reset_is_slow(cluster, autojump_clock):
-    """The same holds for the snapshots that a leader sends."""
+    """A follower asks for no further snapshot until the previous one is current."""
     leader, follower, storage = await start(cluster)
     released = hold(storage, "persist")
     for _ in range(SPARE_SNAPSHOTS_MAX + 1):
@@ -63,25 +67,30 @@ async def test_newer_snapshots_do_not_displace_one_whose_reset_is_slow(cluster, 
     assert 151 == len(await cluster.agree())
 
 
-async def test_a_trim_does_not_overtake_the_reset_to_its_snapshot(cluster, autojump_clock):
-    """On a full disk, earlier writes still wait, and would not fit the trimmed log."""
+@pytest.mark.parametrize("make", [Journal, FileJournal])
+async def test_a_reset_is_retried_after_a_full_disk(nursery, autojump_clock, tmp_path, make):
+    """A state machine on disk waits for that write, so it cannot take a snapshot to make room."""
+    members = Members(voters=NAMES)
+
+    def make_storage(name):
+        storage = MemoryStorage(members=members)
+        storage.state_directory = tmp_path / name
+        return storage
+
+    cluster = JournalCluster(nursery, make, members, make_storage=make_storage)
     leader, follower, storage = await start(cluster)
     persist = storage.persist
 
-    async def fail_once(_batch):
-        storage.persist, storage.is_full = persist, True
-        raise DiskFull("no space left")
+    async def fail_at_reset(batch):
+        if any(order.reset for order in batch):
+            storage.persist = persist
+            raise DiskFull("no space left")
+        await persist(batch)
 
-    storage.persist = fail_once
-    released = hold(storage, "persist")
-    await leader.propose(b"x")
-    await trio.sleep(0.1)
-    cluster.network.isolate(follower.id)
-    await trio.sleep(1)
+    storage.persist = fail_at_reset
     await leave_behind(cluster, leader, follower.id)
-    released.set()
-    await trio.sleep(1)
     await leader.propose(b"x")
 
-    assert 53 == len(await cluster.agree())
-    assert 1 == follower.counters().snapshots_received
+    assert storage.persist is persist
+    with trio.fail_after(10):
+        assert 52 == len(await cluster.agree())
