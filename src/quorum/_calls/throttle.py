@@ -142,10 +142,10 @@ class Throttle(Generic[T]):
         is_unloaded = answers <= self._window_min and self.in_flight < self._window_min
         if is_unloaded or latency < self._base_latency:
             self._base_latency = latency  # a smaller window cannot cure distance or a slow disk
-        target = min(3 * self._base_latency, TARGET_SECONDS_MAX, self.timeout / 4)
+        target = min(3 * self._base_latency, TARGET_SECONDS_MAX, self.timeout / 6)
         target, rate = max(target, TARGET_SECONDS_MIN), answers / latency
         if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
-            self._reserve = min(2 * max(latency, TARGET_SECONDS_MIN), self.timeout / 4)
+            self._reserve = min(2 * max(latency, TARGET_SECONDS_MIN), self.timeout / 3)
         if latency > target:
             self.window = max(int(rate * target), self._window_min)
         else:
