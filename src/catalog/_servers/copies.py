@@ -28,6 +28,8 @@ CONTACT_SECONDS: Final = 0.5
 class Source(Protocol):
     """The results of a query; see `catalog._servers.servers.Results`."""
 
+    datacenter: str
+
     @property
     def connected(self) -> bool:
         """False during an outage."""
@@ -47,7 +49,7 @@ class CacheEntry:
         """The last time at which it was known to be current."""
         self._replied_at = -inf
         self.lost_at = trio.current_time()
-        """When it began, or else when it last lost its server."""
+        """When it began, last lost its server, or last saw a watch ahead of it start."""
         self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
@@ -146,9 +148,14 @@ class QueryCache:
     async def _monitor(self) -> None:
         """Detect outages, and evict unused entries unless no server is reachable."""
         while self._entries:
+            waiting = [entry for entry in self._entries.values() if not entry.connected]
             await trio.sleep(CONTACT_SECONDS)
             for entry in self._entries.values():
                 entry.check_contact()
+            reached = {entry.source.datacenter for entry in waiting if entry.connected}
+            for entry in waiting:
+                if entry.source.datacenter in reached:  # a queue that moves is no outage
+                    entry.lost_at = trio.current_time()
             for key, entry in list(self._idle_entries.items()):
                 if entry.expires_at <= trio.current_time() and (
                     entry.connected or entry.reply is None

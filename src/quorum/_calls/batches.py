@@ -202,6 +202,8 @@ class CallBatch:
         self.calls: list[QueuedCall[Any]] = []
         self.started_at: float = trio.current_time()
         """The time from which the timeout of its calls counts."""
+        self.sent_at: float = self.started_at
+        self.answers_before: int = batches.throttle.answer_count
         self.append(first)
 
     def append(self, call: QueuedCall[Any]) -> None:
@@ -347,7 +349,6 @@ class Batches:
         """Send a batch in this task, and end all its calls."""
         self._was_single_call = len(batch.calls) == 1
         throttle, is_answered = self.throttle, False
-        sent_at, answers_before = trio.current_time(), throttle.answer_count
         try:
             if batch.calls:
                 await self._perform(batch)
@@ -357,7 +358,9 @@ class Batches:
             batch.fail(error)
         finally:
             if is_answered:
-                throttle.answered(len(batch.calls), answers_before, sent_at, trio.current_time())
+                throttle.answered(
+                    len(batch.calls), batch.answers_before, batch.sent_at, trio.current_time()
+                )
             else:
                 throttle.abandoned(len(batch.calls))
             if self._batch_ended is not None:

@@ -22,11 +22,8 @@ from quorumkit._tasks.outage import Outage
 
 T = TypeVar("T")
 
-WINDOW_INITIAL: Final = 16
+WINDOW_INITIAL: Final = 8
 """The calls that may be in flight before anything is known about their cost."""
-
-WINDOW_UNUSED_MAX: Final = 128
-"""A larger window is kept only while it is used, because later calls may cost more."""
 
 QUERY_WINDOW_MIN: Final = 4
 """Queries may run concurrently, so one slow query must not hold up all others."""
@@ -45,9 +42,6 @@ BATCH_SECONDS: Final = 0.1
 """The work in one batch, during which a server sends no heartbeats. Also the most by which the
 deadlines of its calls may differ."""
 
-BATCH_CALLS_INITIAL: Final = 8
-"""The batch size until concurrent calls have shown the throughput."""
-
 SUSPENDED_SECONDS: Final = 2.0
 """A timer that fires this late shows that the caller did not run, as in a blocked event loop."""
 
@@ -62,7 +56,7 @@ class Throttle(Generic[T]):
         """The owner adds the calls that it sends, and then reports `answered` or `abandoned`."""
         self.answer_count = 0
         self.window: int = max(WINDOW_INITIAL, window_min)
-        self.batch_calls_max: int = BATCH_CALLS_INITIAL
+        self.batch_calls_max: int = WINDOW_INITIAL
         self.timeout: float = timeout
         self._window_min = window_min
         self._base_latency, self._answered_at, self._waiting_since = inf, -inf, inf
@@ -89,7 +83,9 @@ class Throttle(Generic[T]):
     def withdraw(self, call: T) -> None:
         """Remove a call that will not be sent, if it is waiting."""
         if call in self.waiting:
-            self._is_newest_first |= call is next(iter(self.waiting))
+            # A cancellation within one burst is no sign of overload.
+            is_old = next(reversed(self.waiting.values())) - self.waiting[call] > BATCH_SECONDS
+            self._is_newest_first |= is_old and call is next(iter(self.waiting))
             del self.waiting[call]
 
     def extend_deadlines(self, seconds: float, now: float) -> None:
@@ -142,18 +138,19 @@ class Throttle(Generic[T]):
         is_unloaded = answers <= self._window_min and self.in_flight < self._window_min
         if is_unloaded or latency < self._base_latency:
             self._base_latency = latency  # a smaller window cannot cure distance or a slow disk
-        target = min(3 * self._base_latency, TARGET_SECONDS_MAX, self.timeout / 6)
-        target, rate = max(target, TARGET_SECONDS_MIN), answers / latency
+        target_min = min(TARGET_SECONDS_MIN, self.timeout / 6)
+        target_max = min(TARGET_SECONDS_MAX, self.timeout / 2)
+        target, rate = min(max(target_min, 3 * self._base_latency), target_max), answers / latency
         if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
-            self._reserve = min(2 * max(latency, TARGET_SECONDS_MIN), self.timeout / 3)
+            self._reserve = min(2 * max(latency, target_min), self.timeout / 2)
         if latency > target:
             self.window = max(int(rate * target), self._window_min)
         else:
             proven = min(ceil(rate * target), max(GROWTH_MAX * answers, WINDOW_INITIAL))
-            self.window = max(proven, min(self.window, WINDOW_UNUSED_MAX), self._window_min)
+            self.window = max(proven, self._window_min)
         self.batch_calls_max = ceil(rate * BATCH_SECONDS)
         if is_unloaded:
-            self.batch_calls_max = max(self.batch_calls_max, BATCH_CALLS_INITIAL)
+            self.batch_calls_max = max(self.batch_calls_max, WINDOW_INITIAL)
 
     def abandoned(self, count: int) -> None:
         """Note calls that ended unanswered. They free no room, as a server may still run them."""
