@@ -37,4 +37,4 @@ def twins_share_request_ids(patch):
 @caught_by(Scenario("twins", "a_candidate_of_release_0_9_gets_a_vote_that_it_can_decode"))
 def vote_too_new(patch):
     """Sends a server of release 0.9 a vote that it cannot decode."""
-    patch.setattr(identity, "OLDEST_PROTOCOL_VERSION", 0)
+    patch.setattr(identity, "ADDRESSED_VOTES_VERSION", 0)

@@ -28,7 +28,7 @@ from quorum._config import Config
 from quorum._core.effects import Send
 from quorum._core.events import Received
 from quorum._core.messages import (
-    OLDEST_PROTOCOL_VERSION,
+    PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
     ConfirmLeader,
@@ -210,8 +210,8 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
     async with running(make, config, "ann", "bob") as (ann, bob):
         first = ann.mailbox.identity
         stages = first, evolve(first, proposed_id="c" * 16), evolve(first, cluster_id="c" * 16)
-        older = evolve(stages[-1], protocol_version=OLDEST_PROTOCOL_VERSION)  # as in an upgrade
-        for term, identity in enumerate((*stages, older)):
+        upgraded = evolve(stages[-1], protocol_version=PROTOCOL_VERSION)
+        for term, identity in enumerate((*stages, upgraded)):
             ann.mailbox.identity = identity
             await send_until_received(ann, bob, Send("bob", TimeoutNow(term)))
             assert bob.mailbox.last_identity == identity, (

@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections import defaultdict
 from random import Random
 
-from attrs import evolve
-
 from quorum import Config, core
+from quorum._config import tuned
 
 MARK = core.SnapshotMark(members=core.Members(voters=("ann", "bob", "cem")))
+CONFIG = Config(forward=True)
 TICK = 0.01
 
 
 class Bus:
     """Cores by their server IDs, such as "cem-old", on a network that delivers by name."""
 
-    def __init__(self) -> None:
+    def __init__(self, config: Config) -> None:
+        self.config = config
         self.cores: dict[str, core.Raft] = {}
         self.inboxes: dict[str, list[core.Event]] = defaultdict(list)
         self.effects: dict[str, list[core.Effect]] = defaultdict(list)
@@ -25,8 +26,8 @@ class Bus:
 
     def start(self, disk: str, seed: int) -> None:
         name, recovered = name_of(disk), core.Recovered(mark=MARK, server_id=disk)
-        config, random = Config(forward=True), Random(f"{seed}{disk}")
-        self.cores[disk] = core.Raft(name, recovered, config, now=self.now, random=random)
+        random = Random(f"{seed}{disk}")
+        self.cores[disk] = core.Raft(name, recovered, self.config, now=self.now, random=random)
 
     def run(self, seconds: float) -> None:
         for _ in range(round(seconds / TICK)):
@@ -57,6 +58,9 @@ class Bus:
             if isinstance(effect, core.Announce) and effect.role is core.Role.LEADER
         )
 
+    def reports(self, disk: str) -> list[str]:
+        return [effect.event for effect in self.effects[disk] if isinstance(effect, core.Report)]
+
     def transfer_to(self, disk: str) -> None:
         self.inboxes[self.leaders()[-1][1]].append(core.TransferRequested(0, name_of(disk)))
         self.run(0.3)
@@ -67,9 +71,9 @@ def name_of(disk: str) -> str:
     return disk.partition("-")[0]
 
 
-def after_a_replacement(seed: int = 0) -> Bus:
+def after_a_replacement(seed: int = 0, config: Config = CONFIG) -> Bus:
     """Return a cluster that ann leads. "cem-old" is reachable again, and lacks a write."""
-    bus = Bus()
+    bus = Bus(config)
     for disk in ("ann", "bob", "cem-old"):
         bus.start(disk, seed)
     bus.run(3)
@@ -98,10 +102,11 @@ def test_a_vote_counts_only_for_the_disk_that_asked():
 
 
 def test_a_candidate_of_release_0_9_gets_a_vote_that_it_can_decode():
-    """Its identity shows its protocol version."""
+    """So does one whose link carries only the identity's fields of 0.9."""
     bus = after_a_replacement()
-    for version, candidate in ((8, ""), (9, "cem-new")):
-        identity = evolve(bus.cores["cem-new"].identity, protocol_version=version)
+    current = bus.cores["cem-new"].identity
+    older = core.Identity(current.server_id, current.cluster_id, current.proposed_id)
+    for identity, candidate in ((older, ""), (current, "cem-new")):
         request = core.Received("cem", core.RequestVote(9, 99, 8, pre_vote=True), identity)
 
         (send,) = bus.cores["bob"].step([request], now=bus.now)
@@ -133,9 +138,35 @@ def test_a_replaced_servers_digest_makes_no_majority():
     bus.run(2)
 
     assert bus.cores["bob"].is_diverged
-    assert not [
-        effect for effect in bus.effects["ann"] if getattr(effect, "event", "") == "state_differs"
-    ]
+    assert "state_differs" not in bus.reports("ann")
+
+
+def test_the_leader_warns_until_the_old_process_is_stopped():
+    """An ordinary replacement causes no such warning."""
+    bus = after_a_replacement()
+    assert "duplicate_name" not in bus.reports("ann")
+
+    bus.run(1)
+    del bus.cores["cem-old"]
+    bus.run(70)
+
+    assert 1 == bus.reports("ann").count("duplicate_name")
+    assert all(server.statistics().vote_counts for server in bus.cores.values())
+    assert 1 == len({server.statistics().applied for server in bus.cores.values()})
+
+
+def test_a_leader_without_a_majority_returns_to_the_disk_that_counts():
+    """Without CheckQuorum, no election would make it start afresh."""
+    bus = after_a_replacement(config=tuned(CONFIG, check_quorum=False))
+    bus.cut_off = {"bob", "cem-new"}
+    bus.run(2)
+    bus.cut_off = {"bob"}
+    bus.run(2)
+
+    bus.inboxes["ann"].append(core.ReadRequested(7))
+    bus.run(0.3)
+
+    assert 7 in [effect.tag for effect in bus.effects["ann"] if isinstance(effect, core.Answer)]
 
 
 def test_twins_with_equal_seeds_and_clocks_use_different_request_ids():
