@@ -11,7 +11,6 @@ from tests.project.test_benchmarks import ROOT, output_of
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.timeout(400),
     pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux"),
 ]
 
