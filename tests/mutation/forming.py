@@ -68,7 +68,7 @@ def recovery_known_only_by_gossip(patch):
 @caught_by(NamedTest(IDENTITY + "test_a_recovery_is_known_while_gossip_has_the_old_address"))
 def recovery_not_announced(patch):
     """A recovered server at a new address waits until gossip accepts it."""
-    patch.setattr(bootstrap_task, "ANNOUNCED_MAX", 0)
+    patch.setattr("catalog._cluster.recoveries.TOLD_MAX", 0)
 
 
 @caught_by(NamedTest(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))

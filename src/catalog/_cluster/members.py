@@ -115,9 +115,14 @@ class KnownAgents:
                 name: one if one and _is_present(one) else None for name, one in updates.items()
             }
             self.present = _with_updates(self.present, present)
-            for cluster_id in sorted({one.metadata.cluster_id for one in updates.values() if one}):
-                self.identity.learn(cluster_id)
+            if not self.identity.id:
+                self._learn_origin()
             self._classify_servers()
+
+    def _learn_origin(self) -> None:
+        """Adopt the part of the ID that a recovery keeps. The rest needs proof (`recoveries`)."""
+        for agent in sorted(self.known.values(), key=lambda it: (not it.alive, not it.server)):
+            self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
 
     def _decode(self, member: rumor.Member) -> KnownAgent | None:
         """Return a member as an agent; `None` if its metadata is invalid."""

@@ -15,6 +15,7 @@ from typing import Final
 
 import trio
 
+from quorum._core.extensions.lineage import is_copy
 from quorum._core.messages import Members
 from quorum._log import log_event
 from quorum._remote.client import connect
@@ -53,21 +54,22 @@ def _replies_from_own_cluster(ours: Members, answers: HelloReplies) -> list[Hell
 
     One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
     only if all seeds lead elsewhere, or if it was recovered from ours. The old servers of a
-    recovered cluster never count.
+    recovered cluster never count, and a copy and its original ignore each other.
     """
+    our_id = ours.cluster_id
     own_replies: list[HelloReply] = []
     foreign_clusters: dict[Address, Members] = {}
     for address, answer in answers.items():
         if isinstance(answer, HelloReply) and (their_id := answer.members.cluster_id):
-            if ours.cluster_id in ("", their_id):
+            if our_id in ("", their_id):
                 own_replies.append(answer)
-            elif not succeeds(ours.cluster_id, their_id):
+            elif is_copy(our_id) == is_copy(their_id) and not succeeds(our_id, their_id):
                 foreign_clusters[address] = answer.members
     for address, theirs in foreign_clusters.items():
         is_minority = len(foreign_clusters) < len(answers) and len(theirs.everyone) < len(
             ours.everyone
         )
-        if not is_minority or succeeds(theirs.cluster_id, ours.cluster_id):
+        if not is_minority or succeeds(theirs.cluster_id, our_id):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
                 f"`join` leads to {_describe(theirs)} at {format_address(address)}. Check with "

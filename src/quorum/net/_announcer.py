@@ -74,15 +74,22 @@ class Announcer:
         return [name for name in voters if (peer := self._peers.get(name)) and not peer.connections]
 
     def note_foreign(self, name: NodeId, address: Address, cluster_id: ClusterId) -> None:
-        """Report a dialed server of another cluster, if it has a member's name and address.
+        """Report a dialed server of another cluster, if it has a configured name and address.
 
         An address from gossip does not count, because any server can claim a name there.
         """
-        if name in self._members.everyone and (peer := self._peers.get(name)):
+        if peer := self._peers.get(name):
             is_stored = name in dict(self._members.addresses) and address == peer.address
             if is_stored or address == peer.given:
                 with suppress(trio.WouldBlock):
                     self._report_foreign.send_nowait(cluster_id)
+
+    async def probe_while_alone(self, name: NodeId) -> None:
+        """Keep dialing a former member for `note_foreign`, until this cluster has grown."""
+        while len(self._members.everyone) <= 1 and (address := self._peers[name].given):
+            with suppress(OSError, trio.BrokenResourceError):
+                await (await self._open_probe(name, "", address)).aclose()
+            await trio.sleep(PROBE_PAUSE_MIN)
 
     async def wait_foreign_member(self) -> ClusterId:
         """Return the next report of `note_foreign`."""

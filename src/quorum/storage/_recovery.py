@@ -217,7 +217,9 @@ def _read_segment_header(segment: Segment, recovery: Recovery) -> tuple[Record, 
 def _check_owner(segment: Segment, header: SegmentHeader, *, node: NodeId, cluster: str) -> None:
     if (header.node, header.cluster) != (node, cluster):
         remedy = "correct the directory or the name"
-        if header.node == node:
+        if header.cluster == f"{cluster}-copy":
+            remedy = f"start a copy with `cluster={header.cluster!r}`, or restore with --replace"
+        elif header.node == node:
             remedy += (
                 f". A replicated class gives its name to the cluster, so if you have renamed the "
                 f"class, keep the cluster's name with the setting `cluster={header.cluster!r}`"

@@ -7,6 +7,7 @@ fencing tokens, are never reused.
 
     5d41402abc4b2a76                a cluster as it was bootstrapped
     5d41402abc4b2a76-65ee3c1b2a400  the same data, recovered at the index 0x65ee3c1b2a400
+    copy9c1185a5c5e9-65ee3c1b2a400  a copy, which is unrelated to both
 
 By default that index is the time of the recovery in microseconds. The same backup may have been
 restored before, and the backup has no record of that. A later time still gives a higher index than
@@ -15,6 +16,8 @@ average.
 """
 
 from __future__ import annotations
+
+from hashlib import sha256
 
 from quorum._core.messages import ClusterId, Identity, Index, NodeId
 from quorum.errors import WrongCluster
@@ -27,6 +30,16 @@ FIRST_INDEX_MAX = (1 << 60) - 1
 def recovered_id(old: ClusterId, first_index: Index) -> ClusterId:
     """Return the ID of the cluster that continues the data of `old` from this index on."""
     return f"{split_id(old)[0]}-{first_index:x}"
+
+
+def origin_of_copies(original: ClusterId, backup_index: Index) -> ClusterId:
+    """Return the ID from which all copies of one backup descend, so that the newest one wins."""
+    return "copy" + sha256(f"{original} {backup_index}".encode()).hexdigest()[:12]
+
+
+def is_copy(cluster_id: ClusterId) -> bool:
+    """Return whether a cluster was restored as a copy."""
+    return cluster_id.startswith("copy")
 
 
 def first_index_of(cluster_id: ClusterId) -> Index:

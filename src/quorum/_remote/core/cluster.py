@@ -61,7 +61,11 @@ class KnownCluster:
     def learn(self, members: Members) -> None:
         """Add the members' addresses to the given ones; see `check` for the error."""
         self.check(members)
-        learned = self._learned_addresses = names_by_address(members)
+        learned = {}
+        for name, address in members.addresses:
+            with suppress(ValueError):  # a server with a `Link` of its own may have any address
+                learned[parse_address(address)] = name
+        self._learned_addresses = learned
         self.id, self.names = members.cluster_id, learned | self.given
 
 
@@ -91,15 +95,6 @@ class ClusterView:
     def report_recovery_again(self) -> None:
         """Make the next request fail too, because the error has not reached the application."""
         self.cluster_id = "an earlier cluster"
-
-
-def names_by_address(members: Members) -> dict[Address, str]:
-    """Return the names of the members that have a TCP address."""
-    names = {}
-    for name, address in members.addresses:
-        with suppress(ValueError):  # a server with a `Link` of its own may have any address
-            names[parse_address(address)] = name
-    return names
 
 
 def _parse_server(text: str) -> tuple[Address, str]:
