@@ -22,7 +22,13 @@ from attrs import frozen
 
 from quorum._core.messages import Index, NodeId, Term
 from quorum._core.raft import Statistics
-from quorum.errors import ACCEPT_STATE_ADVICE, SEARCHING, TIE_BREAK_ADVICE, describe_loss
+from quorum.errors import (
+    ACCEPT_STATE_ADVICE,
+    ROLLOUT_ADVICE,
+    SEARCHING,
+    TIE_BREAK_ADVICE,
+    describe_loss,
+)
 
 __all__ = ["NO_VOTE", "Readiness", "check", "describe_loss"]
 
@@ -85,10 +91,7 @@ def _not_ready_reason(statistics: Statistics, behind: int) -> str:
     if statistics.divergence is not None and not statistics.divergence.is_decided:
         return f"{statistics.divergence}. {TIE_BREAK_ADVICE}"
     if statistics.divergence is not None:
-        return (
-            f"{statistics.divergence}. It repairs itself once it runs the leader's code, so undo "
-            f"or complete a rollout. {ACCEPT_STATE_ADVICE}"
-        )
+        return f"{statistics.divergence}. {ROLLOUT_ADVICE}. {ACCEPT_STATE_ADVICE}"
     if statistics.needs_state:
         return "this code cannot compute the state from the log, so it waits for the leader's state"
     if statistics.leader is None:
