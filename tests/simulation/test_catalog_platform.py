@@ -63,6 +63,13 @@ def test_of_two_servers_with_one_name_the_unready_one_can_be_stopped(seed):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("step", COPIES)
+def test_a_copy_does_not_affect_production(step):
+    """It has production's seeds, and production's seeds lead to it."""
+    assert run(0, start_together, step).violation is None
+
+
+@pytest.mark.long
 def test_no_step_breaks_a_guarantee():
     """Each step comes first twice, and each kind of first start occurs."""
     counts: Counter[str] = Counter()

@@ -19,6 +19,11 @@ from tests.simulation.api import network as tcp
 PORT = 8300
 
 
+def wan_host(host: str) -> str:
+    """Return a machine's second address, which its WAN port uses."""
+    return host.replace("10.0.", "10.1.", 1)
+
+
 class Listener(tcp.Listener):
     """The TCP port of a pod."""
 
@@ -62,9 +67,10 @@ class Network(tcp.Network):
 
     def unplug(self, host: str, *, silently: bool) -> None:
         """Close the ports and the connections of a machine at once."""
-        self.listeners.pop(host, None)
-        self._udp.release((host, PORT))
-        self.disconnect(host, silently=silently)
+        for address in (host, wan_host(host)):
+            self.listeners.pop(address, None)
+            self._udp.release((address, PORT))
+            self.disconnect(address, silently=silently)
 
     def links_of(self, host: str) -> list[tuple[str, str]]:
         """Return the links between one machine and all others, in both directions."""
