@@ -7,13 +7,16 @@ from attrs import evolve
 from catalog._cluster import autopilot, bootstrap_task
 from catalog._cluster.autopilot_task import Autopilot
 from catalog._cluster.bootstrap import advance
+from catalog._cluster.members import KnownAgents
 from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
+from catalog._rpc import handshake
 from catalog._rpc.identity import ClusterIdentity
 from rumor.wire._codec import Wire
 from tests.mutation.framework import NamedTest, caught_by
 
 IDENTITY = "tests/catalog/cluster/test_identity.py::"
+FORGED = "tests/catalog/cluster/test_forged_recoveries.py::"
 FORMING = "tests/catalog/cluster/test_forming.py::"
 AUTOPILOT = "tests/catalog/cluster/test_autopilot.py::"
 FOLLOWS = IDENTITY + "test_a_client_does_not_follow_an_address_into_another_cluster"
@@ -69,6 +72,29 @@ def recovery_known_only_by_gossip(patch):
 def recovery_not_announced(patch):
     """A recovered server at a new address waits until gossip accepts it."""
     patch.setattr("catalog._cluster.recoveries.TOLD_MAX", 0)
+
+
+@caught_by(NamedTest(FORGED + "test_the_gossip_key_cannot_announce_a_recovery"))
+def gossip_proves_a_recovery(patch):
+    """A new agent adopts the newest ID in any member's metadata."""
+
+    def learn_whole_ids(agents):
+        for agent in agents.known.values():
+            agents.identity.learn(agent.metadata.cluster_id)
+
+    patch.setattr(KnownAgents, "_learn_origin", learn_whole_ids)
+
+
+@caught_by(NamedTest(FORGED + "test_only_a_server_proves_a_recovery_by_calling"))
+def client_agent_proves_a_recovery(patch):
+    """The handshake of any agent stops the servers."""
+    check = handshake.check_role
+
+    def skip_server_role(stream, roles, datacenter=""):
+        if roles != ("server",):
+            check(stream, roles, datacenter)
+
+    patch.setattr(handshake, "check_role", skip_server_role)
 
 
 @caught_by(NamedTest(FORMING + "test_a_dead_server_is_not_healthy_because_its_address_answers"))
