@@ -37,7 +37,9 @@ async def python(library, *arguments):
     return ended.stderr.decode()
 
 
-@pytest.mark.parametrize("choice", ["keep", "replace", "replace before the upgrade"])
+@pytest.mark.parametrize(
+    "choice", ["keep", "keep, after a recovery", "replace", "replace with 0.9"]
+)
 async def test_a_refused_directory_waits_for_the_operator(old, nursery, tmp_path, choice):
     """0.9 leaves its file behind if it starts after all, which must not count as a refusal."""
     site = RecoveredSite(nursery, tmp_path)
@@ -46,13 +48,15 @@ async def test_a_refused_directory_waits_for_the_operator(old, nursery, tmp_path
     await site.wait_converged(site.members)
     place = tmp_path / "new", "--name=n3", "--cluster=counter"
     await python(old, "-m", "quorum", "backup", "restore", tmp_path / "backup", *place)
+    if choice == "keep, after a recovery":
+        await python(old, "-m", "quorum", "recover", place[0], "--members=n3,n4,n5", "--yes")
     serve = "-m", "quorum", "serve", "quorum.batteries:Counter", "--data-dir", *place
     serve_once = *serve, "--listen", site.members["n3"], "--", "true"
     assert "still running" in await python(old, *serve_once)
     with pytest.raises(WrongCluster, match=r"0\.9 refused"):
         await site.start("n3", disk="new")
 
-    if choice == "keep":
+    if choice.startswith("keep"):
         (tmp_path / "new").rename(tmp_path / "aside")
         await site.start("n3", disk="new")
         await site.wait_converged(site.members)

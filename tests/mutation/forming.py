@@ -76,13 +76,15 @@ def recovery_not_announced(patch):
 
 @caught_by(NamedTest(FORGED + "test_the_gossip_key_cannot_announce_a_recovery"))
 def gossip_proves_a_recovery(patch):
-    """A new agent adopts the newest ID in any member's metadata."""
+    """An agent adopts the newest ID in any member's metadata."""
+    read = KnownAgents.read
 
-    def learn_whole_ids(agents):
+    def read_and_believe(agents):
+        read(agents)
         for agent in agents.known.values():
             agents.identity.learn(agent.metadata.cluster_id)
 
-    patch.setattr(KnownAgents, "_learn_origin", learn_whole_ids)
+    patch.setattr(KnownAgents, "read", read_and_believe)
 
 
 @caught_by(NamedTest(FORGED + "test_only_a_server_proves_a_recovery_by_calling"))

@@ -116,13 +116,10 @@ class KnownAgents:
             }
             self.present = _with_updates(self.present, present)
             if not self.identity.id:
-                self._learn_origin()
+                # Take only the part of the ID that a recovery keeps; see `recoveries` for the rest.
+                for agent in sorted(self.known.values(), key=lambda it: (-it.alive, -it.server)):
+                    self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
             self._classify_servers()
-
-    def _learn_origin(self) -> None:
-        """Adopt the part of the ID that a recovery keeps. The rest needs proof (`recoveries`)."""
-        for agent in sorted(self.known.values(), key=lambda it: (not it.alive, not it.server)):
-            self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
 
     def _decode(self, member: rumor.Member) -> KnownAgent | None:
         """Return a member as an agent; `None` if its metadata is invalid."""

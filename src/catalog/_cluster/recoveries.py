@@ -13,13 +13,13 @@ import trio
 
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.status import AgentStatus
-from catalog._rpc.connections import Connections
+from catalog._rpc.connections import DIAL_SECONDS_MAX, Connections
 from catalog.errors import CatalogError
 from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import succeeds
 
 ROUND_SECONDS: Final = 1.0
-"""The pause between two rounds of calls, and the timeout of each call."""
+"""The pause between two rounds of calls, and their timeout. A slower dial continues meanwhile."""
 ASKED_MAX, TOLD_MAX = 3, 16
 """The number of agents with a newer ID, and with an older one, that are called in each round."""
 
@@ -31,13 +31,13 @@ async def spread_recoveries(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run until cancelled, but first verify any recovery that gossip has already reported."""
-    await _call_all(connections, _choose(agents, tell=False))
+    await _call_all(connections, _choose(agents, tell=False), DIAL_SECONDS_MAX + ROUND_SECONDS)
     task_status.started()
     while True:
         # Servers also call those who are behind, because gossip ignores a recovered server at a
         # new address until the old address counts as failed.
         if addresses := _choose(agents, tell=agents.me.server):
-            await _call_all(connections, addresses)
+            await _call_all(connections, addresses, ROUND_SECONDS)
             await trio.sleep(ROUND_SECONDS)
         else:
             await agents.wait_change()
@@ -45,21 +45,17 @@ async def spread_recoveries(
 
 def _choose(agents: KnownAgents, *, tell: bool) -> list[Address]:
     """Return some live agents with a newer ID and, with `tell`, an older one; servers first."""
-    ours = agents.identity.id
-    others = [
-        agent
-        for agent in agents.present.values()
-        if agent.metadata.cluster_id != ours and agent.alive and agent is not agents.me
-    ]
+    ours, present = agents.identity.id, agents.present.values()
+    others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != ours]
     others.sort(key=lambda agent: not agent.server)
     newer = [agent.address for agent in others if succeeds(agent.metadata.cluster_id, ours)]
     older = [agent.address for agent in others if succeeds(ours, agent.metadata.cluster_id)]
     return newer[:ASKED_MAX] + (older[:TOLD_MAX] if tell else [])
 
 
-async def _call_all(connections: Connections, addresses: list[Address]) -> None:
+async def _call_all(connections: Connections, addresses: list[Address], seconds: float) -> None:
     async def call(address: Address) -> None:
-        with trio.move_on_after(ROUND_SECONDS), suppress(CatalogError):
+        with trio.move_on_after(seconds), suppress(CatalogError):
             await connections.call(address, AgentStatus.info)
 
     async with trio.open_nursery() as nursery:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from logging import INFO, WARNING
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -22,10 +23,12 @@ from quorum._remote.client import connect
 from quorum._remote.core.cluster import KnownCluster
 from quorum._remote.core.connection import HelloReply
 from quorum._remote.handshakes import HelloReplies, handshake_with_all
-from quorum._trio.server import Server
+from quorum._trio.lifecycle.superseded import record_successor
+from quorum._trio.server import Server, loop_of
 from quorum.errors import ConfigError, QuorumError, WrongCluster
 from quorum.net._tcp import TcpLinks
 from quorum.net._tls import BaseTls
+from quorum.storage._acceptance import directory_of
 from quorumkit._dialer.policy import DialError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import succeeds
@@ -39,17 +42,18 @@ START_SECONDS_MAX: Final = 2.0
 """A silent seed delays a start by this time. It is asked again while the server runs."""
 
 
-async def check_seeds(seeds: Sequence[str], tls: BaseTls | None, ours: Members) -> bool:
+async def check_seeds(
+    seeds: Sequence[str], tls: BaseTls | None, ours: Members, directory: Path | None = None
+) -> bool:
     """Return whether a seed has a cluster. Raise `ConfigError` if they lead away from ours."""
     cluster = KnownCluster(seeds)
-    return bool(
-        _replies_from_own_cluster(
-            ours, await handshake_with_all(cluster.names, cluster, tls, START_SECONDS_MAX)
-        )
-    )
+    answers = await handshake_with_all(cluster.names, cluster, tls, START_SECONDS_MAX)
+    return bool(_replies_from_own_cluster(ours, answers, directory))
 
 
-def _replies_from_own_cluster(ours: Members, answers: HelloReplies) -> list[HelloReply]:
+def _replies_from_own_cluster(
+    ours: Members, answers: HelloReplies, directory: Path | None = None
+) -> list[HelloReply]:
     """Return the replies from our cluster, or from any if we have none; see `check_seeds`.
 
     One stray machine among the seeds must not stop a healthy cluster. So a smaller cluster counts
@@ -66,16 +70,16 @@ def _replies_from_own_cluster(ours: Members, answers: HelloReplies) -> list[Hell
             elif is_copy(our_id) == is_copy(their_id) and not succeeds(our_id, their_id):
                 foreign_clusters[address] = answer.members
     for address, theirs in foreign_clusters.items():
-        is_minority = len(foreign_clusters) < len(answers) and len(theirs.everyone) < len(
-            ours.everyone
-        )
-        if not is_minority or succeeds(theirs.cluster_id, our_id):
+        if is_successor := succeeds(theirs.cluster_id, our_id):
+            record_successor(directory, theirs.cluster_id)
+        is_smaller = len(theirs.everyone) < len(ours.everyone)
+        if is_successor or not is_smaller or len(foreign_clusters) == len(answers):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
                 f"`join` leads to {_describe(theirs)} at {format_address(address)}. Check with "
                 f"`quorum status` which is the current one. To join that cluster, move the "
                 f"directory aside; its data is not merged. Otherwise correct `join`, or stop that "
-                f"server"
+                f"server. Undo a mistaken restore with `quorum recover`"
             )
     return own_replies
 
@@ -90,6 +94,7 @@ class Joiner:
     def __init__(self, server: Server, links: TcpLinks, seeds: Sequence[str]) -> None:
         self._server, self._links, self._seeds = server, links, seeds
         self._has_been_member = False
+        self._is_copy: dict[str, bool] = {}
         self._add_member_lock = trio.Lock()
 
     async def run(self) -> None:
@@ -103,16 +108,16 @@ class Joiner:
 
     async def _seeds_match_cluster(self) -> bool:
         """Return whether the seeds lead to our cluster. They may have been down at the start."""
-        statistics, cluster = self._server.statistics(), KnownCluster(self._seeds)
+        statistics = self._server.statistics()
         if not statistics.cluster_id:
             return False
-        answers = await handshake_with_all(
-            cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX
-        )
-        own_replies = _replies_from_own_cluster(statistics.members, answers)
-        return len(own_replies) == len(answers) or any(
-            each.server != statistics.id for each in own_replies
-        )
+        answers = await self._ask(KnownCluster(self._seeds))
+        directory = directory_of(loop_of(self._server).storage)
+        own = _replies_from_own_cluster(statistics.members, answers, directory)
+        return len(own) == len(answers) or any(reply.server != statistics.id for reply in own)
+
+    async def _ask(self, cluster: KnownCluster) -> HelloReplies:
+        return await handshake_with_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
 
     async def _poll_seed(self, seed: str) -> None:
         outage, name = Outage(), self._server.id
@@ -125,9 +130,8 @@ class Joiner:
                     await self._join_through(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
                 reason, causes = str(error), error.errors if isinstance(error, DialError) else ()
-                if not statistics.cluster_id and any(
-                    isinstance(each, WrongCluster) for each in causes
-                ):
+                is_refused = any(isinstance(cause, WrongCluster) for cause in causes)
+                if is_refused and not (statistics.cluster_id or self._is_copy.get(seed)):
                     raise ConfigError(f"this server stops, as it cannot join: {reason}") from error
                 if self._server.leader is None and outage.failed(reason, trio.current_time()):
                     text = "%(server)s cannot join through %(address)s, and keeps trying: %(error)s"
@@ -138,12 +142,10 @@ class Joiner:
         """Tell the links where the members are, and add this server if it is new."""
         cluster = KnownCluster([seed])
         cluster.id = self._server.statistics().cluster_id
-        answers = await handshake_with_all(
-            cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX
-        )
-        ((address, hello_reply),) = answers.items()
+        ((address, hello_reply),) = (await self._ask(cluster)).items()
         if not isinstance(hello_reply, HelloReply):
             raise ConnectionError(hello_reply)
+        self._is_copy[seed] = is_copy(hello_reply.members.cluster_id)
         has_cluster = bool(hello_reply.members.cluster_id)
         if hello_reply.server == self._server.id and (cluster.id or not has_cluster):
             return  # all machines may have the same seeds

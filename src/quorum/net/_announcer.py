@@ -84,12 +84,12 @@ class Announcer:
                 with suppress(trio.WouldBlock):
                     self._report_foreign.send_nowait(cluster_id)
 
-    async def probe_while_alone(self, name: NodeId) -> None:
-        """Keep dialing a former member for `note_foreign`, until this cluster has grown."""
-        while len(self._members.everyone) <= 1 and (address := self._peers[name].given):
+    async def probe_former_member(self, name: NodeId) -> None:
+        """Keep dialing a former member for `note_foreign`, until it has joined again."""
+        while name not in self._members.everyone and (address := self._peers[name].given):
             with suppress(OSError, trio.BrokenResourceError):
                 await (await self._open_probe(name, "", address)).aclose()
-            await trio.sleep(PROBE_PAUSE_MIN)
+            await trio.sleep(PROBE_PAUSE_MIN * max(1, len(self._members.everyone)))
 
     async def wait_foreign_member(self) -> ClusterId:
         """Return the next report of `note_foreign`."""
