@@ -10,6 +10,7 @@ from catalog._cluster.bootstrap import advance
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
+from catalog._config.tls import check_role
 from catalog._rpc import handshake
 from catalog._rpc.identity import ClusterIdentity
 from rumor.wire._codec import Wire
@@ -90,11 +91,10 @@ def gossip_proves_a_recovery(patch):
 @caught_by(NamedTest(FORGED + "test_only_a_server_proves_a_recovery_by_calling"))
 def client_agent_proves_a_recovery(patch):
     """The handshake of any agent stops the servers."""
-    check = handshake.check_role
 
     def skip_server_role(stream, roles, datacenter=""):
         if roles != ("server",):
-            check(stream, roles, datacenter)
+            check_role(stream, roles, datacenter)
 
     patch.setattr(handshake, "check_role", skip_server_role)
 
