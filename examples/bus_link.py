@@ -87,7 +87,7 @@ class Peer:
 
     def sender(self, run: int) -> "Sender":
         """Return the process with this run, and forget the one that has been silent longest."""
-        self.senders[run] = self.senders.pop(run, None) or Sender()
+        self.senders[run] = self.senders.pop(run, Sender())
         if len(self.senders) > SENDERS_MAX:
             del self.senders[next(iter(self.senders))]
         return self.senders[run]

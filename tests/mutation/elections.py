@@ -226,7 +226,7 @@ def both_must_be_newer(patch):
 
     def mutated(state, sender, request, origin):
         behind = request.last_index < state.log.last_index
-        handle(state, sender, evolve(request, last_term=-1) if behind else request)
+        handle(state, sender, evolve(request, last_term=-1) if behind else request, origin)
 
     patch.setattr(election, "on_request_vote", mutated)
 

@@ -63,7 +63,11 @@ def new_voters_cannot_vote(patch):
 def vote_for_a_name(patch):
     """Gives its vote to every disk that campaigns under the same name."""
     vote = election.on_request_vote
-    patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3], ANONYMOUS))
+    patch.setattr(
+        election,
+        "on_request_vote",
+        lambda state, sender, request, _: vote(state, sender, request, ANONYMOUS),
+    )
 
 
 @caught_by(

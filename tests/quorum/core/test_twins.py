@@ -172,7 +172,7 @@ def test_a_leader_without_a_majority_returns_to_the_disk_that_counts():
 def test_twins_with_equal_seeds_and_clocks_use_different_request_ids():
     """Otherwise one would take the other's read index, lease or log position for its own."""
     heartbeat = core.AppendEntries(1, 0, 0, 0, 1, core.Entries(1))
-    events = [core.Received("ann", heartbeat, core.Identity("ann")), core.ReadRequested(1)]
+    events = core.Received("ann", heartbeat, core.Identity("ann")), core.ReadRequested(1)
     requests = set()
     for disk in ("cem-old", "cem-new"):
         recovered = core.Recovered(term=1, mark=MARK, server_id=disk)

@@ -53,7 +53,7 @@ async def test_a_faulty_transport_fails_the_port_checks(kind, check, monkeypatch
 async def test_a_transport_that_shares_an_address_fails_the_port_checks():
     """A broker lets any number of processes subscribe to one topic."""
 
-    async def open_port(bind, *, listener):
+    async def open_port(bind, *, listener=None):
         return await MemoryNetwork().open_port(bind, listener=listener)
 
     with pytest.raises(AssertionError, match="in use"):
