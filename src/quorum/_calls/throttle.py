@@ -52,9 +52,9 @@ class Throttle(Generic[T]):
     def __init__(self, timeout: float, window_min: int = 1) -> None:
         self.waiting: OrderedDict[T, float] = OrderedDict()
         """The calls that were not sent yet, with the times at which they were made."""
-        self.in_flight = 0
+        self.in_flight: int = 0
         """The owner adds the calls that it sends, and then reports `answered` or `abandoned`."""
-        self.answer_count = 0
+        self.answer_count: int = 0
         self.window: int = max(WINDOW_INITIAL, window_min)
         self.batch_calls_max: int = WINDOW_INITIAL
         self.timeout: float = timeout
