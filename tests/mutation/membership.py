@@ -41,7 +41,7 @@ def one_majority_commits(patch):
 @caught_by(
     Seeds("Election", {"faults": CHANGES}),
     NamedTest(
-        "tests/quorum/core/test_election.py::test_campaigns_at_the_start_keep_all_invariants"
+        "tests/quorum/core/test_election.py::test_an_election_during_a_change_needs_both_majorities"
     ),
 )
 def one_majority_elects(patch):

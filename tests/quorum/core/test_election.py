@@ -404,3 +404,17 @@ def test_a_sole_voter_does_not_wait_for_a_leader(make_group):
     group.advance_time(group.config.election_timeout / 5)
 
     assert "a" == group.leader()
+
+
+def test_an_election_during_a_change_needs_both_majorities(make_group):
+    """The new voters alone could elect one leader, and the old ones another (§6)."""
+    group = make_group("")
+    joint = Members(voters=("a", "d", "e"), outgoing=("a", "b", "c"))
+    for name in joint.voters:
+        group.add(name, joint)
+    group.advance_time(5.0)
+    assert {0} == {node.statistics().term for node in group.nodes.values()}
+
+    group.add("b", joint)
+    group.advance_time(5.0)
+    assert group.leader() is not None
