@@ -29,7 +29,7 @@ from quorumkit._net.addresses import parse_address as parse_address
 from quorumkit._net.listeners import open_tcp_listeners as open_tcp_listeners
 from quorumkit._net.listeners import plain_host as plain_host
 from quorumkit._net.ports import free_ports as free_ports
-from quorumkit._net.strict_cbor import STRICT as STRICT
+from quorumkit._net.strict_cbor import load_strict as load_strict
 from quorumkit._progress import note_progress as note_progress
 from quorumkit._progress import show_progress as show_progress
 from quorumkit._settings import from_table as from_table

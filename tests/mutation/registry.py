@@ -11,6 +11,7 @@ import sys
 from contextvars import Context
 from typing import Any
 
+import cbor2
 import pytest
 import trio
 from attrs import evolve
@@ -299,7 +300,7 @@ def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
 @caught_by(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog._rpc.codec.options_for_values", lambda _size: {})
+    patch.setattr("catalog._rpc.codec.load_message", cbor2.loads)
 
 
 # --- copies and subscriptions -----------------------------------------------------------------

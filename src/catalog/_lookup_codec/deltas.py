@@ -16,8 +16,6 @@ from functools import cache
 from itertools import count
 from typing import Any, Final, NamedTuple, get_type_hints
 
-import cbor2
-
 import quorum
 from catalog._lookup_codec.instances import decode_instances, encode_instances
 from catalog._registry.calls import Reply
@@ -27,7 +25,7 @@ from catalog._rpc.offers import AgentCall
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import ProtocolError
 from quorumkit._deltas import apply_spans, new_items, spans_between
-from quorumkit._net.strict_cbor import options_for_values
+from quorumkit._net.strict_cbor import load_message
 
 INSTANCES_MAX: Final = 200_000
 """The instances in all slots of a connection. Above this, the least recently used slots end."""
@@ -112,7 +110,7 @@ class ReceivedLookups:
     def decode(self, body: bytes) -> Reply[View]:
         """Return the whole result. After a `ProtocolError` the connection must end."""
         try:
-            plain, slot, spans, parts, ended = cbor2.loads(body, **options_for_values(len(body)))
+            plain, slot, spans, parts, ended = load_message(body)
             reply: Reply[Any] = _serializer().typed(plain)
             instances = self._slots.get(slot, ())
             if spans != [[0, len(instances)]]:

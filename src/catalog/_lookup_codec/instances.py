@@ -13,7 +13,7 @@ import cbor2
 
 import quorum
 from catalog._registry.services.values import Instance
-from quorumkit._net.strict_cbor import options_for_values
+from quorumkit._net.strict_cbor import load_message
 
 SERVICES_MAX: Final = 256
 BYTES_MAX: Final = 4 << 20
@@ -49,7 +49,7 @@ def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
 
 
 def _decode(part: bytes) -> Instance:
-    instance: Instance = _serializer().typed(cbor2.loads(part, **options_for_values(len(part))))
+    instance: Instance = _serializer().typed(load_message(part))
     return instance
 
 

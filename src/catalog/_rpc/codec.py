@@ -13,7 +13,7 @@ import quorum
 from catalog._rpc.offers import AgentCall, Offer, not_offered
 from catalog._unchecked import validate
 from catalog.errors import ProtocolError
-from quorumkit._net.strict_cbor import options_for_values
+from quorumkit._net.strict_cbor import load_message
 
 CALL_BYTES_MAX: Final = 2 << 20
 RESULT_BYTES_MAX: Final = 64 << 20
@@ -43,7 +43,7 @@ def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCal
         raise not_offered(name)
     forms = _serializers(offer.method)
     try:
-        token, datacenter, plain = cbor2.loads(body, **options_for_values(len(body)))
+        token, datacenter, plain = load_message(body)
         arguments = {key: forms[key].typed(value) for key, value in plain.items()}
         validate(arguments)
         return AgentCall(offer, offer.bind((), arguments), str(token), str(datacenter))
@@ -60,7 +60,7 @@ def decode_result(offer: Offer, body: bytes) -> Any:
     """Return a result, or raise `ProtocolError`."""
     form = _serializers(offer.method)["return"]
     try:
-        return form.typed(cbor2.loads(body, **options_for_values(len(body))))
+        return form.typed(load_message(body))
     except Exception as error:
         raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
 

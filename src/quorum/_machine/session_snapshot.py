@@ -17,7 +17,7 @@ from attrs import asdict, astuple, frozen
 
 from quorum._machine.result_codec import decode
 from quorum._machine.state_machine import Results
-from quorumkit._net.strict_cbor import STRICT
+from quorumkit._net.strict_cbor import load_strict
 
 MAGIC: Final = b"quorum.sessions/3\n"
 """The prefix of a snapshot with sessions; it identifies the format and its version."""
@@ -101,7 +101,7 @@ def unpack(snapshot: bytes) -> tuple[SessionTable, bytes]:
         )
     try:
         end = _HEAD.size + _HEAD.unpack_from(snapshot)[1]
-        limits, clock, rows = cbor2.loads(snapshot[_HEAD.size : end], **STRICT)
+        limits, clock, rows = load_strict(snapshot[_HEAD.size : end])
         sessions = tuple(
             SessionRow(*fields, tuple(map(tuple, results)))  # type: ignore[call-arg]
             for *fields, results in rows

@@ -192,7 +192,7 @@ def with_credential(credential: str, call: bytes) -> bytes:
     return cbor2.dumps([credential, call]) if credential else call
 
 
-def split_credential(data: bytes, loads: Callable[[bytes], Any] = cbor2.loads) -> tuple[str, Any]:
+def split_credential(data: bytes, loads: Callable[[bytes], Any]) -> tuple[str, Any]:
     """Return the credential of a call, and the decoded call."""
     outer = loads(data)
     if type(outer[1]) is bytes and type(outer[0]) is str:

@@ -23,6 +23,7 @@ from quorum._machine.running import IN_QUERY
 from quorum._values.hooks import Hooks
 from quorum._values.object_graph import SCALARS, field_names, records_in
 from quorum._values.tuples import UntypedTuple
+from quorumkit._net.strict_cbor import decode_network
 from quorumkit._read_only import PLAIN_CLASSES
 
 DEQUE: Final = "~deque"
@@ -140,9 +141,9 @@ def untyped_hooks(hooks_of: Callable[[Any], Hooks], convert: Callable[[Any], Any
         if kind in (list, tuple, UntypedTuple):
             return kind(map(typed, data))
         if kind is not dict:
-            return data
+            return data if kind in SCALARS else decode_network(data)
         if (label := label_of(data)) is None:
-            return dict(zip(data, map(typed, data.values()), strict=True))
+            return dict(zip(map(decode_network, data), map(typed, data.values()), strict=True))
         if label in _TIMES:
             return hooks_of(_TIMES[label]).typed(data[label])
         return hooks_of(deque if label == DEQUE else dict).typed(data)

@@ -1,4 +1,4 @@
-"""Preserves the identity of objects referenced from several places in a snapshot or arguments.
+"""Preserves the identity of objects referenced from several places in a snapshot.
 
 Serialization writes such an object once per reference, so the locations are recorded too. After
 decoding, all of them point to the first copy. Reference cycles are rejected.

@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, auto
+from itertools import chain
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import cbor2
@@ -26,13 +27,13 @@ from quorum._values.everyday_values import DEFAULTDICT, DEQUE, is_mismatch, labe
 from quorum._values.pydantic_models import FIELDS_SET_KEY
 from quorum._values.records import as_key
 from quorum._values.schema import Field, Node, Schema, Type
-from quorumkit._net.strict_cbor import STRICT
+from quorumkit._net.strict_cbor import load_strict, load_values
 
 T = TypeVar("T")
 
 SCHEMA_BYTES_MAX: Final = 32 * 1024
-UNION_MEMBERS_MAX: Final = 64
-"""The limits of a client's schema, which bound the time of a translation."""
+EXTRA_WIDTH_MAX: Final = 256
+"""The limits of a client's schema, which bound the time of a translation; see `_width`."""
 
 _SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
     "NoneType": type(None),
@@ -257,14 +258,14 @@ class Translator:
                 ):
                     others[name] = kept_fields
             elif ours.kind == "record" and name not in ours.fields:
-                others[name] = item  # not a field, like the places of shared arguments
+                others[name] = item  # not a field, like the shared places that 0.9 logged
             elif not (self._drops_field(theirs, name) or cbor2.dumps(item) == default):
                 raise Untranslatable(item, name if isinstance(name, str) else "")
         for name, default in self._absent_fields(ours, theirs).items():
             if name not in fields:
                 if not default:
                     raise Untranslatable(_ABSENT, name)
-                fields[name] = cbor2.loads(default)
+                fields[name] = cbor2.loads(default)  # noqa: TID251 - from a server's schema
         others |= {old: fields[new] for old, new in self._aliases(ours) if new in fields}
         return {name: fields[name] for name in theirs.fields if name in fields} | others
 
@@ -422,7 +423,7 @@ class Translator:
         if not ours.default:
             return False
         try:
-            default = self._translate(cbor2.loads(ours.default), ours.type, theirs.type)
+            default = self._translate(cbor2.loads(ours.default), ours.type, theirs.type)  # noqa: TID251 - only servers' defaults are compared
         except Untranslatable:
             return False
         return cbor2.dumps(default) == theirs.default
@@ -458,12 +459,21 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
         return plain
     if len(sender) > SCHEMA_BYTES_MAX:
         return plain  # too large to translate, so any new fields will be refused
-    theirs = Schema.from_plain(cbor2.loads(sender, **STRICT))
-    fields = (each.type for node in theirs.nodes for each in node.fields.values())
-    parts = (each for node in theirs.nodes for each in node.parts)
-    if max(map(len, (theirs.root, *fields, *parts))) > UNION_MEMBERS_MAX:
+    theirs = Schema.from_plain(load_strict(sender))
+    if _width(theirs) > _width(own) + EXTRA_WIDTH_MAX:
         return plain
     return Translator(theirs, own).translate(plain)
+
+
+def _width(schema: Schema) -> int:
+    """Return the most classes, fields and enum members with which one value may be compared."""
+    fields = [[field.type for field in node.fields.values()] for node in schema.nodes]
+    sizes = [
+        1 + sum(map(len, (node.fields, node.values, node.names, node.former, *types)))
+        for node, types in zip(schema.nodes, fields, strict=True)
+    ]
+    unions = chain([schema.root], *fields, *(node.parts for node in schema.nodes))
+    return max(sum(sizes[member] for member in union) for union in unions)
 
 
 def _rows_type_if_dict_to_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
@@ -507,7 +517,7 @@ def _is_reordered(ours: Node, theirs: Node, value: Any) -> bool:
 def _has_member(enum: Node, value: Any, member: bytes) -> bool:
     """Return whether a value is this member of an enum, or has it among its flags."""
     if enum.kind == "flags":
-        return bool(value & cbor2.loads(member))
+        return bool(value & load_values(member))
     return member == cbor2.dumps(value)
 
 
@@ -554,7 +564,7 @@ def _fits(node: Node, value: Any) -> bool:
         case "choice":
             return cbor2.dumps(value) in node.values
         case "flags":
-            return isinstance(value, int) and not value & ~sum(map(cbor2.loads, node.values))
+            return isinstance(value, int) and not value & ~sum(map(load_values, node.values))
         case kind:
             return kind == "any" or isinstance(value, _SCALARS.get(kind, ()))
 

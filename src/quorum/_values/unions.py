@@ -32,6 +32,7 @@ from quorum._machine.local_errors import raise_if_local
 from quorum._values.hooks import Hooks
 from quorum._values.object_graph import DEPTH_MAX, SCALARS, difference, field_names
 from quorum._values.records import field_defaults, field_hints, is_typeddict, resolve_alias
+from quorumkit._net.strict_cbor import decode_network
 from quorumkit._read_only import plain_class
 
 TAG_PREFIX: Final = "="
@@ -216,8 +217,8 @@ class _Union:
                 if tag := self._tags.get(member):
                     plain = {name: each for name, each in plain.items() if name != tag}
                 return self._hooks_of(member).typed(plain)
-        elif self._is_own_scalar(plain):
-            return plain
+        elif self._is_own_scalar(scalar := decode_network(plain)):
+            return scalar
         if not self._untagged_members:
             raise TypeError(f"{plain!r:.100} is no value of {self._kind}")
         return self._hooks_of(self._untagged_members[0]).typed(plain)

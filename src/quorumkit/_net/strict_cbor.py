@@ -1,9 +1,13 @@
-"""Options for decoding untrusted CBOR in linear time and memory."""
+"""The decoder for untrusted CBOR. A lint rule keeps other decoders away from callers' bytes."""
 
 from __future__ import annotations
 
 import email.mime.text  # noqa: F401 - cbor2's compiled code needs it, which bundlers cannot see
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final, NoReturn
+
+import cbor2
 
 
 class NoTags(dict[int, Any]):
@@ -13,24 +17,25 @@ class NoTags(dict[int, Any]):
         raise ValueError(f"CBOR tags are not used here, and this is tag {tag}")
 
 
-STRICT: Final[dict[str, Any]] = {
-    "semantic_decoders": NoTags(),
-    "allow_indefinite": False,
-    "allow_duplicate_keys": False,
-    "strict_hashable_types": True,
-}
-"""Strict keyword arguments for `cbor2.loads`, which reject features our protocols never use."""
+load_strict: Final[Callable[..., Any]] = partial(
+    cbor2.loads,
+    semantic_decoders=NoTags(),
+    allow_indefinite=False,
+    allow_duplicate_keys=False,
+    strict_hashable_types=True,
+)
+"""Like `cbor2.loads`, but rejects tags and the other features that our protocols never use."""
 
 BIGNUM_BYTES_MAX: Final = 512
 """The size limit of an integer, also within a decimal number."""
 ANY_KEYS_BYTES_MAX: Final = 32 * 1024
-"""Larger data may have only strings and bytes as keys.
+"""Larger messages of agents may have only strings and bytes as keys.
 
 An attacker could choose other keys whose hashes collide, which makes decoding slow.
 """
 
-_CHEAP_TAGS: Final = frozenset({0, 1, 4, 37, 52, 54, 100, 260, 261, 1004})
-"""Times, decimal numbers, UUIDs and IP addresses."""
+_CHEAP_TAGS: Final = frozenset({0, 1, 4, 37, 100, 1004})
+"""Times, decimal numbers and UUIDs."""
 
 
 class _ValueTags(NoTags):
@@ -46,12 +51,26 @@ def _bignum(data: bytes, _immutable: bool) -> int:  # noqa: FBT001 - called by c
     return int.from_bytes(data)
 
 
-_LARGE: Final = STRICT | {
-    "semantic_decoders": _ValueTags({2: _bignum, 3: lambda *arguments: ~_bignum(*arguments)})
-}
-_SMALL: Final = _LARGE | {"strict_hashable_types": False}
+def _ip_value(tag: int, content: Any, _immutable: bool) -> Any:  # noqa: FBT001 - called by cbor2
+    """Leave a network encoded: where a list is expected, it would expand to all its addresses."""
+    value = decode_network(encoded := cbor2.CBORTag(tag, content))
+    return encoded if isinstance(value, Iterable) else value
 
 
-def options_for_values(size: int) -> dict[str, Any]:
-    """Return `STRICT` with what an application's types need, for data of this size."""
-    return _SMALL if size <= ANY_KEYS_BYTES_MAX else _LARGE
+def decode_network(plain: Any) -> Any:
+    """Decode an IP network that `load_values` has left encoded. Return other values unchanged."""
+    return cbor2.loads(cbor2.dumps(plain)) if type(plain) is cbor2.CBORTag else plain
+
+
+_VALUE_TAGS: Final = _ValueTags({2: _bignum, 3: lambda *arguments: ~_bignum(*arguments)})
+_VALUE_TAGS.update({tag: partial(_ip_value, tag) for tag in (52, 54)})
+
+load_values: Final = partial(
+    load_strict, semantic_decoders=_VALUE_TAGS, strict_hashable_types=False
+)
+"""`load_strict` with the tags and the keys that an application's types need."""
+
+
+def load_message(data: bytes) -> Any:
+    """Like `load_values`, for the messages of agents; see `ANY_KEYS_BYTES_MAX`."""
+    return load_values(data, strict_hashable_types=len(data) > ANY_KEYS_BYTES_MAX)

@@ -12,6 +12,7 @@ import quorum
 from catalog._registry.services.checks import Status
 from catalog._registry.services.values import CheckState, Service
 from catalog._unchecked import validate
+from quorumkit._net.strict_cbor import load_message
 
 PREFIX: Final = "s/"
 """The key of an instance's record is this prefix and the service's ID. The prefix alone is the
@@ -38,7 +39,7 @@ class Published:
     def decode(data: bytes) -> Published:
         """Return the value of a record; raise `ValueError` if it is invalid."""
         try:
-            value: Published = _serializer().typed(cbor2.loads(data))
+            value: Published = _serializer().typed(load_message(data))
             validate(value)
         except Exception as error:  # noqa: BLE001 - the bytes come from another machine
             raise ValueError(f"{error!r:.200}") from None

@@ -18,7 +18,7 @@ from catalog import Caller, ProtocolError
 from catalog.limits import check_name
 from catalog.lowlevel import evolve_unchecked
 from catalog_agent.patterns import check_pattern
-from quorumkit import STRICT
+from quorumkit import load_strict
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""
@@ -53,7 +53,7 @@ class Event:
     def from_payload(cls, name: str, payload: bytes, clock: int) -> Event:
         """Decode the result of `to_payload`; raise `ProtocolError` if it is not a valid event."""
         try:
-            event_id, content, node, service, tag = cbor2.loads(payload, **STRICT)
+            event_id, content, node, service, tag = load_strict(payload)
             return cls(str(UUID(event_id)), name, content, node, service, tag, clock)
         except (cbor2.CBORDecodeError, AttributeError, TypeError, ValueError) as error:
             raise ProtocolError(f"event {name!r:.80} is invalid: {error}") from error
