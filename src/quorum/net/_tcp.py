@@ -50,7 +50,7 @@ from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
 from quorum.net._peer import Peer, PeerProcess, frames_by_peer
-from quorum.net._tls import BaseTls, Tls, choose_tls, expiry_of
+from quorum.net._tls import BaseTls, Tls, check_own_role, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit._dialer import Dialer, DialError, on_trio
@@ -118,7 +118,7 @@ class TcpLinks(FindsCluster):
         random: the source of jitter for reconnection delays.
 
     Raises:
-        ConfigError: an address or size limit is invalid.
+        ConfigError: an address or size limit is invalid, or the certificate lacks the server role.
 
     """
 
@@ -152,6 +152,7 @@ class TcpLinks(FindsCluster):
         self.id = id
         self.cluster = cluster
         self.tls: BaseTls | None = choose_tls(tls, secret, secret_file)
+        check_own_role(self.tls)
         self.clients: ClientPort = ClientPort(id, self.tls)
         self.certificate_expiry: CertificateExpiry | None = (
             expiry_of(id, tls) if isinstance(tls, Tls) else None
@@ -376,8 +377,7 @@ class TcpLinks(FindsCluster):
 
     async def _serve_peer(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
         if hello.purpose is Purpose.PROBE:
-            if not self._is_client(stream, hello):
-                await self.announcer.answer_probe(stream, reader)
+            await self.announcer.answer_probe(stream, reader)
             return
         if hello.identity.server_id and hello == self._hello(hello.purpose):
             return  # this server has called itself, at an address that a peer had before
@@ -414,18 +414,6 @@ class TcpLinks(FindsCluster):
             raise ProtocolError(
                 f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
             )
-        # A server that joins is a client at first, and probes us only to see our handshake.
-        if self._is_client(stream, hello) and hello.purpose is not Purpose.PROBE:
-            raise ProtocolError(
-                f"{sender} calls as a server, but has the certificate of a client. If it has "
-                f"become a member, take its name out of `clients`, and restart this server"
-            )
-
-    def _is_client(self, stream: Stream, hello: Hello) -> bool:
-        if self.tls is None or hello.sender in (self.id, *self.peer_addresses):
-            return False
-        assert isinstance(stream, TlsStream)
-        return self.tls.is_client(certificate_names(stream))
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"

@@ -7,8 +7,8 @@ bytes. Both ends present a certificate from the same certificate authority. Its 
 names must include the exact server name from the Hello, as a dNSName or URI (wildcards and the
 common name are ignored), so no server can impersonate another.
 
-A certificate with a name in `Tls.clients` cannot open a peer connection unless it belongs to a
-member. With a secret, names are not checked, because any holder could sign any name for itself.
+A server's certificate also names the *server role*, such as `server.dc1.catalog`, and its peers
+need the same role. With a secret, names are not checked, because any holder could sign any name.
 
 A stream that ends without a TLS close message is not treated as an attack: frames have lengths, and
 a snapshot has a receipt, so missing data is noticed anyway.
@@ -16,8 +16,9 @@ a snapshot has a receipt, so missing data is noticed anyway.
 
 from __future__ import annotations
 
+import re
 import ssl
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from logging import WARNING
 from os import PathLike
 from pathlib import Path
@@ -43,20 +44,31 @@ from quorumkit._tls.certificates import (
 )
 from quorumkit._tls.secret import read_secret
 
+SERVER_ROLE = re.compile(r"server\.[\w-]+\.catalog")
+"""The form of a server role. It is the registry's, so the same certificates suit both."""
+
+_NO_ROLE = (
+    "lacks the server role, which quorumkit requires since 0.10: reissue the certificates of all "
+    "servers with the additional name server.dc1.catalog; see docs/reference/servers.md"
+)
+
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
     return tuple(map(str.strip, names.split(",")) if isinstance(names, str) else names)
 
 
 def check_server_name(connection: TlsStream | ssl.SSLObject, name: str) -> None:
-    """Raise `ProtocolError` unless the certificate of the other end contains this name."""
-    names = certificate_names(connection)
-    if name not in names and not uses_secret(connection):
+    """Raise `ProtocolError` unless the other end has the certificate of a server of this name."""
+    if uses_secret(connection):
+        return
+    if name not in (names := certificate_names(connection)):
         raise ProtocolError(
             f"the certificate there is for {', '.join(names) or 'no server'}, not for {name}: "
             f"correct the address or the certificate. Write the server's name before its address, "
             f"as in name=host:port"
         )
+    if not any(map(SERVER_ROLE.fullmatch, names)):
+        raise ProtocolError(f"the certificate of {name} {_NO_ROLE}")
 
 
 class BaseTls:
@@ -70,7 +82,7 @@ class BaseTls:
         await stream.send_all(MAGIC)
         secure = await start_tls(stream, self._certificates, ProtocolError)
         check_server_name(secure, name)
-        return secure
+        return self._require_server_role(secure)
 
     def client_context(self) -> ssl.SSLContext:
         """Return the current SSL context for outgoing connections; see `check_server_name`."""
@@ -78,14 +90,13 @@ class BaseTls:
 
     async def accept(self, stream: trio.SocketStream) -> TlsStream:
         """Read the magic and perform the server handshake. The name is checked with the Hello."""
-        return await self.accept_client(stream)
+        return self._require_server_role(await self.accept_client(stream))
 
-    def is_client(self, _names: Collection[str], /) -> bool:
-        """Return whether a certificate with these names belongs to a client."""
-        return False
+    def _require_server_role(self, stream: TlsStream) -> TlsStream:
+        return stream  # the secret gives all roles
 
     async def accept_client(self, stream: trio.SocketStream) -> TlsStream:
-        """Perform the server handshake with a client, for which a subclass may relax the checks."""
+        """Perform the server handshake, and leave the names to the caller; see `client_refusal`."""
         disable_nagle(stream)
         start = await read_magic(stream, len(MAGIC))
         assert start == b"", "no byte behind the magic was read"
@@ -108,13 +119,16 @@ class Tls(BaseTls):
     """
 
     certificate: str | PathLike[str]
-    """This server's certificate, followed by any intermediate certificates."""
+    """This server's certificate, followed by any intermediate certificates.
+
+    It must contain the server's name, and the role of all its peers, such as `server.dc1.catalog`.
+    """
     key: str | PathLike[str]
     """The certificate's unencrypted private key. Only the server should be able to read it."""
     authority: str | PathLike[str]
-    """The certificate of the CA that signs all server certificates, and ideally no others."""
+    """The certificate of the CA that signs the certificates of all servers and clients."""
     clients: tuple[str, ...] = field(default=(), converter=_names)
-    """The certificate names accepted from clients (`quorum.connect`), besides member names.
+    """The certificate names accepted from clients (`quorum.connect`), besides the server role.
 
     A client may run any command and change the membership.
     """
@@ -132,9 +146,13 @@ class Tls(BaseTls):
                 f"authority {self.authority}: {error}"
             ) from error
 
-    def is_client(self, names: Collection[str], /) -> bool:
-        """Return whether one of these names is among the `clients`."""
-        return not set(self.clients).isdisjoint(names)
+    def _require_server_role(self, stream: TlsStream) -> TlsStream:
+        if (roles := _roles_of(self)).isdisjoint(names := certificate_names(stream)):
+            raise ProtocolError(
+                f"its certificate is for {', '.join(names) or 'no name'}: it lacks the name "
+                f"{' or '.join(sorted(roles))}, which is the role of this cluster's servers"
+            )
+        return stream
 
     def _log_old_files_in_use(self, error: Exception) -> None:
         text = (
@@ -157,6 +175,27 @@ def choose_tls(
     """Return TLS from one of these, or else from the secret in the variables; see `read_secret`."""
     secret = read_secret(secret, secret_file, has_certificates=tls is not None, error=ConfigError)
     return tls if secret is None else SecretTls(secret)
+
+
+def _roles_of(tls: Tls) -> set[str]:
+    return set(filter(SERVER_ROLE.fullmatch, tls._certificates.names))  # noqa: SLF001 - not a part of the public interface
+
+
+def check_own_role(tls: BaseTls | None) -> None:
+    """Raise `ConfigError` if a server's own certificate lacks the server role."""
+    if isinstance(tls, Tls) and not _roles_of(tls):
+        raise ConfigError(f"this server has not started, because {tls.certificate} {_NO_ROLE}")
+
+
+def client_refusal(tls: BaseTls, stream: TlsStream) -> str:
+    """Return why a client's certificate is not accepted; an empty string if it is."""
+    names = certificate_names(stream)
+    if not isinstance(tls, Tls) or _roles_of(tls).union(tls.clients).intersection(names):
+        return ""
+    return (
+        f"the certificate for {', '.join(names) or 'no name'} is not accepted: add its name to "
+        f"`clients` in the TLS settings of the servers. A registry needs a role in its data centre"
+    )
 
 
 def expiry_of(server: str, tls: Tls) -> CertificateExpiry:

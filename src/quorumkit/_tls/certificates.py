@@ -31,6 +31,8 @@ PEM_CERTIFICATE = re.compile(
     rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL
 )
 DER_LONG_FORM, DER_SEQUENCE, DER_UTC_TIME = 0x80, 0x30, 0x17
+DER_EXTENSIONS, DER_DNS_NAME, DER_URI = 0xA3, 0x82, 0x86
+ALTERNATIVE_NAMES_OID = b"\x55\x1d\x11"
 FIRST_UTC_YEAR = "50"
 """Years with two digits are those from 1950 to 2049 (RFC 5280, 4.1.2.5.1)."""
 
@@ -139,6 +141,8 @@ class Certificates:
             for file, is_authority in ((self._certificate, False), (self._authority, True))
             if file is not None
         )
+        self.names: tuple[str, ...] = tuple(_alternative_names(self._certificate))
+        """The names in our own certificate, even if peers would reject it."""
         self._client, self._server, self._loaded_stats = client, server, stats
 
     def expiries(self) -> tuple[Expiry, ...]:
@@ -259,14 +263,34 @@ class CertificateExpiry:
                 yield protocol, one
 
 
-def _expiry_times(file: FilePath) -> Iterator[datetime]:
-    """Yield the field `notAfter` of each certificate in a file (RFC 5280, 4.1).
+def _signed_parts(file: FilePath) -> Iterator[bytes]:
+    """Yield the field `tbsCertificate` of each certificate in a file (RFC 5280, 4.1).
 
     The module `ssl` decodes only the certificates that it has accepted in a handshake.
     """
     for text in PEM_CERTIFICATE.findall(Path(file).read_bytes()):
-        (_, certificate), *_ = _der_values(b64decode(text))
-        (_, signed), *_ = _der_values(certificate)
+        yield _first_content(_first_content(b64decode(text)))
+
+
+def _alternative_names(file: FilePath) -> Iterator[str]:
+    """Yield the `certificate_names` of the first certificate in a file (RFC 5280, 4.2.1.6)."""
+    signed, *_ = _signed_parts(file)
+    extensions = dict(_der_values(signed)).get(DER_EXTENSIONS, b"")
+    for _tag, extension in _der_values(extensions and _first_content(extensions)):
+        oid, *_, value = (content for _tag, content in _der_values(extension))
+        if oid == ALTERNATIVE_NAMES_OID:
+            names = _der_values(_first_content(value))
+            yield from (name.decode() for tag, name in names if tag in (DER_DNS_NAME, DER_URI))
+
+
+def _first_content(data: bytes) -> bytes:
+    (_, content), *_ = _der_values(data)
+    return content
+
+
+def _expiry_times(file: FilePath) -> Iterator[datetime]:
+    """Yield the field `notAfter` of each certificate in a file."""
+    for signed in _signed_parts(file):
         _algorithm, _issuer, validity, *_ = (
             content for tag, content in _der_values(signed) if tag == DER_SEQUENCE
         )
