@@ -212,8 +212,8 @@ class AgentConfig:
     secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """A file containing the secret. Default: `QUORUM_SECRET_FILE`."""
     insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
-    """Allow listening beyond loopback without a secret or TLS. Any program that can reach the port
-    can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
+    """Allow listening beyond loopback without a secret, or without TLS and a gossip key. Any
+    program that can reach the port can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The CA certificate (PEM) that signs all agent and user certificates. Set `tls_ca`, `tls_cert`
     and `tls_key` together; without them or a secret there is no TLS."""

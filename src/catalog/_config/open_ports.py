@@ -15,9 +15,16 @@ from catalog.errors import ConfigError
 def check_protection(config: AgentConfig) -> None:
     """Raise `ConfigError` if unauthenticated peers could connect; with `insecure`, only warn."""
     is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
-    if config.insecure or is_insecure or config.tls_cert is not None or config.read_secret():
+    if config.insecure or is_insecure or config.read_secret():
         for warning in agent_warnings(config):
             log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
+        return
+    if config.tls_cert is not None:
+        if problem := next(agent_warnings(config), None):
+            raise ConfigError(
+                f"this agent has not started, because {problem} on all agents. If you trust the "
+                f"whole network, use `--insecure`, `insecure=True` or QUORUM_INSECURE=1"
+            )
         return
     risk = (
         "any program that reaches it could read and change the data, so this agent has not "

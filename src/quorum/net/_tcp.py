@@ -101,6 +101,7 @@ class TcpLinks(FindsCluster):
         id: the server's name.
         cluster: the cluster name. Servers from other clusters are rejected.
         listen: the host and port to listen on. Port 0 picks a free port (see `address`).
+            Without this or a `listener`, the server opens no port.
         listener: used instead of `listen`. Its streams must still begin with `MAGIC`, so inspect
             their first bytes with `MSG_PEEK`.
         addresses: fallback addresses (`host:port`) for servers that have no stored address
@@ -111,7 +112,7 @@ class TcpLinks(FindsCluster):
             variables.
         bootstrap_wait: how many seconds a sole initial member with an empty disk waits to be
             contacted by its former cluster. None means two election timeouts plus half a second, or
-            no wait on port 0, which no other server can know.
+            no wait on port 0 or without a port, where no other server can call.
         await_initial_voters: bootstrap from an empty disk only after all initial voters have
             responded. Otherwise a majority with empty disks can bootstrap while the last survivor
             of an existing cluster is down.
@@ -138,8 +139,8 @@ class TcpLinks(FindsCluster):
         await_initial_voters: bool = False,
         random: Random | None = None,
     ) -> None:
-        if (listen is None) == (listener is None):
-            raise ConfigError("TcpLinks needs either `listen` or a `listener`")
+        if listen is not None and listener is not None:
+            raise ConfigError("TcpLinks takes either `listen` or a `listener`, not both")
         if isinstance(listen, str):
             raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
         _check_limits(config, bootstrap_wait)
@@ -162,7 +163,8 @@ class TcpLinks(FindsCluster):
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
-            bootstrap_wait = _default_bootstrap_wait(config, listen)
+            is_known = listen[1] != 0 if listen else listener is not None
+            bootstrap_wait = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX) if is_known else 0
         self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
@@ -339,9 +341,8 @@ class TcpLinks(FindsCluster):
     # Accepting.
 
     async def _open_listeners(self) -> list[Any]:
-        if self._listener is not None:
-            return [self._listener]
-        assert self._listen is not None
+        if self._listen is None:
+            return [] if self._listener is None else [self._listener]
         host, port = self._listen
         try:
             listeners = await open_tcp_listeners(self._listen)
@@ -609,11 +610,6 @@ class TcpLinks(FindsCluster):
         if server_id not in ("", hello.identity.server_id):
             raise ProtocolError(f"a server {name} with another data directory is there: stop it")
         return stream, hello, reader
-
-
-def _default_bootstrap_wait(config: Config, listen: tuple[str, int] | None) -> float:
-    has_new_port = listen is not None and listen[1] == 0
-    return 0.0 if has_new_port else 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
 
 
 def _check_limits(config: Config, bootstrap_wait: float | None) -> None:
