@@ -107,7 +107,7 @@ class Keyring:
         sealed: bytes = self._ciphers[self._primary].encrypt(nonce, data, label)
         return sealed
 
-    def decrypt(self, nonce: bytes, sealed: bytes, label: bytes) -> bytes:
+    def decrypt(self, nonce: bytes, sealed: bytes | memoryview, label: bytes) -> bytes:
         """Decrypt data that was encrypted with one of the keys and bound to this label.
 
         Raises :class:`~rumor.NotAuthentic` if authentication fails. The cipher gives no reason.

@@ -202,7 +202,7 @@ class Sealer:
 
     def open_frame(self, sealed: bytes, *, purpose: bytes, binding: bytes) -> bytes:
         """Open a frame, or raise :class:`~rumor.NotAuthentic`."""
-        nonce, rest = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
+        nonce, rest = sealed[:NONCE_BYTES], memoryview(sealed)[NONCE_BYTES:]
         return self._keyring.decrypt(nonce, rest, self._associated_data(purpose, binding))
 
     def _associated_data(self, purpose: bytes, binding: bytes = b"") -> bytes:

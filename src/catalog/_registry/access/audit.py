@@ -22,9 +22,13 @@ from attrs import field, frozen
 from catalog._config.access import AccessConfig
 from catalog._log import log_event
 from catalog.errors import StartError
+from quorumkit._event_log import one_line
 
 LINES_MAX: Final = 10_000
 """Lines that wait to be written."""
+TEXT_BYTES_MAX: Final = 400
+REASONS_BYTES_MAX: Final = 2000
+"""The limits for each name or reason, and for all reasons. Callers must not flood the log."""
 NAMES: Final = (
     *("name", "key", "prefix", "service", "service_id", "check_id", "node"),
     *("accessor", "policy", "role"),
@@ -72,9 +76,9 @@ class Audit:
             "request": request.name,
             "about": _resource_names(request.arguments),
             "decision": decision,
-            "reasons": reasons,
+            "reasons": list(_shortened(reasons)),
         }
-        record = logging.makeLogRecord({"msg": json.dumps(line)})
+        record = logging.makeLogRecord({"msg": json.dumps(line, ensure_ascii=False)})
         try:
             self._queue.put_nowait(record)
         except Full:
@@ -94,7 +98,17 @@ def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     names = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
     for value in map(arguments.get, ("service", "token", "policy", "role")):
         names |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
-    return names
+    return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
+
+
+def _shortened(reasons: Sequence[str]) -> Iterator[str]:
+    size = 0
+    for position, reason in enumerate(reasons):
+        if size >= REASONS_BYTES_MAX:
+            yield f"and {len(reasons) - position} more"
+            return
+        yield (text := one_line(reason, TEXT_BYTES_MAX))
+        size += len(text.encode())
 
 
 class AuditFileHandler(RotatingFileHandler):

@@ -21,6 +21,7 @@ from catalog._registry.access.values import ANONYMOUS, Bearer
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import PermissionDenied
 from quorumkit._error_codes import ErrorCode, with_code
+from quorumkit._event_log import one_line
 
 COMPILED_MAX: Final = 10_000
 """Tokens whose compiled permissions are remembered."""
@@ -183,7 +184,9 @@ class Authorizer:
         """Log that a request would be denied, unless the same was logged a short while ago."""
         if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
             self._reported_lines, self._reported_at = set(), self.wall_clock()
-        line = f"{request.name} would be denied: {why} (from {request.host or 'this agent'})"
+        line = one_line(
+            f"{request.name} would be denied: {why} (from {request.host or 'this agent'})"
+        )
         if line not in self._reported_lines and len(self._reported_lines) < REPORTS_MAX:
             self._reported_lines.add(line)
             log_event(WARNING, "denied", "%(reason)s", reason=line)

@@ -40,6 +40,7 @@ from catalog_agent.http import (
     tables,
     txn,
 )
+from catalog_agent.http.bodies import ARRIVED
 from catalog_agent.http.endpoint import Handler, HttpRequest, Site
 from catalog_agent.http.errors import HttpError, http_error_of
 from catalog_agent.http.options import OPTION_HEADERS, Options, read_options
@@ -52,6 +53,7 @@ from catalog_agent.http.responses import (
     error_response,
 )
 from catalog_agent.http.ui import Pages
+from catalog_agent.http.uploads import Uploads
 
 log = logging.getLogger("catalog")
 
@@ -221,6 +223,7 @@ class App:
 
     def __init__(self, site: Site) -> None:
         self._site = site
+        self._uploads = Uploads()
         self._pages = Pages(enabled=site.ui)
         self._paths = re.compile(f"/v1/(?:{'|'.join(map(pattern_of, ROUTES))})", re.DOTALL)
         self._routes = [
@@ -288,7 +291,8 @@ class App:
         """Send the handler's response. After a bug that is status 500, and the server logs it."""
         scope = call.scope
         try:
-            response = await handler(call)
+            is_buffered = scope.get(ARRIVED)
+            response = await (handler(call) if is_buffered else self._uploads.handle(handler, call))
         except HttpError as error:
             response = error_response(error)
         except (CatalogError, Refused, ValueError, TypeError) as error:
@@ -301,7 +305,7 @@ class App:
 
     def _finalize_response(self, response: Response, scope: Scope) -> Response:
         response.headers[b"x-consul-default-acl-policy"] = self._site.policy.encode()
-        log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status)
+        log.debug("http: %s %.300r: %s", scope["method"], scope["path"], response.status)
         return response
 
     async def _respond_while_connected(

@@ -212,16 +212,15 @@ async def read_bytes(
         HttpError: it is larger than `limit` bytes, or did not arrive within `seconds`.
 
     """
-    parts, size, announced = [], 0, int(call.header(b"content-length") or 0)
+    body, announced = bytearray(), int(call.header(b"content-length") or 0)
     with nullcontext() if call.scope.get(ARRIVED) else trio.move_on_after(seconds):
-        while size <= limit and announced <= limit:
+        while len(body) <= limit and announced <= limit:
             message = await call.receive()
             if message["type"] == "http.disconnect":
                 raise HttpError(CLIENT_CLOSED, f"{what} not complete")
-            parts.append(message.get("body", b""))
-            size += len(parts[-1])
-            if size <= limit and not message.get("more_body"):
-                return b"".join(parts)
+            body += message.get("body", b"")
+            if len(body) <= limit and not message.get("more_body"):
+                return bytes(body)
         raise HttpError(413, f"{what} too large, max size: {limit} bytes")
     raise HttpError(408, f"{what} not complete after {seconds:g} s")
 

@@ -32,6 +32,8 @@ IDLE_SECONDS: Final = 75.0
 SEND_SECONDS_MAX: Final = 30.0
 """Time for which a response waits for room in the socket's buffer."""
 RECEIVE_BYTES: Final = 64 * 1024
+HEAD_RECEIVE_BYTES: Final = 4 * 1024
+"""Bytes that are read beyond a body. Parsed requests take far more memory than their bytes."""
 SEND_BYTES: Final = 512 * 1024
 """Bytes that are sent in one turn."""
 COPY_BYTES_MAX: Final = 16 * 1024
@@ -177,7 +179,8 @@ class Connection:
         if self._parser.error is not None:
             return False
         try:
-            data = await self._stream.receive_some(RECEIVE_BYTES)
+            size = min(self._parser.missing_bytes + HEAD_RECEIVE_BYTES, RECEIVE_BYTES)
+            data = await self._stream.receive_some(size)
         except trio.BrokenResourceError:
             return False
         self._parser.feed(bytes(data))

@@ -12,6 +12,8 @@ from catalog_agent.http.errors import HttpError
 
 HEADER_BYTES_MAX: Final = 32 * 1024
 """Size of a request line with its headers: room for a long filter."""
+HEADERS_MAX: Final = 200
+"""The number of headers in a request."""
 
 
 @define
@@ -39,6 +41,8 @@ class Parser:
         """The requests whose headers have arrived."""
         self.error: HttpError | None = None
         """The reason why no more requests follow these."""
+        self.missing_bytes = 0
+        """The rest of the current body, if its length was announced."""
         self._parser = httptools.HttpRequestParser(self)
         self._request = Incoming()
         self._head_bytes = 0
@@ -85,6 +89,9 @@ class Parser:
         if not self._request.method:
             self._request.headers.append((name.lower(), value.rstrip()))
             self._head_bytes += len(name) + len(value) + len(b": \r\n")
+            if len(self._request.headers) > HEADERS_MAX:
+                self.error = HttpError(431, f"The request has more than {HEADERS_MAX} headers")
+                raise self.error
 
     def on_headers_complete(self) -> None:
         """Accept the request, or stop the parser."""
@@ -109,6 +116,8 @@ class Parser:
         for name, value in request.headers:
             if name == b"host":
                 hosts += 1
+            elif name == b"content-length":
+                self.missing_bytes = int(value)
             elif name == b"expect":
                 request.expects_continue = (
                     value.lower() == b"100-continue" and request.version == "1.1"
@@ -125,6 +134,7 @@ class Parser:
     def on_body(self, part: bytes) -> None:
         """Receive a chunk of the body."""
         self._request.body.append(part)
+        self.missing_bytes = max(0, self.missing_bytes - len(part))
         self._buffered_bytes = 0
 
     def on_message_complete(self) -> None:

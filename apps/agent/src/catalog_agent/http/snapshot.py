@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from catalog import AccessDisabled, NoLeader, NoServers, ProtocolError
+from catalog import AccessDisabled, ProtocolError
 from catalog.parts import Tokens
 from catalog_agent.http.bodies import read_bytes
 from catalog_agent.http.endpoint import HttpRequest
@@ -30,7 +30,7 @@ async def get(call: HttpRequest) -> Response:
 async def put(call: HttpRequest) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
     # Restoring needs more than this read. Check the token before buffering hundreds of MiB.
-    with suppress(AccessDisabled, NoLeader, NoServers):
+    with suppress(AccessDisabled):
         await call.catalog.read(Tokens.policies)
     body = await read_bytes(
         call, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX

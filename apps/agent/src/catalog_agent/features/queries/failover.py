@@ -212,5 +212,5 @@ async def _with_timeout(where: str, ask: Callable[[], Awaitable[T]]) -> T | None
         with trio.fail_after(TRY_SECONDS_MAX):
             return await ask()
     except (CatalogError, trio.TooSlowError) as error:
-        log.info("a prepared query goes on without an answer from %s: %s", where, error)
+        log.info("a prepared query goes on without an answer from %s: %.500s", where, error)
         return None
