@@ -8,8 +8,8 @@ cluster-wide key change.
 
 The file takes precedence as long as the `encrypt` (or `encrypt_wan`) setting is unchanged;
 otherwise an agent would restart with a key that the cluster has retired. If the setting has
-changed, it becomes the primary key and the saved keys only decrypt. This lets an operator correct a
-wrong key in the configuration.
+changed, it replaces the saved keys, so an operator can correct a wrong key or lock out a leaked
+one. They stay only if it is a key that a rotation has installed, but has not made primary yet.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from catalog._config.saved_files import SavedFile
 from catalog._log import log_event
 from catalog._members import KeyAction, KeysReport
 from catalog.errors import Indeterminate, StartError, Unavailable
-from rumor.wire import KEYS_MAX
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
@@ -121,7 +120,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             if keys and encrypt != keys[0]:
                 text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
                 log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
-            keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
+            keys = (encrypt, *keys) if encrypt in keys[1:] else (encrypt,)
         elif encrypt is not None and encrypt not in keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "
