@@ -200,6 +200,7 @@ class SnapshotFile:
         self._needs_rewrite = True
         data = MAGIC + pack(self.state.compact())
         temporary = self.path.with_name(self.path.name + ".new")
+        temporary.touch(0o600)
         with temporary.open("wb", buffering=0) as file:
             _write_all(file.fileno(), data)
             sync_file(file.fileno())

@@ -243,8 +243,8 @@ class AgentConfig:
     sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
     """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
     enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
-    """Allow checks that run programs. Every client that can register a check can then run any
-    program as the user of this agent."""
+    """Allow checks that run programs. Only the agent's own file or process can register them, never
+    a caller of its API."""
     maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
     """Start in maintenance mode with this reason. Consumers avoid the node's services until
     `Catalog.maintain(enable=False)`. If unset, the agent resumes its previous mode."""

@@ -8,11 +8,11 @@ from contextlib import suppress
 
 import pytest
 import trio
+from catalog._cluster.raft_tls import ServersOnly
 
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
-from catalog._cluster.raft_tls import ServersOnly
 from catalog._cluster.unique_name import UniqueName
 from catalog._config.addresses import parse_address
 from catalog._config.autopilot import AutopilotConfig

@@ -69,6 +69,7 @@ def _is_readable(cluster: sqlite3.Connection) -> bool:
 def _save(cluster: sqlite3.Connection, file: Path) -> None:
     with TemporaryDirectory(dir=file.parent) as folder:
         unfinished = Path(folder, file.name)
+        unfinished.touch(0o600)
         with closing(sqlite3.connect(unfinished)) as copy:
             _copy(cluster, copy)
         unfinished.replace(file)

@@ -39,6 +39,7 @@ class RedoLog:
     def __init__(self, directory: Path, index: int) -> None:
         self._path, self._complete = directory / "redo", directory / "complete"
         self._path.touch()
+        self._path.chmod(0o600)
         self.index = index
         """The index of the last applied entry."""
         self.has_skipped = False

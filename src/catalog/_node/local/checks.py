@@ -59,7 +59,6 @@ class CheckRunner:
         self._registrar = registrar
         self._random = random
         self._allows_scripts = scripts
-        """True if script checks may run. Any client that registers one can then run any program."""
         self._clients = probes.Clients()
 
     async def run(self) -> None:

@@ -133,6 +133,7 @@ class RegistrationFiles:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             temporary = path.with_suffix(".new")
+            temporary.touch(0o600)
             temporary.write_bytes(_add_checksum(_encode(Results(time(), tuple(results.items())))))
             temporary.replace(path)
         except OSError as error:

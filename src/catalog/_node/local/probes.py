@@ -72,6 +72,7 @@ class Clients:
                 verify=verify,
                 http1=not http2,
                 http2=http2,
+                event_hooks={"request": [_drop_custom_headers]},
             )
             client.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=()))
         return self._clients[verify, http2]
@@ -85,6 +86,17 @@ class Clients:
             with trio.move_on_after(1.0, shield=True):
                 for client in self._clients.values():
                     await client.aclose()
+
+
+async def _drop_custom_headers(request: httpx.Request) -> None:
+    """Remove a check's headers after a redirect to another host or port, or from HTTPS to HTTP."""
+    if (check := request.extensions.get("check")) is None:
+        return
+    target, original = request.url, request.url.join(check.url)
+    if target.netloc != original.netloc or target.scheme not in (original.scheme, "https"):
+        for name in dict(check.headers):
+            if name.lower() not in ("host", "content-length"):  # httpx has corrected these
+                request.headers.pop(name, None)
 
 
 async def get(check: HttpCheck, clients: Clients) -> Result:
@@ -104,7 +116,7 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
             headers=dict(check.headers),
             content=check.body or None,
             follow_redirects=check.follow_redirects,
-            extensions={"sni_hostname": check.tls_server_name or None},
+            extensions={"sni_hostname": check.tls_server_name or None, "check": check},
         ) as response:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import json
 import logging
+import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from io import TextIOWrapper
 from logging import ERROR, WARNING
 from logging.handlers import QueueListener, RotatingFileHandler
+from pathlib import Path
 from queue import Full, Queue
 from typing import Final
 
@@ -115,6 +118,14 @@ class AuditFileHandler(RotatingFileHandler):
     """Reports the first of several failures, and the first success after them."""
 
     failure = ""
+
+    def _open(self) -> TextIOWrapper:
+        if not (path := Path(self.baseFilename)).exists():
+            path.touch(0o600)
+        elif path.is_file() and path.stat().st_mode & stat.S_IROTH:  # as 0.9 created it
+            with suppress(PermissionError):  # it belongs to another account
+                path.chmod(0o600)
+        return super()._open()
 
     def emit(self, record: logging.LogRecord) -> None:
         """See `logging.Handler`."""

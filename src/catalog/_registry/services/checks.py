@@ -191,7 +191,7 @@ def _check_arguments(self: object, attribute: Attribute[Any], value: tuple[objec
 class ScriptCheck(Probe):
     """A check that runs a program: exit status 0 is passing, 1 a warning, and any other critical.
 
-    Agents run scripts only if `enable_script_checks` is set.
+    Agents run scripts only if `enable_script_checks` is set, and never accept them through an API.
     """
 
     KIND: ClassVar[str] = "script"

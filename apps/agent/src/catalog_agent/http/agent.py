@@ -11,7 +11,7 @@ from attrs import evolve
 
 from catalog import NotRegistered, Service, Status
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.parts import LocalCheck, Registrar
+from catalog.parts import LocalCheck, Registrar, ScriptCheck
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError
@@ -76,6 +76,7 @@ async def _service(
 async def register_service(call: HttpRequest) -> Response:
     """Register a service with its checks."""
     new = service_of(await read_fields(call))
+    _refuse_scripts(*new.checks)
     replace = call.flag("replace-existing-checks")
     if not replace:
         new = _with_checks_of(await call.catalog.call(Registrar.service, new.id), new)
@@ -86,6 +87,13 @@ async def register_service(call: HttpRequest) -> Response:
             if ours and one.state.id not in new.named_checks():
                 await call.catalog.call(Registrar.deregister_check, one.state.id)
     return Response()
+
+
+def _refuse_scripts(*checks: object) -> None:
+    """The agent cannot refuse them itself, because these handlers run in its own process."""
+    if ScriptCheck in map(type, checks):
+        text = "Scripts are disabled for remote calls: define the check in the agent's own file"
+        raise HttpError(403, text)
 
 
 def _with_checks_of(old: Service | None, new: Service) -> Service:
@@ -142,6 +150,7 @@ async def register_check(call: HttpRequest) -> Response:
     if not name:
         raise HttpError(400, "Missing check name")
     new = check_of(fields)
+    _refuse_scripts(new)
     if not new.id:
         new = evolve(new, id=name)
     await call.catalog.call(Registrar.register_check, new, checked_name(fields.text("ServiceID")))

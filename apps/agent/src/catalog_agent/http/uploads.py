@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from catalog import Agent, CatalogError
-from catalog.parts import ANONYMOUS
+from catalog.lowlevel import ANONYMOUS
 from catalog_agent.http.bodies import BODY_BYTES_MAX, BODY_SECONDS_MAX
 from catalog_agent.http.endpoint import Handler, HttpRequest
 from catalog_agent.http.errors import HttpError
