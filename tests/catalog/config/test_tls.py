@@ -8,7 +8,6 @@ from contextlib import suppress
 
 import pytest
 import trio
-from catalog._cluster.raft_tls import ServersOnly
 
 import quorum
 import rumor
@@ -321,8 +320,8 @@ async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked)
     fake = await agents.start("s2", server=True, bootstrap_expect=1, **issue("s2", CLIENT))
     own = trust_of(issue("s1", ROLE))
     async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:
-        with pytest.raises(quorum.errors.ProtocolError, match="lacks the name server"):
-            await ServersOnly(own.cert, own.key, own.ca, role=ROLE).dial(stream, "s2")
+        with pytest.raises(quorum.errors.ProtocolError, match="lacks the server role"):
+            await quorum.Tls(own.cert, own.key, own.ca).dial(stream, "s2")
 
 
 @pytest.mark.long

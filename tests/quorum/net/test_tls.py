@@ -29,6 +29,7 @@ from quorumkit._net import streams
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20
+ROLE = "server.dc1.catalog"
 NOW = dt.datetime.now(dt.UTC)
 DAY = dt.timedelta(days=1)
 
@@ -47,7 +48,11 @@ class Issuer:
         path.write_bytes(content)
         return path
 
-    def issue(self, *names, authority=None, until=NOW + DAY):
+    def issue(self, *names, **options):
+        """Issue a server's certificate."""
+        return self.issue_client(*names, ROLE, **options)
+
+    def issue_client(self, *names, authority=None, until=NOW + DAY):
         signer = authority or self.ours
         issued = signer.issue_cert(*names, not_after=until)
         chain = b"".join(blob.bytes() for blob in issued.cert_chain_pems)
@@ -68,7 +73,10 @@ class Issuer:
             .not_valid_before(NOW - DAY)
             .not_valid_after(NOW + DAY)
             .add_extension(
-                x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), critical=True
+                x509.SubjectAlternativeName(
+                    [x509.UniformResourceIdentifier(uri), x509.DNSName(ROLE)]
+                ),
+                critical=True,
             )
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
