@@ -42,6 +42,7 @@ from quorum._values.records import (
     substitute_type_vars,
     type_arguments_of,
 )
+from quorum._values.shared_objects import has_identity
 from quorum._values.stored_records import is_read_only_mapping, positional_maker
 from quorum._values.table_fields import is_table_type
 from quorum._values.unions import members_of, tagged, tags_of, wrappers_of
@@ -133,7 +134,7 @@ class Columns:
             for one in field_names(kind) or ()
         }
         inherits_hooks = issubclass(kind, (Collection, *CUSTOM_TYPES))
-        common = rows.serializer, rows.depth_max, kind, fields, inherits_hooks
+        common = rows.serializer, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
         if is_model(kind):
             return layouts.Models(*common, is_simple=True, may_have_extras=True)
         may_have_extras = bool(kind.__dictoffset__) and not (self._for_rows and is_frozen(kind))

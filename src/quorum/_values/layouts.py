@@ -60,8 +60,11 @@ class Layout:
     depth_max: int
     """The levels of nesting that a value may have."""
 
-    def row(self, _value: Any, /) -> Any:
-        """Check and convert a value in one pass, as its `Form` would, or raise `NeedsRoundTrip`."""
+    def row(self, _value: Any, _seen: list[int], /) -> Any:
+        """Check and convert a value in one pass, as its `Form` would, or raise `NeedsRoundTrip`.
+
+        The list collects the ID of each mutable part, to show which of them occur twice.
+        """
         raise NeedsRoundTrip
 
     @property
@@ -78,7 +81,7 @@ class Layout:
         fits = self.fits(values)
         if verify and not fits:
             with suppress(NeedsRoundTrip):
-                return ["rows", list(map(self.row, values))]
+                return ["rows", list(map(self.row, values, repeat([])))]
         is_lossless = verify and fits and self._has_no_hidden_state(values)
         column = self._to_column(values, verify=is_lossless) if fits else self._plain_column(values)
         if verify and not is_lossless:
@@ -120,7 +123,7 @@ class Atoms(Layout):
 
     kind: type
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not self.kind:
             raise NeedsRoundTrip
         return self.serializer.plain(value)
@@ -149,7 +152,7 @@ class Scalars(Atoms):
 class Strings(Scalars):
     """CBOR rejects surrogates. They are not proven, so that the error names their place."""
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not str:
             raise NeedsRoundTrip
         if value.isascii() or value.encode(errors="ignore").decode() == value:
@@ -161,7 +164,7 @@ class Strings(Scalars):
 class Floats(Scalars):
     """Floats are never stored as "repeated", because -0.0 and 0.0 are equal and would be merged."""
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is float or type(value) is int:
             return value
         raise NeedsRoundTrip
@@ -192,7 +195,7 @@ class Decimals(Atoms):
 class Times(Atoms):
     """Times are proven in UTC and without a zone. The rows of those in UTC are made in bulk."""
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is datetime and not value.fold:
             zone = value.tzinfo  # pydantic has a class of its own for UTC
             if zone is UTC or zone is None or zone.utcoffset(None) == UTC.utcoffset(None):
@@ -228,7 +231,7 @@ class Choices(Layout):
     members: Mapping[Any, Any]
     """The row of each member. All are of this class, and are known to come back unchanged."""
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is self.kind and value in self.members:
             return self.members[value]
         raise NeedsRoundTrip
@@ -257,11 +260,11 @@ class Unions(Layout):
     """Each annotation and its layout, which is made lazily because most are never needed."""
     tagged: Callable[[Any, Any], Any]
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, seen: list[int]) -> Any:
         if (kind := plain_class(value)) not in self.members:
             raise NeedsRoundTrip
         member, layout = self.members[kind]
-        return self.tagged(member, layout().row(value))
+        return self.tagged(member, layout().row(value, seen))
 
 
 @frozen
@@ -270,8 +273,8 @@ class Optionals(Layout):
 
     inner: Layout
 
-    def row(self, value: Any) -> Any:
-        return None if value is None else self.inner.row(value)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        return None if value is None else self.inner.row(value, seen)
 
     @property
     def scalars(self) -> frozenset[type]:
@@ -301,9 +304,9 @@ class Lists(Layout):
     kind: type[list[Any] | tuple[Any, ...]]
     items: Layout
 
-    def row(self, value: Any) -> Any:
-        _check_container(self.kind, value)
-        return list(map(self.items.row, value)) if value else []
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
+        return list(map(self.items.row, value, repeat(seen))) if value else []
 
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
@@ -324,11 +327,11 @@ class Sets(Layout):
     kind: type[set[Any] | frozenset[Any]]
     items: Layout
 
-    def row(self, value: Any) -> Any:
-        _check_container(self.kind, value)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
         if not _is_safe_key(self.items):
             raise NeedsRoundTrip
-        return sorted_rows(map(self.items.row, value))
+        return sorted_rows(map(self.items.row, value, repeat(seen)))
 
 
 @frozen
@@ -339,14 +342,14 @@ class Dicts(Layout):
     keys: Layout
     items: Layout
 
-    def row(self, value: Any) -> Any:
-        _check_container(self.kind, value)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        _check_container(self.kind, value, seen)
         if not value:
             return {}
         is_labelled = len(value) == 1 and (label_of(dict(value)) or is_mismatch(value))
         if is_labelled or not _is_safe_key(self.keys):
             raise NeedsRoundTrip
-        return {self.keys.row(key): self.items.row(item) for key, item in value.items()}
+        return {self.keys.row(key, seen): self.items.row(item, seen) for key, item in value.items()}
 
     def fits(self, values: list[Any]) -> bool:
         return _are_containers(self.kind, values)
@@ -372,10 +375,10 @@ class Tuples(Layout):
 
     parts: Sequence[Layout]
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not tuple or len(value) != len(self.parts):
             raise NeedsRoundTrip
-        return [part.row(item) for part, item in zip(self.parts, value, strict=True)]
+        return [part.row(item, seen) for part, item in zip(self.parts, value, strict=True)]
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(tuple, values) and set(map(len, values)) == {len(self.parts)}
@@ -394,9 +397,11 @@ class Tuples(Layout):
         return list(zip(*(part.unpack(one, size) for part, one in parts), strict=True))
 
 
-def _check_container(kind: type, value: Any) -> None:
+def _check_container(kind: type, value: Any, seen: list[int]) -> None:
     if type(value) is not kind and plain_class(value) is not kind:
         raise NeedsRoundTrip
+    if type(value) in (list, dict, set):
+        seen.append(id(value))
 
 
 def _lengths(containers: list[Any]) -> Column:
@@ -431,6 +436,7 @@ class _Fields(Layout):
 
     kind: type
     fields: Mapping[str, Layout]
+    has_identity: bool
     inherits_hooks: bool
     """True if cattrs may convert this class like one of its bases, and not field by field."""
     is_simple: bool
@@ -443,16 +449,18 @@ class _Fields(Layout):
     def _field_encoders(self) -> Any:
         return [(name, layout.scalars, layout.row) for name, layout in self.fields.items()]
 
-    def row(self, value: Any) -> Any:
+    def row(self, value: Any, seen: list[int]) -> Any:
         if type(value) is not self.kind or not self.is_simple:
             raise NeedsRoundTrip
         if self.may_have_extras and not vars(value).keys() <= self.fields.keys():
             raise NeedsRoundTrip
+        if self.has_identity:
+            seen.append(id(value))
         row = {}
         for name, scalars, row_of in self._parts:
             part: Any = getattr(value, name, ...)
             is_plain = (kind := type(part)) in scalars and (kind is not str or part.isascii())
-            row[name] = part if is_plain else row_of(part)  # most fields need no call
+            row[name] = part if is_plain else row_of(part, seen)  # most fields need no call
         return self.serializer.plain(value) if self.inherits_hooks else row
 
     def fits(self, values: list[Any]) -> bool:
@@ -492,8 +500,8 @@ class Records(_Fields):
 class Models(_Fields):
     """Objects of a pydantic model. One more column has the optional fields that were given."""
 
-    def row(self, value: Any) -> Any:
-        row = super().row(value)
+    def row(self, value: Any, seen: list[int]) -> Any:
+        row = super().row(value, seen)
         return (
             row if self.inherits_hooks else with_fields_set(row, value, required_fields(self.kind))
         )

@@ -32,6 +32,7 @@ ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catal
 def unchecked(monkeypatch):
     """An intruder does not check its own certificate."""
     monkeypatch.setattr(Trust, "check_own", lambda _self: None)
+    monkeypatch.setattr("quorum.net._tcp.check_own_role", lambda _tls: None)
 
 
 def trust_of(settings) -> Trust:
