@@ -250,7 +250,8 @@ class TcpLinks(FindsCluster):
                 self._nursery = nursery
                 nursery.start_soon(self._check_connections)
                 task_status.started()
-                await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
+                if listeners:
+                    await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
         finally:
             self._nursery = self._receiver = self._address = None
             self._resume_cache.clear()
