@@ -17,7 +17,7 @@ import httpx
 import psutil
 import pytest
 
-from quorum import ConfigError, _application, blocking
+from quorum import ConfigError, Unavailable, _application, blocking
 from quorum._cli.app import main
 from quorum.errors import MachineFailed
 from quorumkit import free_ports
@@ -337,6 +337,19 @@ def test_the_application_gets_what_it_needs_to_connect(start, tmp_path, protecti
     code = "from shop import *; from quorum.blocking import connect; os.chdir('/')\n"
     code += "print(connect(timeout=100).open().do(Shop.add))"
     assert result(start(f"{SERVE} --config shop.toml {client(code)}")) == ("1\n", 0)
+
+
+def test_only_the_application_can_use_a_port_that_nobody_asked_for(start):
+    """Another account can find the port, but cannot read the application's environment."""
+    code = "from web import *; print(shop.do(Shop.add), os.environ['QUORUM_SERVERS'], flush=True)"
+    server = start(f"{SERVE} {client(code + '; input()')}", stdin=subprocess.PIPE)
+    total, address = server.stdout.readline().split()
+    assert total == "1"
+    with pytest.MonkeyPatch.context() as patch:
+        for guess in ("", "0" * 64):
+            patch.setenv("QUORUMKIT_PRIVATE_PORT", f"{guess}@{address.removeprefix('n1=')}")
+            with blocking.connect(address, timeout=1) as stranger, pytest.raises(Unavailable):
+                stranger.status()
 
 
 def test_a_client_without_an_address_is_told_how_to_get_one():

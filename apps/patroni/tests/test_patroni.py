@@ -13,8 +13,10 @@ from patroni import global_config, validator
 from patroni.exceptions import DCSError, PatroniFatalException
 from patroni.postgresql.mpp import Null
 
+from quorum import ConfigError
 from quorum_patroni import __main__ as cli
 from quorum_patroni.dcs import Quorum
+from quorum_patroni.settings import server_settings
 from quorumkit import free_ports
 from tests.quorum.net.test_tls import Issuer
 
@@ -237,3 +239,13 @@ def test_a_missing_driver_is_named():
     done = subprocess.run(line, capture_output=True, text=True, check=False)
 
     assert done.stderr.startswith("error: Patroni needs a PostgreSQL driver")
+
+
+@pytest.mark.parametrize(("name", "value"), [("insecure", "1"), ("secret_file", "site.key")])
+def test_a_port_outside_loopback_needs_protection_or_consent(monkeypatch, name, value):
+    section = {"scope": "s", "name": "w", "directory": "raft", "members": {"w": "192.0.2.1:7000"}}
+    with pytest.raises(ConfigError, match=r"outside loopback.*insecure"):
+        server_settings(section)
+    server_settings(section | {name: value})
+    monkeypatch.setenv(f"QUORUM_{name.upper()}", value)
+    server_settings(section)

@@ -45,7 +45,8 @@ class SavedKeys:
     """The keys as base64; the first one encrypts."""
 
     def __attrs_post_init__(self) -> None:
-        self.decoded()
+        for key in self.decoded():
+            rumor.Keyring.check(key)
 
     def decoded(self) -> tuple[bytes, ...]:
         """Return the keys; raise `ValueError` if one is not base64."""

@@ -46,14 +46,14 @@ def test_a_key_that_was_never_changed_is_not_stored(config):
 
 
 def test_a_setting_that_was_changed_replaces_the_stored_keys(config, caplog):
-    """This holds even after a change by request. The stored keys still decrypt."""
+    """This holds even after a change by request. A stored key may have leaked."""
     third = bytes(range(1, 33))
     load_keyring(config).install(NEW)
     load_keyring(config).use(NEW)
     corrected = evolve(config, encrypt=base64.b64encode(third).decode())
 
     assert NEW == load_keyring(config).primary
-    assert (third, (third, NEW, OLD)) == (
+    assert (third, (third,)) == (
         load_keyring(corrected).primary,
         load_keyring(corrected).keys,
     )
@@ -119,3 +119,11 @@ def test_a_damaged_file_is_refused(config, damage):
     with pytest.raises(StartError):
         load_keyring(config)
     assert damage == (config.data_dir / "keyring.json").read_text()
+
+
+def test_a_changed_setting_keeps_the_old_key_only_while_others_still_send_with_it(config):
+    changed = evolve(config, encrypt=base64.b64encode(NEW).decode())
+    load_keyring(config).install(NEW)
+    assert (NEW, OLD) == load_keyring(changed).keys
+    load_keyring(config).use(NEW)
+    assert (NEW,) == load_keyring(changed).keys

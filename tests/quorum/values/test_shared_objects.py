@@ -159,13 +159,18 @@ def test_sharing_that_a_restore_would_lose_is_refused_with_both_paths(monkeypatc
         restored(Jobs({"sweep": job}, queue=deque([job])))
 
 
-def test_an_object_in_several_arguments_arrives_as_one():
-    """The command sees what a direct call would."""
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_object_in_several_arguments_arrives_as_copies(is_old):
+    """An entry of 0.9 lists the object's places, and must still replay to the same state."""
     machine, job = Replicated(Jobs()), Job()
-    machine.apply(Entries(1, (1,), (0,), b"\0", (encode(Jobs.add, job, [Job(), job]),)))
+    name, plain = cbor2.loads(encode(Jobs.add, job, [Job(), job]))
+    if is_old:
+        single, several = plain
+        plain[""] = [[[several, 1], [single]]]
+    machine.apply(Entries(1, (1,), (0,), b"\0", (cbor2.dumps([name, plain]),)))
     first, second, third = machine.state.queue
 
-    assert first is third
+    assert is_old == (first is third)
     assert first is not second
 
 

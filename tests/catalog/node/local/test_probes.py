@@ -259,3 +259,20 @@ async def test_an_unexpected_error_of_a_probe_does_not_stop_the_agent(checker, m
 
     assert Status.CRITICAL is status
     assert "ZeroDivisionError" in output
+
+
+async def test_custom_headers_do_not_follow_a_redirect_to_another_host(checker, nursery):
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    port, has_header = listener.socket.getsockname()[1], []
+    targets = iter([b"/same", b"http://localhost:%d/other" % port, b"/further"])
+
+    async def serve(stream):
+        has_header.append(b"private" in await stream.receive_some())
+        status = b"302 Go\r\nLocation: " + target if (target := next(targets, b"")) else b"200 OK"
+        await stream.send_all(b"HTTP/1.1 %b\r\nContent-Length: 0\r\n\r\n" % status)
+
+    nursery.start_soon(trio.serve_listeners, serve, [listener])
+    check = HttpCheck(f"http://127.0.0.1:{port}/", headers={"X-Api-Key": "private"})
+
+    assert Status.PASSING is (await checker.probe(check))[0]
+    assert [True, True, False, False] == has_header

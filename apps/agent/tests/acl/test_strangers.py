@@ -1,0 +1,95 @@
+"""What a caller of the HTTP port costs and gets, with and without a token."""
+
+from __future__ import annotations
+
+import httpx
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from apps.agent.tests.http.test_server import exchange
+from catalog import NoLeader, Service
+from catalog.parts import Registrar, ScriptCheck
+from catalog_agent.http import Site, build_app, serve_http
+from catalog_agent.http.bodies import BODY_BYTES_MAX
+from catalog_agent.http.parser import HEADERS_MAX
+from catalog_agent.http.uploads import ANONYMOUS_BYTES_MAX
+from tests.catalog.node.access.conftest import ROOT
+from tests.quorum.net.helpers import wait_until
+
+AS_ROOT = {"x-consul-token": ROOT}
+
+
+@pytest.fixture
+async def web(agent):
+    transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as client:
+        await client.put("kv/color", content=b"green", headers=AS_ROOT)
+        yield client
+
+
+async def test_the_http_port_gives_nothing_without_a_token(web):
+    for method, path in (("GET", "kv/color"), ("PUT", "kv/color"), ("GET", "snapshot")):
+        assert 403 == (await web.request(method, path)).status_code
+
+
+@pytest.mark.parametrize("token", ["", "anonymous", "invented"])
+async def test_large_bodies_without_a_valid_token_take_turns(web, token):
+    """They delay neither small requests nor those with a token."""
+    turns, reading, finish = ANONYMOUS_BYTES_MAX // BODY_BYTES_MAX, [], trio.Event()
+
+    async def body():
+        reading.append(True)
+        await finish.wait()
+        yield b"red"
+
+    async def upload():
+        response = await web.put("kv/color", content=body(), headers={"x-consul-token": token})
+        assert 403 == response.status_code
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(2 * turns):
+            nursery.start_soon(upload)
+        await wait_until(lambda: len(reading) >= turns)
+        assert (await web.put("kv/large", content=bytes(100_000), headers=AS_ROOT)).json()
+        assert 403 == (await web.put("kv/small", content=b"red")).status_code
+        await wait_all_tasks_blocked()
+        assert turns == len(reading)
+        finish.set()
+
+
+async def test_no_snapshot_is_read_while_its_token_cannot_be_checked(web, agent, monkeypatch):
+    async def without_leader(*_arguments):
+        raise NoLeader("an election is under way")
+
+    async def body():
+        yield pytest.fail("the body was read")
+
+    monkeypatch.setattr(type(agent), "read", without_leader)
+    assert (await web.put("snapshot", content=body())).is_server_error
+
+
+async def test_a_request_has_few_headers_and_logs_a_short_line(agent, nursery, caplog):
+    caplog.set_level("DEBUG", "catalog")
+    address = await nursery.start(serve_http, build_app(Site(agent, "n1", "dc1")), "127.0.0.1:0")
+    head = b"GET /v1/kv/a%0Ab" + b"c" * 10_000 + b" HTTP/1.0\r\n"
+    assert b" 431 " in await exchange(address, head + b"a: b\r\n" * (HEADERS_MAX + 1) + b"\r\n")
+    await exchange(address, head + b"\r\n")
+    (line,) = (message for message in caplog.messages if "ccc" in message)
+    assert line.isprintable()
+    assert len(line) < 400
+
+
+async def test_a_script_cannot_be_registered(web, agent):
+    """A caller may still change a service whose script comes from the agent itself."""
+    root, script = agent.with_token(ROOT), {"Name": "new", "Args": ["true"], "Interval": "10s"}
+    await root.register(Service("web", checks=[ScriptCheck(["true"], id="own")]))
+    for path, body, status in (
+        ("check", script, 403),
+        ("service", {"Name": "web", "Check": script}, 403),
+        ("service", {"Name": "web", "Checks": [script]}, 403),
+        ("service", {"Name": "web", "Tags": ["blue"]}, 200),
+    ):
+        response = await web.put(f"agent/{path}/register", json=body, headers=AS_ROOT)
+        assert status == response.status_code
+    assert ["own"] == [check.state.id for check in await root.call(Registrar.checks)]
