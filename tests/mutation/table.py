@@ -39,6 +39,7 @@ from tests.mutation import (
     simulators,
     storage,
     table_rules,
+    twins,
 )
 from tests.mutation.framework import ROOT, Mutation
 
@@ -77,6 +78,7 @@ MODULES = (
     api,
     rollouts,
     simulators,
+    twins,
 )
 
 MUTATIONS: dict[str, Mutation] = {
