@@ -130,13 +130,32 @@ class ShopUser:
         }
 
 
+def credentials(name: str) -> dict[str, Any]:
+    """Return the certificate files for `quorum`, unless the test has set a secret."""
+    if "QUORUM_SECRET" in os.environ:
+        return {}
+    return {"tls": quorum.Tls(f"{name}.pem", f"{name}.pem", "ca.pem", "first-client,second-client")}
+
+
+def connect(name: str, servers: dict[str, str], kind: type) -> Any:
+    return quorum.connect(map("=".join, servers.items()), kind, **credentials(name))
+
+
 @asynccontextmanager
 async def open_class(name: str, servers: dict[str, str], version: int):
     shop = NextShop() if version == 2 else Shop()
     opening: Any = (
-        quorum.serve(shop, name=name, directory=name, members=servers, raft=RAFT, cluster="shop")
+        quorum.serve(
+            shop,
+            name=name,
+            directory=name,
+            members=servers,
+            raft=RAFT,
+            cluster="shop",
+            **credentials(name),
+        )
         if name in servers
-        else quorum.connect(servers.values(), Shop)
+        else connect(name, servers, Shop)
     )
     async with opening as handle:
         yield ShopUser(handle)
@@ -209,9 +228,9 @@ async def open_sqlite(name: str, servers: dict[str, str], _version: int):
         raft, databases = None, [f"{one}.db" for one in ([name] if name in servers else servers)]
         if name in servers:
             given: Any = {"name": name, "directory": name, "members": servers, "raft": RAFT}
-            settings = load_settings(default_cluster="sqlite", **given)
+            settings = load_settings(default_cluster="sqlite", **given, **credentials(name))
             raft = await stack.enter_async_context(open_database(settings, Path(*databases)))
-        schedules = await stack.enter_async_context(quorum.connect(servers.values(), Schedules))
+        schedules = await stack.enter_async_context(connect(name, servers, Schedules))
         yield DatabaseUser(databases, schedules, raft)
 
 
@@ -237,6 +256,7 @@ ACCESS = catalog.AccessConfig(
     initial_management=ROOT_TOKEN,
     agent=ROOT_TOKEN,
 )
+SPREAD_INSTANCES = 60
 GOSSIP_KEY = "A" * 43 + "="
 for_the_shop = catalog.needs(catalog.Need("shop", catalog.WRITE))
 
@@ -330,8 +350,16 @@ class RegistryUser:
 @asynccontextmanager
 async def open_registry(name: str, servers: dict[str, str], _version: int):
     addresses, files = list(servers.values()), [Path("ca.pem"), *[Path(f"{name}.pem")] * 2]
+    tls: Any = {
+        "tls_ca": files[0],
+        "tls_cert": files[1],
+        "tls_key": files[2],
+        "encrypt": GOSSIP_KEY,
+    }
+    if "QUORUM_SECRET" in os.environ:
+        tls = {}
     if name.endswith("client"):
-        options: Any = {"trust": catalog.Trust(*files), "wait": True, "hold": 60}
+        options: Any = {"trust": catalog.Trust(*files) if tls else None, "wait": True, "hold": 60}
         async with catalog.connect(addresses, ShopRegistry, **options) as client:
             await (user := RegistryUser(client)).wait_for_token()
             yield user
@@ -347,11 +375,8 @@ async def open_registry(name: str, servers: dict[str, str], _version: int):
         data_dir=name,
         raft=RAFT,
         gossip=GOSSIP,
-        tls_ca=files[0],
-        tls_cert=files[1],
-        tls_key=files[2],
-        encrypt=GOSSIP_KEY,
         acl=ACCESS,
+        **tls,
     )
     async with catalog.open_catalog(config, ShopRegistry()) as agent:
         user = RegistryUser(agent)
@@ -469,8 +494,26 @@ async def library_version(user: RegistryUser) -> tuple[int, str]:
     return version, text
 
 
+async def spread(user: RegistryUser, name: str) -> None:
+    """Publish 90 kB by gossip, so that three servers have a state of over 256 KiB."""
+    meta = {f"key{number}": "x" * 500 for number in range(3)}
+    for number in range(SPREAD_INSTANCES):
+        service = catalog.Service("spread", f"{name}-{number}", meta=meta, replication="gossip")
+        await user.anonymous.with_token(ROOT_TOKEN).register(service, keep=True)
+
+
+async def see_spread(user: RegistryUser, servers: int) -> None:
+    while True:
+        with suppress(user.unavailable):
+            found = await user.anonymous.with_token(ROOT_TOKEN).lookup("spread", healthy=False)
+            if len(found.instances) == servers * SPREAD_INSTANCES:
+                return
+        await trio.sleep(10 * PAUSE_SECONDS)
+
+
 ORDERS: dict[str, Any] = {
-    one.__name__: one for one in (become_ready, compare, follow, drop_log, read, library_version)
+    one.__name__: one
+    for one in (become_ready, compare, follow, drop_log, read, library_version, spread, see_spread)
 }
 OPENINGS: dict[str, Any] = {"class": open_class, "sqlite": open_sqlite, "registry": open_registry}
 

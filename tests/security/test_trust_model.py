@@ -208,10 +208,10 @@ async def test_files_are_private_and_contain_no_credential(agents, issue, tmp_pa
     agents.directory = home = tmp_path / "home"
     home.mkdir()
     (home / "audit").touch(0o644)  # as 0.9 left it
-    acl = evolve(ACL, audit_log=home / "audit", audit_log_bytes_max=1024)
+    acl = evolve(ACL, audit_log=home / "audit", audit_log_bytes_max=4096)
     root = (await start(agents, acl=acl, **settings)).with_token(ROOT)
     await root.register(Service("web", checks=[catalog.TtlCheck(60)]), keep=True)
-    for _ in range(10):
+    for _ in range(30):
         await root.heartbeat("web")
     await root.backup(str(home / "backup"))
     await wait_until(lambda: any(home.rglob("checks")))
@@ -250,7 +250,7 @@ async def test_a_request_adds_only_a_short_line_to_a_log(agents, tmp_path, caplo
         for letter in "k\n\N{SNAKE}":
             with suppress(PermissionDenied, ValueError):
                 await stranger.read(Keys.get, letter * 100_000)
-        with suppress(PermissionDenied):
+        with suppress(catalog.Aborted):
             await stranger.transact([PutKey(f"{number:01000}", b"") for number in range(100)])
     await agents.crash("s1")
 
@@ -261,7 +261,7 @@ async def test_a_request_adds_only_a_short_line_to_a_log(agents, tmp_path, caplo
 
 
 def test_a_field_cannot_flood_a_log_or_forge_a_line(caplog):
-    log_event(logging.getLogger(), logging.ERROR, "test", "%(name)s", name="a\nb" + "c" * 10_000)
+    log_event(logging.getLogger(), logging.ERROR, "test", "%(key)s", key="a\nb" + "c" * 10_000)
     assert re.fullmatch(r"a\\nbc{996}\.\.\.c{1000}", *caplog.messages)
 
 
@@ -331,7 +331,8 @@ async def test_a_private_key_is_revoked_by_replacing_the_ca(nursery, tmp_path):
     leaked = evolve(issuer.issue("n2"), authority=issuer.write(old + new))
     for name in NAMES:
         await site.start(name, tls=files[name])
-    assert 0 == await read(server := f"n1={site.members['n1']}", leaked)
+    server = f"n1={site.members['n1']}"
+    assert 0 == await read(server, leaked)
 
     authority.write_bytes(old + new)
     for name in NAMES:

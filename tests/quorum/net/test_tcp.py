@@ -660,7 +660,7 @@ async def test_streams_can_come_from_a_custom_listener(nursery):
 def test_settings_that_cannot_work_are_refused():
     """The error comes before anything is started."""
     with pytest.raises(ConfigError, match="listen"):
-        TcpLinks("ann", "test")
+        TcpLinks("ann", "test", listen=("127.0.0.1", 0), listener=object())  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="a host and a port"):
         TcpLinks("ann", "test", listen="127.0.0.1:7000")  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="port 70000"):

@@ -204,7 +204,9 @@ async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
 async def test_a_server_with_the_wrong_certificate_name_is_refused(nursery, issuer, caplog):
     """The dialer refuses before it sends any data."""
     text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
-    assert re.search(r"cannot reach bob: \S+ the certificate there is for cem, not for bob", text)
+    assert re.search(
+        r"cannot reach bob: \S+ the certificate there is for cem, .* not for bob", text
+    )
 
 
 @pytest.mark.parametrize("expired", ["ann", "bob"])
@@ -332,7 +334,7 @@ async def test_a_renewed_certificate_needs_no_restart(nursery, issuer, caplog):
     bob, mailbox = await open_links(nursery, "bob", tls=tls)
     ann.learn("bob", bob.address)
     ann.send([Send("bob", TimeoutNow(1))])
-    await wait_until(lambda: "is for somebody.else, not for bob" in caplog.text)
+    await wait_until(lambda: f"is for somebody.else, {ROLE}, not for bob" in caplog.text)
     replace_files(tls, issuer.issue("bob"))
 
     def try_again():

@@ -10,9 +10,11 @@ from trio.testing import wait_all_tasks_blocked
 from apps.agent.tests.http.test_server import exchange
 from catalog import NoLeader, Service
 from catalog.parts import Registrar, ScriptCheck
-from catalog_agent.http import Site, build_app, serve_http
+from catalog_agent.http.app import build_app
 from catalog_agent.http.bodies import BODY_BYTES_MAX
+from catalog_agent.http.endpoint import Site
 from catalog_agent.http.parser import HEADERS_MAX
+from catalog_agent.http.server import serve_http
 from catalog_agent.http.uploads import ANONYMOUS_BYTES_MAX
 from tests.catalog.node.access.conftest import ROOT
 from tests.quorum.net.helpers import wait_until
