@@ -137,13 +137,14 @@ def untyped_hooks(hooks_of: Callable[[Any], Hooks], convert: Callable[[Any], Any
         return convert(value)
 
     def typed(data: Any) -> Any:
-        kind = data.__class__
+        if (kind := data.__class__) in SCALARS:
+            return data
         if kind in (list, tuple, UntypedTuple):
             return kind(map(typed, data))
         if kind is not dict:
-            return data if kind in SCALARS else decode_network(data)
+            return decode_network(data)
         if (label := label_of(data)) is None:
-            return dict(zip(map(decode_network, data), map(typed, data.values()), strict=True))
+            return dict(zip(map(typed, data), map(typed, data.values()), strict=True))
         if label in _TIMES:
             return hooks_of(_TIMES[label]).typed(data[label])
         return hooks_of(deque if label == DEQUE else dict).typed(data)

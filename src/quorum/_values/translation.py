@@ -202,7 +202,8 @@ class Translator:
                 return [self._translate_part(at, *item) for at, item in enumerate(items)]
             case "dict":
                 keys = [
-                    as_key(self._translate_part([k], k, parts[0], theirs.parts[0])) for k in value
+                    self._as_key(self._translate_part([k], k, parts[0], theirs.parts[0]))
+                    for k in value
                 ]
                 values = [
                     self._translate_part([k], v, parts[1], theirs.parts[1])
@@ -211,6 +212,10 @@ class Translator:
                 return dict(zip(keys, values, strict=True))
             case _:
                 return value
+
+    def _as_key(self, plain: Any) -> Any:
+        is_untrusted = self._purpose is Purpose.REQUEST
+        return load_values(cbor2.dumps(plain), immutable=True) if is_untrusted else as_key(plain)
 
     def _translate_labelled(
         self, value: Mapping[str, Any], source: Type, target: Type
