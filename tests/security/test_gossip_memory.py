@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 import trio
-from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
+from trio.testing import lockstep_stream_pair
 
 from rumor import Keyring, ProtocolError
 from rumor._core.messages import Push, Same
@@ -21,8 +21,8 @@ class Port:
     """A member's streams. They have no buffers, so whatever was sent has also been read."""
 
     def __init__(self, nursery):
-        self._nursery, self._turn = nursery, trio.Lock()
-        self.options = {"bytes_max": 1 << 20, "sealer": sealer_of("ann", Keyring(KEY), "")}
+        self._nursery, self._unproven = nursery, streams.UnprovenFrames()
+        self.options = {"bytes_max": 4 * LARGE, "sealer": sealer_of("ann", Keyring(KEY), "")}
         self.wire, self.buffered = Wire("", "ann"), 0
 
     def dial(self):
@@ -34,7 +34,7 @@ class Port:
         async with stream:
             with suppress(ProtocolError):
                 await streams.serve_request(
-                    stream, self.wire, lambda _: Same(), unproven_turn=self._turn, **self.options
+                    stream, self.wire, lambda _: Same(), unproven=self._unproven, **self.options
                 )
 
     async def stall(self, proof=b""):
@@ -50,9 +50,8 @@ class Port:
 async def test_strangers_share_one_large_buffer_and_delay_no_member(nursery, autojump_clock):
     port = Port(nursery)
     for proof in (b"", bytes(4), (28).to_bytes(4) + bytes(28)) * 5:
-        nursery.start_soon(port.stall, proof)
-    await wait_all_tasks_blocked()
-    assert LARGE == port.buffered
+        await port.stall(proof)
+    assert port.options["bytes_max"] == port.buffered
 
     request = Push((), wanted=tuple(f"{number:050}" for number in range(LARGE // 50)))
     with trio.fail_after(60):

@@ -15,7 +15,7 @@ from catalog_agent.http.bodies import BODY_BYTES_MAX
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.parser import HEADERS_MAX
 from catalog_agent.http.server import serve_http
-from catalog_agent.http.uploads import ANONYMOUS_BYTES_MAX
+from catalog_agent.http.uploads import ANONYMOUS_BYTES_MAX, SMALL_BODY_BYTES_MAX
 from tests.catalog.node.access.conftest import ROOT
 from tests.quorum.net.helpers import wait_until
 
@@ -41,8 +41,12 @@ async def test_large_bodies_without_a_valid_token_take_turns(web, token):
     turns, reading, finish = ANONYMOUS_BYTES_MAX // BODY_BYTES_MAX, [], trio.Event()
 
     async def body():
+        yield bytes(SMALL_BODY_BYTES_MAX + 1)
         reading.append(True)
         await finish.wait()
+        yield b"red"
+
+    async def small_body():
         yield b"red"
 
     async def upload():
@@ -54,7 +58,7 @@ async def test_large_bodies_without_a_valid_token_take_turns(web, token):
             nursery.start_soon(upload)
         await wait_until(lambda: len(reading) >= turns)
         assert (await web.put("kv/large", content=bytes(100_000), headers=AS_ROOT)).json()
-        assert 403 == (await web.put("kv/small", content=b"red")).status_code
+        assert 403 == (await web.put("kv/small", content=small_body())).status_code
         await wait_all_tasks_blocked()
         assert turns == len(reading)
         finish.set()

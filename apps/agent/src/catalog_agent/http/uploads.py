@@ -9,13 +9,13 @@ from contextlib import suppress
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from catalog import Agent, CatalogError
 from catalog.lowlevel import ANONYMOUS
-from catalog_agent.http.bodies import BODY_BYTES_MAX, BODY_SECONDS_MAX
+from catalog_agent.http.bodies import BODY_BYTES_MAX
 from catalog_agent.http.endpoint import Handler, HttpRequest
-from catalog_agent.http.errors import HttpError
-from catalog_agent.http.responses import Response
+from catalog_agent.http.responses import Message, Response
 
 SMALL_BODY_BYTES_MAX: Final = 32 * 1024
 """A body up to this size never waits."""
@@ -31,26 +31,31 @@ class Uploads:
         self._waiting = trio.lowlevel.ParkingLot()
 
     async def handle(self, handler: Handler, call: HttpRequest) -> Response:
-        """Run a handler as soon as there is room for the request's body."""
-        size = min(int(call.header(b"content-length") or 0), BODY_BYTES_MAX)
-        if call.header(b"transfer-encoding"):
-            size = BODY_BYTES_MAX
-        if size <= SMALL_BODY_BYTES_MAX or await _has_valid_token(call):
-            return await handler(call)
-        await self._reserve(size)
-        try:
-            return await handler(call)
-        finally:
-            self._reserved_bytes -= size
-            self._waiting.unpark_all()
+        """Run a handler. It reads a large body only when there is room for all of it."""
+        received = reserved = 0
 
-    async def _reserve(self, size: int) -> None:
-        with trio.move_on_after(BODY_SECONDS_MAX):
-            while self._reserved_bytes + size > ANONYMOUS_BYTES_MAX:
-                await self._waiting.park()
-            self._reserved_bytes += size
-            return
-        raise HttpError(503, "Too many large requests without a token are under way: try again")
+        async def receive() -> Message:
+            nonlocal received, reserved
+            message, was_small = await call.receive(), received <= SMALL_BODY_BYTES_MAX
+            received += len(message.get("body", b""))
+            if was_small and received > SMALL_BODY_BYTES_MAX and not await _has_valid_token(call):
+                announced = int(call.header(b"content-length") or BODY_BYTES_MAX)
+                reserved = await self._reserve(min(announced, BODY_BYTES_MAX))
+            return message
+
+        try:
+            return await handler(evolve(call, receive=receive))
+        finally:
+            if reserved:
+                self._reserved_bytes -= reserved
+                self._waiting.unpark_all()
+
+    async def _reserve(self, size: int) -> int:
+        """Wait for room. `read_bytes` limits the time."""
+        while self._reserved_bytes + size > ANONYMOUS_BYTES_MAX:
+            await self._waiting.park()
+        self._reserved_bytes += size
+        return size
 
 
 async def _has_valid_token(call: HttpRequest) -> bool:
