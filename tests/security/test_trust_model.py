@@ -164,13 +164,22 @@ async def test_a_gossip_key_is_revoked_by_replacing_it(agents):
     assert [False, True] == [await can_gossip(agent, key) for key in (leaked, new)]
 
 
+async def start_with_new_token(agents, **settings):
+    agent = await start(agents, acl=evolve(ACL, initial_management="new"), **settings)
+    with trio.fail_after(60):
+        while True:  # the server creates the token in the background
+            with suppress(catalog.TokenNotFound):
+                await agent.with_token("new").read(Tokens.tokens)
+                return agent
+            await trio.sleep(0.05)
+
+
 async def replace_all_tokens(agents, **settings):
-    settings["acl"] = evolve(ACL, initial_management="new")
-    root = (await start(agents, **settings)).with_token("new")
+    root = (await start_with_new_token(agents, **settings)).with_token("new")
     for token in (await root.read(Tokens.tokens)).value:
         if token.secret not in ("new", "anonymous"):
             await root.do(Tokens.delete_token, token.accessor)
-    return await start(agents, **settings)  # a restart must not bring any back
+    return await start_with_new_token(agents, **settings)  # a restart must not bring any back
 
 
 @pytest.mark.long
@@ -300,6 +309,17 @@ async def test_a_server_without_the_role_does_not_start(unused_address, tmp_path
         async with serve(unused_address, tmp_path, Issuer(tmp_path).issue_client("ann")):
             pass
     assert not (tmp_path / "ann").exists()
+
+
+@pytest.mark.long
+async def test_a_renewal_without_the_role_is_not_used(unused_address, tmp_path, caplog):
+    issuer = Issuer(tmp_path)
+    ann, renewed = issuer.issue("ann"), issuer.issue_client("ann")
+    async with serve(unused_address, tmp_path, ann):
+        renewed.certificate.replace(ann.certificate)
+        renewed.key.replace(ann.key)
+        assert 0 == await read(f"ann={unused_address}", issuer.issue("bob"))
+    assert "the old one stays: it lacks the server role" in caplog.text
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ cluster-wide key change.
 The file takes precedence as long as the `encrypt` (or `encrypt_wan`) setting is unchanged;
 otherwise an agent would restart with a key that the cluster has retired. If the setting has
 changed, it replaces the saved keys, so an operator can correct a wrong key or lock out a leaked
-one. They stay only if it is a key that a rotation has installed, but has not made primary yet.
+one. They stay only if it is one of them, because a rotation may then be under way.
 """
 
 from __future__ import annotations
@@ -121,7 +121,9 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             if keys and encrypt != keys[0]:
                 text = "%(node)s: encrypt was changed; it is used instead of %(file)s"
                 log_event(WARNING, "key_changed", text, node=config.name, file=str(file))
-            keys = (encrypt, *keys) if encrypt in keys[1:] else (encrypt,)
+            if keys and encrypt not in keys:  # no later setting may bring the old keys back
+                StoredKeyring(file, setting, encrypt).use(encrypt)
+            keys = (encrypt, *keys) if encrypt in keys else (encrypt,)
         elif encrypt is not None and encrypt not in keys:
             text = (
                 "%(node)s: encrypt is an old key, so the keys in %(file)s are used; set it to the "

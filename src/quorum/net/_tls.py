@@ -110,6 +110,18 @@ class BaseTls:
         return await start_tls(stream, self._certificates, ProtocolError, server_side=True)
 
 
+class _CertificatesWithRoles(Certificates):
+    """Knows its own server roles, and refuses a renewed certificate that has lost them."""
+
+    roles: frozenset[str] = frozenset()
+
+    def _accept_names(self, names: Iterable[str]) -> None:
+        roles = frozenset(filter(SERVER_ROLE.fullmatch, names))
+        if self.roles and not roles:
+            raise ValueError(f"it {_NO_ROLE}")
+        self.roles = roles
+
+
 @frozen
 class Tls(BaseTls):
     """A server's PEM certificate files. Raises `ConfigError` if they cannot be used together.
@@ -132,12 +144,12 @@ class Tls(BaseTls):
 
     A client may run any command and change the membership.
     """
-    _certificates: Certificates = field(init=False, repr=False, eq=False)
+    _certificates: _CertificatesWithRoles = field(init=False, repr=False, eq=False)
 
     @_certificates.default
-    def _load(self) -> Certificates:
+    def _load(self) -> _CertificatesWithRoles:
         try:
-            return Certificates(
+            return _CertificatesWithRoles(
                 self.certificate, self.key, self.authority, on_error=self._log_old_files_in_use
             )
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
@@ -177,8 +189,8 @@ def choose_tls(
     return tls if secret is None else SecretTls(secret)
 
 
-def _roles_of(tls: Tls) -> set[str]:
-    return set(filter(SERVER_ROLE.fullmatch, tls._certificates.names))  # noqa: SLF001 - not a part of the public interface
+def _roles_of(tls: Tls) -> frozenset[str]:
+    return tls._certificates.roles  # noqa: SLF001 - not a part of the public interface
 
 
 def check_own_role(tls: BaseTls | None) -> None:

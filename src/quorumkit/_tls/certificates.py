@@ -136,14 +136,16 @@ class Certificates:
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         server.num_tickets = 0  # sessions are not resumed
+        self._accept_names(_alternative_names(self._certificate))
         self._expiries = tuple(
             Expiry(file, min(_expiry_times(file)), is_authority)
             for file, is_authority in ((self._certificate, False), (self._authority, True))
             if file is not None
         )
-        self.names: tuple[str, ...] = tuple(_alternative_names(self._certificate))
-        """The names in our own certificate, even if peers would reject it."""
         self._client, self._server, self._loaded_stats = client, server, stats
+
+    def _accept_names(self, names: Iterator[str]) -> None:
+        """Let a subclass see the names in a new certificate, and refuse it with `ValueError`."""
 
     def expiries(self) -> tuple[Expiry, ...]:
         """Return when the current certificate and certificate authority expire."""

@@ -58,6 +58,7 @@ def test_a_setting_that_was_changed_replaces_the_stored_keys(config, caplog):
         load_keyring(corrected).keys,
     )
     assert "encrypt was changed" in caplog.text
+    assert (third,) == load_keyring(evolve(config, encrypt=None)).keys
 
 
 def test_keys_that_were_changed_are_used_after_a_restart(config):
@@ -121,9 +122,11 @@ def test_a_damaged_file_is_refused(config, damage):
     assert damage == (config.data_dir / "keyring.json").read_text()
 
 
-def test_a_changed_setting_keeps_the_old_key_only_while_others_still_send_with_it(config):
-    changed = evolve(config, encrypt=base64.b64encode(NEW).decode())
-    load_keyring(config).install(NEW)
-    assert (NEW, OLD) == load_keyring(changed).keys
-    load_keyring(config).use(NEW)
-    assert (NEW,) == load_keyring(changed).keys
+def test_a_restart_during_a_rotation_keeps_the_installed_key(config):
+    """After the previous rotation, the operator has updated the setting without a restart."""
+    keyring, third = load_keyring(config), bytes(range(1, 33))
+    keyring.install(NEW)
+    keyring.use(NEW)
+    keyring.remove(OLD)
+    keyring.install(third)
+    assert (NEW, third) == load_keyring(evolve(config, encrypt=base64.b64encode(NEW).decode())).keys
