@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 import trio
 from trio.testing import lockstep_stream_pair
@@ -22,7 +23,7 @@ class Port:
 
     def __init__(self, nursery):
         self._nursery, self._unproven = nursery, streams.UnprovenFrames()
-        self.options = {"bytes_max": 4 * LARGE, "sealer": sealer_of("ann", Keyring(KEY), "")}
+        self.options: Any = {"bytes_max": 4 * LARGE, "sealer": sealer_of("ann", Keyring(KEY), "")}
         self.wire, self.buffered = Wire("", "ann"), 0
 
     def dial(self):

@@ -10,6 +10,7 @@ import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -278,7 +279,7 @@ def test_a_field_cannot_flood_a_log_or_forge_a_line(caplog):
 
 
 def serve(address, directory, tls):
-    settings = {"name": "ann", "members": {"ann": address}, "raft": QUICK, "cluster": CLUSTER}
+    settings: Any = {"name": "ann", "members": {"ann": address}, "raft": QUICK, "cluster": CLUSTER}
     return quorum.serve(Counter(), directory=directory / "ann", tls=tls, **settings)
 
 

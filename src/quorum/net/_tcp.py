@@ -158,13 +158,11 @@ class TcpLinks(FindsCluster):
         self.certificate_expiry: CertificateExpiry | None = (
             expiry_of(id, tls) if isinstance(tls, Tls) else None
         )
-        self._listen = listen
-        self._listener = listener
+        self._listen, self._listener = listen, listener
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
-            is_known = listen[1] != 0 if listen else listener is not None
-            bootstrap_wait = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX) if is_known else 0
+            bootstrap_wait = _default_bootstrap_wait(config, listen) if listen or listener else 0.0
         self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
@@ -611,6 +609,11 @@ class TcpLinks(FindsCluster):
         if server_id not in ("", hello.identity.server_id):
             raise ProtocolError(f"a server {name} with another data directory is there: stop it")
         return stream, hello, reader
+
+
+def _default_bootstrap_wait(config: Config, listen: tuple[str, int] | None) -> float:
+    has_new_port = listen is not None and listen[1] == 0
+    return 0.0 if has_new_port else 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
 
 
 def _check_limits(config: Config, bootstrap_wait: float | None) -> None:
