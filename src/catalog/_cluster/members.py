@@ -115,8 +115,10 @@ class KnownAgents:
                 name: one if one and _is_present(one) else None for name, one in updates.items()
             }
             self.present = _with_updates(self.present, present)
-            for cluster_id in sorted({one.metadata.cluster_id for one in updates.values() if one}):
-                self.identity.learn(cluster_id)
+            if not self.identity.id:
+                # Take only the part of the ID that a recovery keeps; see `recoveries` for the rest.
+                for agent in sorted(self.known.values(), key=lambda it: (-it.alive, -it.server)):
+                    self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
             self._classify_servers()
 
     def _decode(self, member: rumor.Member) -> KnownAgent | None:
