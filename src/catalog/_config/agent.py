@@ -212,8 +212,8 @@ class AgentConfig:
     secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """A file containing the secret. Default: `QUORUM_SECRET_FILE`."""
     insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
-    """Allow listening beyond loopback without a secret or TLS. Any program that can reach the port
-    can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
+    """Allow listening beyond loopback without a secret, or without TLS and a gossip key. Any
+    program that can reach the port can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The CA certificate (PEM) that signs all agent and user certificates. Set `tls_ca`, `tls_cert`
     and `tls_key` together; without them or a secret there is no TLS."""
@@ -243,8 +243,8 @@ class AgentConfig:
     sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
     """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
     enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
-    """Allow checks that run programs. Every client that can register a check can then run any
-    program as the user of this agent."""
+    """Allow checks that run programs. Only the agent's own file or process can register them, never
+    a caller of its API."""
     maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
     """Start in maintenance mode with this reason. Consumers avoid the node's services until
     `Catalog.maintain(enable=False)`. If unset, the agent resumes its previous mode."""

@@ -50,7 +50,7 @@ from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
 from quorum.net._peer import Peer, PeerProcess, frames_by_peer
-from quorum.net._tls import BaseTls, Tls, choose_tls, expiry_of
+from quorum.net._tls import BaseTls, Tls, check_own_role, choose_tls, expiry_of
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit._dialer import Dialer, DialError, on_trio
@@ -101,6 +101,7 @@ class TcpLinks(FindsCluster):
         id: the server's name.
         cluster: the cluster name. Servers from other clusters are rejected.
         listen: the host and port to listen on. Port 0 picks a free port (see `address`).
+            Without this or a `listener`, the server opens no port.
         listener: used instead of `listen`. Its streams must still begin with `MAGIC`, so inspect
             their first bytes with `MSG_PEEK`.
         addresses: fallback addresses (`host:port`) for servers that have no stored address
@@ -111,14 +112,14 @@ class TcpLinks(FindsCluster):
             variables.
         bootstrap_wait: how many seconds a sole initial member with an empty disk waits to be
             contacted by its former cluster. None means two election timeouts plus half a second, or
-            no wait on port 0, which no other server can know.
+            no wait on port 0 or without a port, where no other server can call.
         await_initial_voters: bootstrap from an empty disk only after all initial voters have
             responded. Otherwise a majority with empty disks can bootstrap while the last survivor
             of an existing cluster is down.
         random: the source of jitter for reconnection delays.
 
     Raises:
-        ConfigError: an address or size limit is invalid.
+        ConfigError: an address or size limit is invalid, or the certificate lacks the server role.
 
     """
 
@@ -138,8 +139,8 @@ class TcpLinks(FindsCluster):
         await_initial_voters: bool = False,
         random: Random | None = None,
     ) -> None:
-        if (listen is None) == (listener is None):
-            raise ConfigError("TcpLinks needs either `listen` or a `listener`")
+        if listen is not None and listener is not None:
+            raise ConfigError("TcpLinks takes either `listen` or a `listener`, not both")
         if isinstance(listen, str):
             raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
         _check_limits(config, bootstrap_wait)
@@ -152,16 +153,16 @@ class TcpLinks(FindsCluster):
         self.id = id
         self.cluster = cluster
         self.tls: BaseTls | None = choose_tls(tls, secret, secret_file)
+        check_own_role(self.tls)
         self.clients: ClientPort = ClientPort(id, self.tls)
         self.certificate_expiry: CertificateExpiry | None = (
             expiry_of(id, tls) if isinstance(tls, Tls) else None
         )
-        self._listen = listen
-        self._listener = listener
+        self._listen, self._listener = listen, listener
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
-            bootstrap_wait = _default_bootstrap_wait(config, listen)
+            bootstrap_wait = _default_bootstrap_wait(config, listen) if listen or listener else 0.0
         self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
@@ -247,7 +248,8 @@ class TcpLinks(FindsCluster):
                 self._nursery = nursery
                 nursery.start_soon(self._check_connections)
                 task_status.started()
-                await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
+                if listeners:
+                    await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
         finally:
             self._nursery = self._receiver = self._address = None
             self._resume_cache.clear()
@@ -338,9 +340,8 @@ class TcpLinks(FindsCluster):
     # Accepting.
 
     async def _open_listeners(self) -> list[Any]:
-        if self._listener is not None:
-            return [self._listener]
-        assert self._listen is not None
+        if self._listen is None:
+            return [] if self._listener is None else [self._listener]
         host, port = self._listen
         try:
             listeners = await open_tcp_listeners(self._listen)
@@ -376,8 +377,7 @@ class TcpLinks(FindsCluster):
 
     async def _serve_peer(self, stream: Stream, reader: FrameReader, hello: Hello) -> None:
         if hello.purpose is Purpose.PROBE:
-            if not self._is_client(stream, hello):
-                await self.announcer.answer_probe(stream, reader)
+            await self.announcer.answer_probe(stream, reader)
             return
         if hello.identity.server_id and hello == self._hello(hello.purpose):
             return  # this server has called itself, at an address that a peer had before
@@ -414,18 +414,6 @@ class TcpLinks(FindsCluster):
             raise ProtocolError(
                 f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
             )
-        # A server that joins is a client at first, and probes us only to see our handshake.
-        if self._is_client(stream, hello) and hello.purpose is not Purpose.PROBE:
-            raise ProtocolError(
-                f"{sender} calls as a server, but has the certificate of a client. If it has "
-                f"become a member, take its name out of `clients`, and restart this server"
-            )
-
-    def _is_client(self, stream: Stream, hello: Hello) -> bool:
-        if self.tls is None or hello.sender in (self.id, *self.peer_addresses):
-            return False
-        assert isinstance(stream, TlsStream)
-        return self.tls.is_client(certificate_names(stream))
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"

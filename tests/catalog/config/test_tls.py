@@ -12,7 +12,6 @@ import trio
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
-from catalog._cluster.raft_tls import ServersOnly
 from catalog._cluster.unique_name import UniqueName
 from catalog._config.addresses import parse_address
 from catalog._config.autopilot import AutopilotConfig
@@ -33,6 +32,7 @@ ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catal
 def unchecked(monkeypatch):
     """An intruder does not check its own certificate."""
     monkeypatch.setattr(Trust, "check_own", lambda _self: None)
+    monkeypatch.setattr("quorum.net._tcp.check_own_role", lambda _tls: None)
 
 
 def trust_of(settings) -> Trust:
@@ -321,8 +321,8 @@ async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked)
     fake = await agents.start("s2", server=True, bootstrap_expect=1, **issue("s2", CLIENT))
     own = trust_of(issue("s1", ROLE))
     async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:
-        with pytest.raises(quorum.errors.ProtocolError, match="lacks the name server"):
-            await ServersOnly(own.cert, own.key, own.ca, role=ROLE).dial(stream, "s2")
+        with pytest.raises(quorum.errors.ProtocolError, match="lacks the server role"):
+            await quorum.Tls(own.cert, own.key, own.ca).dial(stream, "s2")
 
 
 @pytest.mark.long
