@@ -75,7 +75,8 @@ def _describe(name: str, job: JobStatus) -> str:
     if last := job.last_run:
         attempt = f" in attempt {last.attempt}" if last.attempt > 1 else ""
         error = f": {last.error}" if last.error else ""
-        last_run = f"{_format_time(last.due)}, {last.outcome} on {last.copy}{attempt}{error}"
+        outcome = "awaits a retry; failed" if error and last.outcome == "running" else last.outcome
+        last_run = f"{_format_time(last.due)}, {outcome} on {last.copy}{attempt}{error}"
     next_run = _format_time(job.next_due) if job.next_due else "none: no copy has this job"
     return f"{name}\n  schedule  {job.schedule}\n  last run  {last_run}\n  next run  {next_run}\n"
 

@@ -27,7 +27,7 @@ class Run:
     attempt: int = 1
     """The attempt number, starting at 1.
 
-    An earlier attempt may have done some or all of the work before its process stopped.
+    An earlier attempt may have done some or all of the work before it failed or was stopped.
     """
 
 
@@ -37,16 +37,16 @@ class RunStatus:
 
     due: datetime
     attempt: int
-    """The attempt number for this due time; above 1 if earlier attempts were interrupted."""
+    """The attempt number for this due time; above 1 if earlier attempts failed or were stopped."""
     copy: str
     """The process that executed the run, as `machine/process ID`."""
     token: int
     began: datetime
     ended: datetime | None = None
     outcome: Literal["running", "succeeded", "failed"] = "running"
-    """The run's outcome. An interrupted run counts as running until it is retried."""
+    """The run's outcome. A run counts as running while it awaits another attempt."""
     error: str = ""
-    """Why the run failed: an exception, a timeout, repeated interruptions, or an operator."""
+    """Why the attempt failed: an exception, a timeout, repeated interruptions, or an operator."""
 
 
 @frozen

@@ -97,9 +97,9 @@ def every(
 ) -> Any:
     """Run `job(run)` once per due time, in one of the processes that have entered this block.
 
-    If the process dies during a run, another process retries the run; see `Run`. The run fails
-    after five interrupted attempts. If the job raises, the error is logged and recorded, and the
-    job runs again at its next due time. In both cases a different machine is preferred.
+    **A run that raises or times out gets one more attempt,** 15 seconds later, so jobs must be
+    idempotent. If the process dies during a run, another process retries the run, up to five
+    attempts in all; see `Run`. In both cases a different machine is preferred.
 
     Runs of the same job do not overlap, within the limits of the lease (see `hold`). A job that is
     more than ten seconds late, as after an outage, runs once, for the most recent missed due time.
@@ -117,8 +117,8 @@ def every(
         timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
         name: identifies the job across processes. Defaults to the function's module and name.
         lease: seconds until another process takes over if this one crashes during a run.
-        timeout: seconds after which an attempt is cancelled and the run fails. A threaded job sees
-            the cancellation in `run.token.check()`, and the next run waits for it to return.
+        timeout: seconds after which an attempt is cancelled and fails. A threaded job sees the
+            cancellation in `run.token.check()`, and the next attempt waits for it to return.
         grace: seconds that a run may continue when the block exits, before it is cancelled and
             retried elsewhere. Blocks that exit in succession count from the first exit.
 

@@ -44,7 +44,7 @@ class JobRecord:
 
     @property
     def unfinished_run(self) -> RunStatus | None:
-        """The run that is in progress or was interrupted, if there is one."""
+        """The run that is in progress or awaits another attempt, if there is one."""
         last = self.status.last_run
         return last if last and last.outcome == "running" else None
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -15,7 +14,7 @@ from zlib import crc32
 import trio
 from attrs import frozen
 
-from quorum import Indeterminate, QuorumError, Unavailable
+from quorum import Indeterminate, NotUpgraded, QuorumError, Unavailable
 from quorum._log import log_event
 from quorum.batteries._job_records import Run, RunStatus
 from quorum.batteries._lock import (
@@ -27,7 +26,7 @@ from quorum.batteries._lock import (
     run_detached,
 )
 from quorum.batteries._scheduling.records import JobRecord
-from quorum.batteries._scheduling.schedules import Claim, Schedules
+from quorum.batteries._scheduling.schedules import ATTEMPTS_MAX, Claim, Schedules
 from quorum.batteries._scheduling.timetable import Timetable
 from quorum.batteries._scheduling.worker import Worker
 from quorumkit._tasks.nursery import background_tasks
@@ -48,8 +47,8 @@ RANK_MAX: Final = 3
 STAGGER_SECONDS: Final = 0.05
 """The time between the claims of equal workers, so that most of them need not be sent."""
 
-EXIT_SECONDS: Final = 60.0
-"""An exiting interpreter claims no run for this long after a failure, to save its attempts."""
+RETRY_PAUSE_SECONDS: Final = 15.0
+"""The time between a failed attempt and the next. If a deploy caused it, its worker exits first."""
 
 ERROR_CHARACTERS_MAX: Final = 500
 """The length of the text that is stored for a run that has failed."""
@@ -78,7 +77,8 @@ class Scheduler:
         self._run_lock = trio.Semaphore(1)
         """Is held from before a claim until after the last command of its run."""
         self._is_stopping = False
-        self._claims_resume_at = -inf
+        self._retries_failure = False
+        """True if the current attempt is followed by another one if it fails."""
         self._awaited_token = 0
         self.shutdown = (inf, -inf)
         """The period, on trio's clock, in which this process seems to be closing its blocks."""
@@ -117,11 +117,9 @@ class Scheduler:
             await _wait(changed, self._settings.lease / 3)
         elif not run and not record.is_requested and due > now:
             await self._wait_until_due(record, changed, (due - now).total_seconds())
-        elif not await _wait(changed, self._claim_delay(record)):
+        elif not await _wait(changed, _retry_pause(run, now) + self._claim_delay(record)):
             async with self._run_lock:
-                pause = inf if self._is_stopping else self._claims_resume_at - trio.current_time()
-                if pause <= 0:
-                    pause = await self._claim_and_run(record, now)
+                pause = inf if self._is_stopping else await self._claim_and_run(record, now)
             await _wait(changed, pause)
 
     async def _store_next_due(self, record: JobRecord, now: datetime) -> None:
@@ -174,7 +172,9 @@ class Scheduler:
         )
         if run is None:
             return float(locked_for) + RETRY_SECONDS
-        if last := record.unfinished_run:
+        last = record.unfinished_run
+        self._retries_failure = run.attempt < ATTEMPTS_MAX and not (last and last.error)
+        if last and not last.error:
             text = "attempt %(attempt)s of the job %(job)s for %(due)s was interrupted on %(copy)s"
             log_event(
                 WARNING,
@@ -236,17 +236,9 @@ class Scheduler:
         try:
             await self._job(Run(self._timetable.local(run.due), token, run.attempt))
         except Exception as error:  # noqa: BLE001 - it is logged and recorded
-            # Python shuts down executors, and waits for threads, before `atexit` can call `stop`.
-            # No public name shows that in time: the main thread is alive until all pools end.
-            if is_exiting := getattr(threading, "_SHUTTING_DOWN", False):
-                self._claims_resume_at = trio.current_time() + EXIT_SECONDS
-            if is_exiting or self._is_stopping or self.is_shutting_down:
-                text = "the job %(job)s has failed during shutdown, and will be retried: %(error)s"
-                log_event(WARNING, "run_aborted", text, job=self.name, error=repr(error))
-                token.end()
             token.check()  # without the lease, the error may only mean that the job was stopped
             reason = repr(error)[:ERROR_CHARACTERS_MAX]
-            self._log_failure(run, reason, error)
+            self._log_failure(run, reason, error, retry=self._retries_failure)
             return reason
         return ""
 
@@ -266,7 +258,7 @@ class Scheduler:
     ) -> None:
         await trio.sleep(self._settings.timeout)
         error = f"the run has exceeded its timeout of {self._settings.timeout:g} s"
-        self._log_failure(run, error)
+        self._log_failure(run, error, retry=self._retries_failure)
         attempt.cancel()
         await self._complete(run, started_at, error)
 
@@ -280,12 +272,20 @@ class Scheduler:
         await changed.wait()
 
     async def _complete(self, run: RunStatus, started_at: float, error: str) -> None:
-        """Record the end of a run, even if cancelled: otherwise the run would be repeated."""
+        """Record the end of an attempt, even if cancelled: otherwise it counts as interrupted."""
         ended_at = run.began + timedelta(seconds=trio.current_time() - started_at)
-        while not await self._send(RELEASE_SECONDS, Schedules.complete, run.token, ended_at, error):
+        if error and self._retries_failure:
+            with suppress(TypeError, NotUpgraded):  # servers of 0.9 lack this command
+                await self._deliver(Schedules.fail_attempt, run.token, ended_at, error)
+                return
+            self._log_failure(run, error)
+        await self._deliver(Schedules.complete, run.token, ended_at, error)
+
+    async def _deliver(self, command: Callable[..., None], *arguments: object) -> None:
+        while not await self._send(RELEASE_SECONDS, command, *arguments):
             await trio.sleep(RETRY_SECONDS)
             with suppress(Indeterminate, Unavailable):
-                await self._schedules.do(Schedules.complete, self.name, run.token, ended_at, error)
+                await self._schedules.do(command, self.name, *arguments)
                 return
 
     async def _send(self, seconds: float, command: Callable[..., None], *arguments: object) -> bool:
@@ -297,13 +297,25 @@ class Scheduler:
             return True
         return False
 
-    def _log_failure(self, run: RunStatus, reason: str, error: Exception | None = None) -> None:
-        text = "the job %(job)s has failed for %(due)s, and waits for its next time: %(error)s"
-        due = self._format_due(run)
-        log_event(ERROR, "run_failed", text, job=self.name, due=due, error=reason, exc_info=error)
+    def _log_failure(
+        self, run: RunStatus, reason: str, error: Exception | None = None, *, retry: bool = False
+    ) -> None:
+        fields: Any = {"job": self.name, "due": self._format_due(run), "error": reason}
+        if retry:
+            text = "the job %(job)s has failed for %(due)s, and will be retried: %(error)s"
+            log_event(WARNING, "run_aborted", text, exc_info=error, **fields)
+        else:
+            text = "the job %(job)s has failed for %(due)s, and waits for its next time: %(error)s"
+            log_event(ERROR, "run_failed", text, exc_info=error, **fields)
 
     def _format_due(self, run: RunStatus) -> str:
         return str(self._timetable.local(run.due))
+
+
+def _retry_pause(run: RunStatus | None, now: datetime) -> float:
+    """Return the seconds until a failed attempt may be retried, even if clocks were set back."""
+    elapsed = abs((now - run.ended).total_seconds()) if run and run.ended else inf
+    return max(0.0, RETRY_PAUSE_SECONDS - elapsed)
 
 
 async def _wait(event: trio.Event, seconds: float) -> bool:

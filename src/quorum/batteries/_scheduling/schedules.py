@@ -1,7 +1,7 @@
 """The replicated state of scheduled jobs. `quorum.batteries._scheduling.jobs` runs them.
 
 A worker claims a run and holds the lock named after the job until the run finishes. If a claim
-finds the lock free but the last run unfinished, that run was interrupted.
+finds the lock free but the last run unfinished, that run was interrupted or has failed once.
 
 The workers compute due times, because time zones and `cronsim` may differ between servers. But only
 the stored time is authoritative, and the cluster decides whether it has arrived.
@@ -192,6 +192,14 @@ class Schedules(Locks):
             record.revision += 1
             if not error:
                 record.avoided.pop()  # `claim` has added this run's worker
+
+    @command
+    def fail_attempt(self, name: str, token: int, ended: datetime, error: str) -> None:
+        """Like `complete`, but leave the run unfinished, so that a worker retries it."""
+        record = self.records.get(name)
+        if record and (run := record.unfinished_run) and run.token == token:
+            record.status = evolve(record.status, last_run=evolve(run, ended=ended, error=error))
+            record.revision += 1
 
     def _time_for(self, worker: str, clock: float, at: Moment) -> float | None:
         """See `ClockVote.time_for`. A vote also shows which workers have died."""
