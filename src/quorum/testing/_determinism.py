@@ -13,6 +13,7 @@ from typing import Final
 from quorum._core.messages import Entries
 from quorum._machine.result_codec import encode
 from quorum._machine.state_machine import (
+    Failed,
     OnDisk,
     StateMachine,
     restore_bytes,
@@ -55,7 +56,7 @@ def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -
     Args:
         make: creates an empty state machine. It must be importable from another process: a
             module-level class or function, or a `functools.partial` of one.
-        commands: the commands to apply, in order.
+        commands: the commands to apply, in order. Unless one succeeds, `ValueError` is raised.
 
     """
     spawn = get_context("spawn")
@@ -74,14 +75,24 @@ def _digests(
     make: Callable[[], StateMachine], commands: Sequence[bytes], *, snapshots: bool
 ) -> list[bytes]:
     """Return the digest of state and result after each command."""
-    machine, digests = opened(make()), []
+    machine, digests, results = opened(make()), [], []
     for index, command in enumerate(commands, 1):
         if snapshots:
             data, machine = snapshot_bytes(machine), opened(make())
             restore_bytes(machine, data)
         (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
         digests.append(_digest(machine, result))
+        results.append(result)
+    require_success(results)
     return digests
+
+
+def require_success(results: Sequence[object]) -> None:
+    """Raise `ValueError` unless one of these results is that of a successful command."""
+    reasons = [result.reason for result in results if isinstance(result, Failed)]
+    if len(reasons) == len(results):
+        last = f"; the last one failed with {reasons[-1]}" if reasons else ""
+        raise ValueError(f"nothing was checked: pass at least one command that succeeds{last}")
 
 
 def _digest(machine: StateMachine, result: object) -> bytes:

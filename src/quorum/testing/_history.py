@@ -94,23 +94,26 @@ class History:
         return evolve(access, returned=next(self._sequence), returned_at=trio.current_time())
 
     def violation(self) -> str | None:
-        """Describe the first key for which no order explains what the clients saw, if any."""
+        """Describe the first key whose history is not linearizable, or is too hard to check."""
         for key, accesses in self.accesses.items():
-            if violates_linearizability(accesses):
-                return _describe(key, accesses)
+            try:
+                if violates_linearizability(accesses):
+                    return _describe(key, accesses)
+            except SearchLimitExceeded as error:
+                return (
+                    f"the calls about {key!r} could not be checked ({error}): use fewer `clients`, "
+                    f"more keys or fewer `seconds`"
+                )
         return None
 
 
 def violates_linearizability(history: Iterable[Access]) -> bool:
-    """Return True if no order explains the accesses to one key; False if that is undecided."""
+    """Return True if no order explains the accesses to one key; may raise at the search limit."""
     everything = list(history)
     # A put of unknown outcome whose value was never returned need not have happened.
     read_values = {each.value for each in everything if not each.put}
     seen = [one for one in everything if one.returned < inf or one.value in read_values]
-    try:
-        return not is_linearizable(seen, (None,))
-    except SearchLimitExceeded:
-        return False
+    return not is_linearizable(seen, (None,))
 
 
 def _describe(key: Hashable, accesses: list[Access]) -> str:

@@ -255,6 +255,7 @@ async def keeps_the_order_for_each_peer(make: LinkFactory, config: Config = DEFA
         await send_until_received(ann, cem, Send("cem", TimeoutNow(1000)))
         for end, remainder in ((bob, 1), (cem, 0)):
             terms = [message.term for _, message in end.mailbox.messages if message.term]
+            assert len(set(terms)) > 2, "too few of a burst arrived to check their order: queue it"
             assert terms == sorted(terms), "they came in another order"
             assert {remainder} == {term % 2 for term in terms}, "they arrived at another server"
 

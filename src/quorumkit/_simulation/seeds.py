@@ -74,9 +74,7 @@ def run_seeds(
         raise SimulationFailed(_describe_empty_run(run))
     if 2 * stuck > total["runs"]:
         text = f"in {stuck} of {total['runs']} runs all workloads came to wait for ever"
-        warnings.warn(
-            f"{text}, so little was tested{_describe_blocked_workload(run)}", stacklevel=CALLER
-        )
+        raise SimulationFailed(f"{text}, so little was tested{_describe_blocked_workload(run)}")
     if sleeps:
         text = f"`time.sleep` {sleeps[0]} was skipped, because no virtual time passes in it"
         warnings.warn(f"{text}: use `await trio.sleep`", stacklevel=CALLER)
