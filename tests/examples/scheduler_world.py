@@ -1,4 +1,4 @@
-"""Runs `examples/scheduler` in virtual time, with the same faults for Raft and for gossip.
+"""Runs `examples/scheduler` in virtual time, with faults of Raft, of gossip, and of both.
 
 It uses only public names, so you can copy it for a registry of your own.
 """
@@ -6,18 +6,23 @@ It uses only public names, so you can copy it for a registry of your own.
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, memory_stream_pair
 
 import quorum.testing
 import rumor.testing
 from examples.scheduler import registry
 from examples.scheduler.registry import Scheduler, Worker
+from quorum.lowlevel import MemoryNetwork
 
 SERVERS = ("s1", "s2", "s3")
 WORKERS = ("w1", "w2", "w3")
@@ -28,9 +33,11 @@ JOBS = ("a", "b", "c", "d")
 RAFT = quorum.Config(heartbeat=0.25)
 """Fewer heartbeats than by default, because simulating them takes most of the time."""
 EVICTION_SECONDS_MAX = 45
-"""A dead worker's job is freed within this time, unless the leader changes."""
+"""A dead worker's job is freed within this time, unless the leader or its gossip fails."""
 RECONNECT_SECONDS = 15
-"""A worker that was cut off from a majority counts as connected after this long with a leader."""
+"""A worker that was cut off counts as connected after this long with a leader."""
+
+PROCESS = ContextVar[str]("process")
 
 
 @dataclass
@@ -47,30 +54,103 @@ class RecordingScheduler(Scheduler):
 
 
 @dataclass
-class AwaitedAgent:
-    """A trio agent, with the two reads that asyncio has to await."""
+class NextRelease(RecordingScheduler):
+    """Has a new argument, which its leader passes before the other servers know it."""
 
-    agent: rumor.Agent
+    @quorum.command
+    def assign(
+        self, job: str, worker: Worker, at: quorum.Moment = quorum.NOW, *, reason: str = ""
+    ) -> None:
+        super().assign(job, worker, at)
+
+
+@dataclass
+class Awaited:
+    """An agent, a replica or a server of trio, with the reads that asyncio has to await."""
+
+    inner: Any
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+    @property
+    def server(self):
+        return Awaited(self.inner.server)
 
     @property
     async def members(self):
-        return self.agent.members
+        return self.inner.members
 
     async def records(self, prefix):
-        return self.agent.records(prefix)
+        return self.inner.records(prefix)
+
+    async def statistics(self):
+        return self.inner.statistics()
+
+
+class UpgradedReplica(Awaited):
+    async def do(self, command, *arguments):
+        if command is Scheduler.assign:
+            return await self.inner.do(NextRelease.assign, *arguments, reason="idle")
+        return await self.inner.do(command, *arguments)
+
+
+@asynccontextmanager
+async def task_group():
+    """Stand in for `asyncio.TaskGroup`."""
+    async with trio.open_nursery() as nursery:
+        yield SimpleNamespace(create_task=lambda coroutine: nursery.start_soon(lambda: coroutine))
+
+
+class RaftNetwork(MemoryNetwork):
+    """Carries the workers' connections too. A partition holds their data back, as TCP does."""
+
+    def __init__(self):
+        super().__init__()
+        self.isolated: set[str] = set()
+        self.nurseries: dict[str, trio.Nursery] = {}
+        """For each running server, the nursery that serves its clients."""
+        self._handlers: dict[str, Any] = {}
+
+    def link(self, id):
+        link: Any = super().link(id)
+        link.accept_clients = partial(self._handlers.__setitem__, id)
+        return link
+
+    async def dial(self, worker, address):
+        server = address.partition(":")[0]
+
+        async def deliver(send):
+            while (worker in self.isolated) != (server in self.isolated):  # noqa: ASYNC110
+                await trio.sleep(1)
+            await send()
+
+        await deliver(trio.lowlevel.checkpoint)
+        if server not in self.nurseries:
+            raise ConnectionRefusedError
+        ours, theirs = memory_stream_pair()
+        for stream in (ours.send_stream, theirs.send_stream):
+            stream.send_all_hook = partial(deliver, stream.send_all_hook)
+        self.nurseries[server].start_soon(self._handlers[server], theirs)
+        return ours
 
 
 class World:
     """Three servers and three workers. `wait` checks the invariants every second."""
 
-    def __init__(self, raft: quorum.testing.Cluster[RecordingScheduler], nursery, seed):
+    def __init__(self, raft: quorum.testing.Cluster[RecordingScheduler], network, nursery, seed):
         self.raft, self.nursery, self.random = raft, nursery, Random(seed)
-        self.network = rumor.testing.MemoryNetwork()
+        self.raft_network, self.gossip_network = network, rumor.testing.MemoryNetwork()
         self.agents: dict[str, rumor.Agent] = {}
         self.jobs: dict[str, Worker | None] = {}
         self.evicted: list[Worker] = []
+        self.running: dict[str, dict[str, int]] = {}
+        """The jobs and tokens that each worker has last printed."""
+        self.loads = dict.fromkeys(WORKERS, 0.5)
+        self.upgraded: set[str] = set()
+        self._owners: dict[int, tuple[str, str]] = {}
         self._scopes: dict[str, trio.CancelScope] = {}
-        self._isolated: set[str] = set()
+        self._without_gossip: set[str] = set()
         self._seconds_to_reconnect = Counter[str]()
         self._seconds_dead = Counter[tuple[Worker, int]]()
 
@@ -80,32 +160,51 @@ class World:
         names = self.agents.keys() & WORKERS
         return {Worker(name, self.agents[name].members[name].run_id) for name in names}
 
-    @property
-    def majority(self) -> set[str]:
-        """The side of the partition that has most servers running; empty if neither has."""
-        sides = self._isolated, ADDRESSES.keys() - self._isolated
+    def _majority(self, isolated: set[str]) -> set[str]:
+        """Return the side of a partition that has most servers running; empty if neither has."""
+        sides = isolated, ADDRESSES.keys() - isolated
         return next((side for side in sides if len(side & self.raft.servers.keys()) >= 2), set())
 
     @property
     def leader(self) -> str | None:
-        servers = self.raft.servers.values()
-        return next((one.id for one in servers if one.is_leader and one.id in self.majority), None)
+        leaders = {name for name, server in self.raft.servers.items() if server.is_leader}
+        return min(leaders & self._majority(self.raft_network.isolated), default=None)
 
     async def start(self, *names):
         for name in names:
             if name in SERVERS and name not in self.raft.servers:
+                self.raft.make_machine = (
+                    NextRelease if name in self.upgraded else RecordingScheduler
+                )
                 await self.raft.start(name)
             if name not in self.agents:
                 self.agents[name] = await self.nursery.start(self._run_process, name)
 
     async def crash(self, *names):
+        for name in sorted(self.raft.servers.keys() & names):
+            quorum.testing.simulate_crash(self.raft.servers[name])
+        await self._stop(names)
+
+    async def terminate(self, *names):
+        """Stop cleanly, as after SIGTERM."""
+        for name in sorted(self.agents.keys() & names):
+            await self.agents[name].leave()
+        await self._stop(names)
+
+    async def _stop(self, names):
         for name in sorted(self.agents.keys() & names):
             del self.agents[name]
+            self.running.pop(name, None)
             self._scopes[name].cancel()
             if name in SERVERS:
-                quorum.testing.simulate_crash(self.raft.servers[name])
+                del self.raft_network.nurseries[name]
                 await self.raft.stop(name)
         await trio.sleep(0.01)  # until the ports are closed
+
+    async def upgrade(self, *names):
+        await self.terminate(*names)
+        self.upgraded.update(set(SERVERS).intersection(names))
+        await self.start(*names)
 
     async def restart(self, *names):
         await self.crash(*names)
@@ -113,10 +212,17 @@ class World:
 
     async def isolate(self, *names):
         """Cut these processes off from the others, in place of any earlier partition."""
-        self._isolated = set(names)
-        self.network.cut(ADDRESSES[name] for name in names)
-        self.raft.network.heal()
-        self.raft.network.isolate(*names)
+        await self.cut_gossip(*names)
+        await self.cut_raft(*names)
+
+    async def cut_gossip(self, *names):
+        self._without_gossip = set(names)
+        self.gossip_network.cut(ADDRESSES[name] for name in names)
+
+    async def cut_raft(self, *names):
+        self.raft_network.isolated = set(names)
+        self.raft_network.heal()
+        self.raft_network.isolate(*names)
 
     async def heal(self):
         await self.isolate()
@@ -127,13 +233,13 @@ class World:
 
     async def wait(self, seconds):
         for _ in range(seconds):
-            for name in WORKERS:
-                if self.majority and name not in self.majority:
+            for side in map(self._majority, (self.raft_network.isolated, self._without_gossip)):
+                for name in ADDRESSES.keys() - side if side else ():
                     self._seconds_to_reconnect[name] = RECONNECT_SECONDS
             await trio.sleep(1)
             if self.leader:
                 await self._check_invariants(self.raft.replicas[self.leader])
-                self._seconds_to_reconnect -= Counter(WORKERS)
+                self._seconds_to_reconnect -= Counter(ADDRESSES.keys())
 
     async def _check_invariants(self, leader: quorum.Replica[RecordingScheduler]):
         self.jobs, evicted = await leader.read_stale(lambda state: (state.jobs, state.evicted))
@@ -145,55 +251,104 @@ class World:
             assert not is_connected, f"{worker.name} was evicted while alive and connected"
             self.evicted.append(worker)
 
-        self._seconds_dead.update((one, leader.server.term) for one in set(busy) - self.workers)
+        name, term = leader.server.id, leader.server.term
+        is_rolling_out = 0 < len(self.upgraded) < len(SERVERS)
+        if is_rolling_out or name not in self._majority(self._without_gossip):
+            self._seconds_dead.clear()
+        self._seconds_dead.update((worker, term) for worker in set(busy) - self.workers)
         for (worker, _term), seconds in self._seconds_dead.items():
             assert seconds < EVICTION_SECONDS_MAX, f"{worker.name} is dead, but keeps its job"
 
+    def record_output(self, name, _runs, jobs, _with_tokens, tokens, **_options):
+        """Stand in for a worker's `print`."""
+        self.running[name] = dict(zip(jobs, tokens, strict=True))
+        for job, token in self.running[name].items():
+            assert self._owners.setdefault(token, (name, job)) == (name, job), "a token is reused"
+
+    @property
+    def is_placed(self) -> bool:
+        """True if every worker runs its assigned job, with that job's highest token."""
+        newest = {job: token for token, (_name, job) in sorted(self._owners.items())}
+        assigned = {owner.name: {job: newest.get(job)} for job, owner in self.jobs.items() if owner}
+        return set(self.jobs.values()) - {None} == self.workers and assigned == self.running
+
     async def _run_process(self, name, task_status):
+        PROCESS.set(name)
         with trio.CancelScope() as self._scopes[name]:
-            async with rumor.open_agent(
-                name,
-                bind=ADDRESSES[name],
-                seeds=[ADDRESSES[server] for server in SERVERS],
-                open_port=self.network.open_port,
-                random=Random(self.random.random()),
-            ) as agent:
-                task_status.started(agent)
+            async with (
+                rumor.open_agent(
+                    name,
+                    bind=ADDRESSES[name],
+                    seeds=[ADDRESSES[server] for server in SERVERS],
+                    open_port=self.gossip_network.open_port,
+                    random=Random(self.random.random()),
+                ) as agent,
+                trio.open_nursery() as nursery,
+            ):
                 if name in SERVERS:
-                    arguments: Any = self.raft.replicas[name], AwaitedAgent(agent)
-                    await registry.run_server(*arguments)
-                else:
-                    await agent.publish("load", b"0.5")
-                    await trio.sleep_forever()
+                    self.raft_network.nurseries[name] = nursery
+                task_status.started(agent)
+                await (self._run_server if name in SERVERS else self._run_worker)(
+                    name, Awaited(agent)
+                )
+
+    async def _run_server(self, name, agent):
+        wrap: Any = UpgradedReplica if name in self.upgraded else Awaited
+        await registry.run_server(wrap(self.raft.replicas[name]), agent)
+
+    async def _run_worker(self, name, agent):
+        client: Any
+        async with quorum.connect(
+            [f"{server}:7000" for server in SERVERS],
+            Scheduler,
+            open_stream=partial(self.raft_network.dial, name),
+            random=Random(self.random.random()),
+        ) as client:
+            await registry.run_worker(client, agent)
 
 
 def simulate(history, *, seed=0):
     """Run `history(world)` while all workers are busy. Then repair everything, and check again."""
 
     async def main():
+        network = RaftNetwork()
         async with (
-            quorum.testing.open_cluster(RecordingScheduler, names=SERVERS, config=RAFT) as raft,
+            quorum.testing.open_cluster(
+                RecordingScheduler, names=SERVERS, config=RAFT, network=network
+            ) as raft,
             trio.open_nursery() as nursery,
         ):
-            world = World(raft, nursery, seed)
+            world = World(raft, network, nursery, seed)
             for job in JOBS:
                 await world.do(Scheduler.submit, job)
-            await recover(world)
-            await history(world)
-            await recover(world)
-            nursery.cancel_scope.cancel()
+            with patch.multiple(
+                registry,
+                create=True,
+                sleep=trio.sleep,
+                monotonic=trio.current_time,
+                TaskGroup=task_group,
+                choice=world.random.choice,
+                print=world.record_output,
+                os=SimpleNamespace(getloadavg=lambda: [world.loads[PROCESS.get()]]),
+            ):
+                await recover(world)
+                await history(world)
+                await recover(world)
+                await world.crash(*WORKERS)
+                nursery.cancel_scope.cancel()
 
-    with patch.multiple(registry, sleep=trio.sleep, monotonic=trio.current_time):
-        trio.run(main, clock=MockClock(autojump_threshold=0))
+    trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
 async def recover(world: World):
     """Repair all faults, and wait until gossip is whole and exactly the live workers have jobs."""
     await world.heal()
     await world.start(*ADDRESSES)
+    if world.upgraded:
+        await world.upgrade(*sorted(set(SERVERS) - world.upgraded))
     for _ in range(EVICTION_SECONDS_MAX):
         await world.wait(2)
         is_whole = all(len(agent.living()) == len(ADDRESSES) for agent in world.agents.values())
-        if is_whole and world.leader and set(world.jobs.values()) - {None} == world.workers:
+        if is_whole and world.leader and world.is_placed:
             return
     raise AssertionError(f"the cluster has not recovered: {world.jobs}")

@@ -10,7 +10,19 @@ from examples.scheduler.registry import Scheduler, Worker
 from rumor import Health
 from tests.examples.scheduler_world import JOBS, SERVERS, WORKERS, World, simulate
 
-FAULTS = st.sampled_from(["crash", "start", "restart", "isolate", "heal"])
+FAULTS = st.sampled_from(
+    [
+        "crash",
+        "start",
+        "restart",
+        "terminate",
+        "upgrade",
+        "isolate",
+        "cut_raft",
+        "cut_gossip",
+        "heal",
+    ]
+)
 VICTIMS = st.just(SERVERS) | st.lists(
     st.sampled_from(["leader", *WORKERS, *SERVERS]), min_size=1, max_size=4, unique=True
 )
@@ -97,7 +109,7 @@ def test_a_new_leader_distrusts_the_failures_that_it_saw_while_cut_off():
         await world.crash("s1")
         await world.isolate("s2", "w1")
         await world.wait(40)
-        world.raft.network.heal()  # Raft recovers before gossip
+        await world.cut_raft()  # Raft recovers before gossip
         await world.wait(3)
 
     simulate(history)
@@ -109,7 +121,7 @@ def test_a_former_leader_evicts_nobody():
     async def history(world: World):
         await world.isolate(world.leader)
         await world.wait(3)
-        world.raft.network.heal()
+        await world.cut_raft()
         await world.wait(35)
 
     simulate(history)
@@ -131,10 +143,10 @@ def test_a_suspected_worker_keeps_its_job():
 
 def test_the_least_loaded_worker_gets_the_job():
     async def history(world: World):
-        await world.agents["w2"].publish("load", b"0.1")
+        world.loads["w2"] = 0.1
         for job in JOBS:
             await world.do(Scheduler.remove, job)
-        await world.wait(1)
+        await world.wait(2)
         for job in JOBS:
             await world.do(Scheduler.submit, job)
         await world.wait(1)
@@ -143,16 +155,57 @@ def test_the_least_loaded_worker_gets_the_job():
     simulate(history)
 
 
-def test_a_worker_with_other_records_but_no_load_gets_no_job():
-    """`records("load")` matches every key with that prefix."""
+def test_a_worker_that_cannot_reach_raft_gets_no_job():
+    """It has another record, and `records("load")` matches every key with that prefix."""
 
     async def history(world: World):
+        await world.cut_raft("w1")
         await world.restart("w1")
-        await world.agents["w1"].publish("load", None)
         await world.agents["w1"].publish("loaded_model", b"small")
         await world.wait(5)
         assert {"w2", "w3"} == {worker.name for worker in world.jobs.values() if worker}
-        await world.agents["w1"].publish("load", b"0.5")
+
+    simulate(history)
+
+
+def test_a_worker_that_loses_raft_loses_its_job_and_is_fenced():
+    async def history(world: World):
+        ((job, token),) = world.running["w1"].items()
+        await world.cut_raft("w1")
+        await world.wait(20)
+        assert [] == evicted(world)
+        await world.wait(40)
+        await world.do(Scheduler.remove, *world.running["w2"])
+        await world.wait(2)
+        assert ["w1"] == evicted(world)
+        assert token == world.running["w1"][job] < world.running["w2"][job]
+
+    simulate(history)
+
+
+def test_a_leader_without_gossip_evicts_nobody_and_hands_over():
+    """It still sees one worker, and its grace period is over."""
+
+    async def history(world: World):
+        await world.wait(30)
+        leader = world.leader
+        await world.cut_gossip(leader, "w1")
+        await world.wait(40)
+        assert world.leader not in (leader, None)
+        assert [] == evicted(world)
+
+    simulate(history)
+
+
+def test_a_rollout_that_rejects_the_leaders_calls_stops_no_server(caplog):
+    async def history(world: World):
+        await world.upgrade(*sorted(set(SERVERS) - {world.leader}))
+        await world.wait(3)
+        await (await world.raft.leader()).transfer_leadership()
+        await world.wait(3)
+        await world.restart("w1")
+        await world.wait(20)
+        assert "NotUpgraded" in caplog.text
 
     simulate(history)
 
