@@ -10,6 +10,7 @@
     ├── AppliedWithoutResult    a command was applied, but its result cannot be sent
     ├── Refused         a command or a query has refused to run, and has changed nothing
     ├── ProtocolError   data is invalid, or the other end lacks the method; nothing was written
+    │   └── NotUpgraded the call is too new for this rollout; retry when it is complete
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
@@ -35,6 +36,7 @@ from quorum.errors import (
     Denied,
     Indeterminate,
     LockHeld,
+    NotUpgraded,
     Overloaded,
     ProtocolError,
     QuorumError,
@@ -197,6 +199,7 @@ __all__ = [
     "NoPath",
     "NoServers",
     "NotRegistered",
+    "NotUpgraded",
     "Overloaded",
     "PermissionDenied",
     "ProtocolError",

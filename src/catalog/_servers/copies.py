@@ -10,17 +10,18 @@ while they wait for each other. Turns do not prevent that, because they do not w
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator
+from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from copy import copy as copy_of
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import trio
 
 from catalog._registry.calls import Reply
 from catalog._servers.options import FAILURE_DETECTION_SECONDS
 from catalog._turns import current_turns
+from quorum import Watch
 
 UNUSED_MAX: Final = 512
 """The maximum number of entries without a reader. The least recently used one is evicted."""
@@ -34,20 +35,10 @@ CONTACT_SECONDS: Final = 0.5
 """The interval at which all entries are checked for contact with their servers."""
 
 
-class Source(Protocol):
-    """The results of a query; see `catalog._servers.servers.Results`."""
-
-    @property
-    def connected(self) -> bool:
-        """False during an outage."""
-
-    def __aiter__(self) -> AsyncIterator[Reply[Any]]: ...
-
-
 class CacheEntry:
     """The last result of one query."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Watch[Reply[Any]]) -> None:
         self.source = source
         self.reply: Reply[Any] | None = None
         self.connected = False
@@ -125,7 +116,7 @@ class QueryCache:
 
     @contextmanager
     def reading(
-        self, key: Hashable, source: Callable[[], Source], linger: float
+        self, key: Hashable, source: Callable[[], Watch[Reply[Any]]], linger: float
     ) -> Iterator[CacheEntry]:
         """Keep an entry current during the block, and for `linger` seconds after it."""
         self._idle_entries.pop(key, None)
@@ -141,7 +132,7 @@ class QueryCache:
                 if len(self._idle_entries) > UNUSED_MAX:
                     self._evict(next(iter(self._idle_entries)))
 
-    def _add(self, key: Hashable, source: Source) -> CacheEntry:
+    def _add(self, key: Hashable, source: Watch[Reply[Any]]) -> CacheEntry:
         entry = self._entries[key] = CacheEntry(source)
 
         async def follow() -> None:

@@ -218,16 +218,16 @@ def set_lease_in_use(value: object, *, is_used: bool) -> None:
         value.is_used_elsewhere = is_used
 
 
-class Watching(Protocol[T_co]):
-    """An async iterator that follows something on servers."""
+class Watch(Protocol[T_co]):
+    """The async iterator that `watch` returns in trio and asyncio. It resumes after an outage."""
 
     @property
     def connected(self) -> bool:
-        """False during an outage. Any thread may read it."""
+        """False during an outage, when the last result may be stale. Any thread may read it."""
 
     def __aiter__(self) -> AsyncIterator[T_co]: ...
 
-    def __anext__(self) -> Awaitable[T_co]: ...
+    async def __anext__(self) -> T_co: ...
 
 
 class NextItem(Generic[T]):

@@ -23,7 +23,7 @@ from quorumkit._bridge.callers import (
     MakeError,
     NextItem,
     TasklessCall,
-    Watching,
+    Watch,
     set_lease_in_use,
     wrap_manager,
 )
@@ -353,7 +353,7 @@ class AsyncioIterator(AsyncIterator[T]):
 class AsyncioWatch(AsyncioIterator[T]):
     """An async iterator over a watch's results, which resumes after an outage."""
 
-    def __init__(self, callers: AsyncioCallers, watch: Watching[T]) -> None:
+    def __init__(self, callers: AsyncioCallers, watch: Watch[T]) -> None:
         super().__init__(callers, watch)
         self._watch = watch
 

@@ -27,7 +27,7 @@ from quorumkit._bridge.callers import (
     MakeError,
     NextItem,
     TasklessCall,
-    Watching,
+    Watch,
     set_lease_in_use,
     wrap_manager,
 )
@@ -208,7 +208,7 @@ class ThreadIterator(Iterator[T]):
 class ThreadWatch(ThreadIterator[T]):
     """An iterator over a watch's results, which resumes after an outage."""
 
-    def __init__(self, callers: ThreadCallers, watch: Watching[T]) -> None:
+    def __init__(self, callers: ThreadCallers, watch: Watch[T]) -> None:
         super().__init__(callers, watch)
         self._watch = watch
 

@@ -30,12 +30,12 @@ from pydantic import (
 from quorum import ConfigError, command, register_type
 from quorum._core.messages import Entries
 from quorum._machine.state_machine import result_or_raise
-from quorum._objects.commands import NotUpgraded, command_of
+from quorum._objects.commands import command_of
 from quorum._values.cattrs_types import CONVERTER
 from quorum._values.conversion import needs_no_type
 from quorum._values.unions import union_hooks
 from quorum.batteries import Set
-from quorum.errors import AppliedWithoutResult, MachineFailed, MachineTooOld
+from quorum.errors import AppliedWithoutResult, MachineFailed, MachineTooOld, NotUpgraded
 from quorum.lowlevel import Replicated, encode
 from quorum.testing import check_upgrade
 from tests.compatibility.old_entries import NUMBERING_ENTRY

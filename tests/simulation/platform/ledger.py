@@ -10,7 +10,7 @@ from typing import Any
 from attrs import Factory, define
 
 from catalog import Indeterminate, ProtocolError, Unavailable
-from quorum._objects.commands import NotUpgraded
+from quorum.errors import NotUpgraded
 from tests.simulation.api.checks import require
 from tests.simulation.platform.application import PORT, Release
 
@@ -49,7 +49,7 @@ class Caller:
         try:
             index = await registry.do(release.shop.add, order)
         except ERRORS as error:
-            if isinstance(error, ProtocolError) and not isinstance(error.__cause__, NotUpgraded):
+            if isinstance(error, ProtocolError) and not isinstance(error, NotUpgraded):
                 raise
             outcome = next(kind.__name__ for kind in ERRORS if isinstance(error, kind))
             if not isinstance(error, Indeterminate):
