@@ -14,7 +14,7 @@ T_co = TypeVar("T_co", covariant=True)
 class Cached(Protocol[P, T_co]):
     """A function that remembers its results."""
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T_co:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T_co:
         """Return the function's result."""
         ...
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import contextmanager
 from hashlib import blake2b
 from multiprocessing import get_context
 from typing import Final
+from unittest.mock import patch
 
 from quorum._core.messages import Entries
 from quorum._machine.result_codec import encode
@@ -20,8 +20,6 @@ from quorum._machine.state_machine import (
     snapshot_bytes,
 )
 from quorum.errors import MachineFailed
-
-HASH_SEED: Final = "PYTHONHASHSEED"
 
 CAUSES: Final = (
     "the machine is not deterministic. Look for a clock (use the entry's stamp, or a `Moment`), "
@@ -63,7 +61,7 @@ def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -
     with ProcessPoolExecutor(1, spawn) as one, ProcessPoolExecutor(1, spawn) as other:
         running = []
         for seed, pool in enumerate((one, other), 1):
-            with _hash_seed(seed):
+            with patch.dict(os.environ, PYTHONHASHSEED=str(seed)):  # the new process inherits it
                 running.append(pool.submit(_digests, make, commands, snapshots=seed == 2))
         results = [future.result() for future in running]
     for command, *digests in zip(commands, *results, strict=True):
@@ -102,16 +100,3 @@ def _digest(machine: StateMachine, result: object) -> bytes:
     except ValueError:
         encoded_result = b""
     return blake2b(state_bytes(machine) + encoded_result, digest_size=8).digest()
-
-
-@contextmanager
-def _hash_seed(seed: int) -> Iterator[None]:
-    """Let processes that are started in this block hash text with this seed."""
-    before = os.environ.get(HASH_SEED)
-    os.environ[HASH_SEED] = str(seed)
-    try:
-        yield
-    finally:
-        del os.environ[HASH_SEED]
-        if before is not None:
-            os.environ[HASH_SEED] = before

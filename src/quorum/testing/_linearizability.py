@@ -9,11 +9,9 @@ time after its call, or never.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from math import inf
 from typing import Protocol, TypeAlias
-
-from attrs import define
 
 Values: TypeAlias = tuple[Hashable, ...]
 """A state, e.g. the values of a list."""
@@ -44,86 +42,34 @@ class TimedOperation(Protocol):
         ...
 
 
-@define
-class _Call:
-    """A node in the list of calls and returns, in the order of time."""
-
-    operation: TimedOperation | None
-    """None in the head of the list."""
-    bit: int
-    match: _Call | None = None
-    """A call's return; None in a return."""
-    before: _Call | None = None
-    after: _Call | None = None
-
-
 def is_linearizable(operations: Sequence[TimedOperation], state: Values) -> bool:
     """Return True if the operations are linearizable, starting from this state."""
-    completed_mask = sum(
-        1 << position for position, each in enumerate(operations) if each.returned < inf
-    )
-    head = _timeline(operations)
-    done = 0
+    # A set of operations is a bit mask of their positions in this list.
+    ordered = sorted(operations, key=lambda operation: operation.invoked)
+    completed = sum(1 << at for at, operation in enumerate(ordered) if operation.returned < inf)
     visited: set[tuple[int, Values]] = set()
-    path: list[tuple[_Call, Values]] = []
-    entry = head.after
-    while completed_mask & ~done:
-        if entry is not None and entry.operation is not None and entry.match is not None:
-            after = entry.operation.after(state)
-            if after is not None and (done | entry.bit, after) not in visited:
-                if len(visited) >= STATES_MAX:
-                    raise SearchLimitExceeded(
-                        f"over {STATES_MAX} states for {len(operations)} operations"
-                    )
-                visited.add((done | entry.bit, after))  # unless the search succeeds from there
-                path.append((entry, state))
-                done, state = done | entry.bit, after
-                _unlink(entry)
-                entry = head.after
-            else:
-                entry = entry.after
-        else:
-            # A return whose call has not been placed: everything placed so far was too early.
-            if not path:
-                return False
-            entry, state = path.pop()
-            done &= ~entry.bit
-            _relink(entry)
-            entry = entry.after
-    return True
+    stack = [((1 << len(ordered)) - 1, state)]
+    while stack:
+        remaining, state = node = stack.pop()
+        if not remaining & completed:
+            return True
+        if node not in visited:
+            if len(visited) >= STATES_MAX:
+                raise SearchLimitExceeded(f"over {STATES_MAX} states for {len(ordered)} operations")
+            visited.add(node)
+            stack += reversed(list(_successors(ordered, remaining, state)))
+    return False
 
 
-def _timeline(operations: Sequence[TimedOperation]) -> _Call:
-    """Calls and returns as a linked list; at the same moment, calls come first."""
-    moments: list[tuple[float, int, int, _Call]] = []
-    for position, operation in enumerate(operations):
-        return_node = _Call(operation, 1 << position)
-        call = _Call(operation, 1 << position, match=return_node)
-        moments.append((operation.invoked, 0, position, call))
-        moments.append((operation.returned, 1, position, return_node))
-    moments.sort(key=lambda moment: moment[:3])
-    head = last = _Call(None, 0)
-    for *_, call in moments:
-        last.after, call.before = call, last
-        last = call
-    return head
-
-
-def _unlink(call: _Call) -> None:
-    """Take a call and its return out of the timeline."""
-    for each in (call, call.match):
-        assert each is not None
-        assert each.before is not None
-        each.before.after = each.after
-        if each.after is not None:
-            each.after.before = each.before
-
-
-def _relink(call: _Call) -> None:
-    """Put them back where they were."""
-    for each in (call.match, call):
-        assert each is not None
-        assert each.before is not None
-        each.before.after = each
-        if each.after is not None:
-            each.after.before = each
+def _successors(
+    ordered: Sequence[TimedOperation], remaining: int, state: Values
+) -> Iterator[tuple[int, Values]]:
+    """Apply each operation that was invoked before any of the remaining ones had returned."""
+    untried, first_return = remaining, inf
+    while lowest_bit := untried & -untried:
+        operation = ordered[lowest_bit.bit_length() - 1]
+        if operation.invoked > first_return:
+            return
+        if (after := operation.after(state)) is not None:
+            yield remaining ^ lowest_bit, after
+        untried, first_return = untried ^ lowest_bit, min(first_return, operation.returned)

@@ -191,11 +191,8 @@ async def refuses_a_gap(make: StorageFactory) -> None:
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1))])
-    try:
+    with suppress(ValueError, StorageError):
         await storage.persist([write(entries(3, 1))])
-    except (ValueError, StorageError):
-        pass
-    else:
         raise AssertionError("a gap in the log was accepted")
     await storage.close()
     assert entries(1, 1) == (await reopened(make)).entries
@@ -295,18 +292,10 @@ async def leaves_all_as_it_was_when_chunks_fail(make: StorageFactory) -> None:
     older, newer = SnapshotMark(1, 1), SnapshotMark(2, 1)
     await storage.save_snapshot(older, b"one")
     await storage.trim(Trim(older, 1, 0))
-    try:
+    with suppress(LookupError):
         await storage.save_snapshot(newer, broken())
-    except LookupError:
-        pass
-    else:
         raise AssertionError("the error of the chunks was lost")
-    try:
-        await storage.open_snapshot(newer)
-    except StorageError:
-        pass
-    else:
-        raise AssertionError("half a snapshot was kept")
+    assert not await readable(storage, newer), "half a snapshot was kept"
     await storage.persist([write(entries(3, 1))])
     await storage.close()
     found = await reopened(make)
@@ -324,12 +313,7 @@ async def keeps_snapshots_that_come_in_pieces(make: StorageFactory) -> None:
         await incoming.write(piece)
         await discarded.write(b"x")
     assert (incoming.size, discarded.size) == (1_002, 3)
-    try:
-        await storage.open_snapshot(mark)
-    except StorageError:
-        pass
-    else:
-        raise AssertionError("a snapshot is there before it is saved")
+    assert not await readable(storage, mark), "a snapshot is there before it is saved"
     await incoming.save()
     for _ in range(2):
         incoming.discard()
