@@ -16,6 +16,7 @@ Prints:
 import socket
 import sys
 from contextlib import ExitStack
+from signal import SIGTERM, signal
 from subprocess import PIPE, Popen
 from tempfile import TemporaryDirectory
 
@@ -40,6 +41,7 @@ class Counter:
 
 def run_server(name: str, directory: str, members: str) -> None:
     """Run one server until the end of its input."""
+    signal(SIGTERM, lambda *_: sys.exit())  # hand over leadership, and save the state
     with serve(Counter(), name=name, directory=directory, members=members) as counter:
         for line in sys.stdin:
             print(counter.do(Counter.add, int(line)), flush=True)

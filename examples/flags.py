@@ -14,6 +14,7 @@ Prints:
 """
 
 import logging
+import signal
 import sys
 from contextlib import suppress
 
@@ -43,7 +44,7 @@ class Flags(BaseRegistry):
 
 
 async def run_server(name: str, bind: str, directory: str, *join: str) -> None:
-    """Run one of three servers until it is interrupted."""
+    """Run one of three servers until SIGTERM."""
     config = AgentConfig(
         name,
         bind=bind,
@@ -54,7 +55,8 @@ async def run_server(name: str, bind: str, directory: str, *join: str) -> None:
         bootstrap_expect=3,
     )
     async with catalog.open_catalog(config, Flags()):
-        await trio.sleep_forever()
+        with trio.open_signal_receiver(signal.SIGTERM) as signals:
+            await anext(signals)
 
 
 async def follow(registry: catalog.Catalog, copy: dict[str, bool]) -> None:

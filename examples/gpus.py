@@ -5,6 +5,7 @@ Start three servers without a MODEL, then any number of workers.
 
 import asyncio
 import sys
+from signal import SIGTERM, signal
 
 from attrs import Factory, define, evolve, frozen
 
@@ -81,4 +82,5 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
 if __name__ == "__main__":
     if len(sys.argv) not in (4, 5):
         sys.exit(__doc__)
+    signal(SIGTERM, lambda *_: sys.exit())  # hand over leadership, and save the state
     asyncio.run(main(*sys.argv[1:]))

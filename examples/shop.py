@@ -13,7 +13,7 @@ from uuid import UUID
 from fastapi import Depends, FastAPI, Request, Response
 from pydantic import BaseModel
 
-from quorum import ProposalError, aio, command
+from quorum import NotUpgraded, ProposalError, aio, command
 from quorum.batteries import Table
 
 
@@ -51,6 +51,7 @@ ShopClient = Annotated[aio.Client[Shop], Depends(shop_of)]
 app = FastAPI(lifespan=lifespan)
 app.add_exception_handler(ValueError, lambda _, error: Response(str(error), 409))
 app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
+app.add_exception_handler(NotUpgraded, lambda _, error: Response(str(error), 503))
 
 
 @app.post("/orders", status_code=201)

@@ -150,5 +150,5 @@ async def main(role: str, name: str, bind: str) -> None:
 if __name__ == "__main__":
     if len(sys.argv) != 4 or sys.argv[1] not in ("server", "worker"):
         sys.exit("usage: registry.py server|worker NAME GOSSIP_HOST:PORT")
-    signal(SIGTERM, lambda *_: sys.exit())  # leave the pool, hand over, and save the state
+    signal(SIGTERM, lambda *_: sys.exit())  # hand over leadership, and save the state
     run(main(*sys.argv[1:]))
