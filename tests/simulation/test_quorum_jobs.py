@@ -45,7 +45,7 @@ LIMITS = {
     clock_vote: "TOLERANCE_SECONDS VOTE_SECONDS VOTE_SECONDS_MAX PERIODIC_VOTE_SECONDS",
     job_records: "TOLERANCE_SECONDS",
     job_scheduler: "CATCH_UP_SECONDS HEAD_START_SECONDS STAGGER_SECONDS RETRY_SECONDS "
-    "RELEASE_SECONDS",
+    "RELEASE_SECONDS RETRY_PAUSE_SECONDS",
     job_worker: "CHECK_IN_SECONDS POLL_SECONDS JUMP_SECONDS RETRY_SECONDS VOTE_SECONDS "
     "PERIODIC_VOTE_SECONDS",
     jobs: "SHUTDOWN_GAP_SECONDS",
@@ -163,6 +163,7 @@ class Attempt:
     ended: float = inf
     was_frozen: bool = False
     is_complete: bool = False
+    has_failed: bool = False
 
 
 class World:
@@ -223,10 +224,9 @@ class World:
             attempt.ended = trio.current_time()
         run.token.check()
         attempt.is_complete = True
-        if copy.server.id == self.broken:
+        if copy.server.id == self.broken or (not self.broken and self.random.random() < 0.05):
+            attempt.has_failed = True
             raise OSError("the database is down")
-        if not self.broken and self.random.random() < 0.05:
-            raise KeyError("the job has a bug")
 
     async def inject_faults(self) -> None:
         faults = [self.kill, self.freeze, self.cut_off, self.outage, self.rollout, self.step_clock]
@@ -286,7 +286,7 @@ class World:
 
     async def hung_run(self, _copy: Copy) -> None:
         self.next_fate = "hung"
-        await self._disrupt(7)
+        await self._disrupt(16)
 
     async def step_clock(self, copy: Copy) -> None:
         """Make this clock wrong until the next step, which corrects it."""
@@ -323,14 +323,18 @@ def check(world: World, name: str) -> None:
         assert earlier.due <= later.due, "no due time returns"
         assert earlier.run.token < later.run.token, "tokens rise"
         if earlier.due == later.due:
-            assert is_disrupted(earlier.ended), "only a run that was interrupted is repeated"
+            assert earlier.has_failed or is_disrupted(earlier.ended), "no success is repeated"
             assert earlier.run.attempt < later.run.attempt, "a repetition can tell"
         elif fate := world.fates.get((name, earlier.due)):
-            limit = schedules.ATTEMPTS_MAX if fate == "fatal" else 1
+            limit = schedules.ATTEMPTS_MAX if fate == "fatal" else 2
             assert limit == earlier.run.attempt, "a run that cannot end is given up"
         else:
             assert earlier.is_complete, "each run that begins is run to its end"
+            assert not earlier.has_failed or earlier.run.attempt > 1, "a failure is retried"
     skipped = {due for due in due_times if due < MONTH - HOUR} - {each.due for each in attempts}
+    for failed, retry in pairwise(attempts):
+        if failed.has_failed and failed.due == retry.due:
+            skipped = {due for due in skipped if not failed.due < due < retry.ended}
     assert all(map(is_disrupted, skipped)), "only a fault skips a due time"
 
 
@@ -397,19 +401,19 @@ async def test_jobs_survive_a_broken_machine_a_fatal_run_and_a_hung_run(
     async with open_cluster(Schedules, config=config) as cluster, trio.open_nursery() as nursery:
         for name in cluster.replicas:
             nursery.start_soon(supervise, name)
-        await trio.sleep_until(265)
+        await trio.sleep_until(295)
         statuses = [(await each.read(Schedules.jobs))["job"] for each in cluster.replicas.values()]
         nursery.cancel_scope.cancel()
 
     times = [each.due for each in attempts]
-    assert [20, 30, 40] + [fatal] * schedules.ATTEMPTS_MAX == [
-        due for due in times if 10 < due <= fatal
+    assert [10, 10, 20, 30, 40] + [fatal] * schedules.ATTEMPTS_MAX == [
+        due for due in times if due <= fatal
     ]
-    assert list(range(hung, 261, 10)) == [due for due in times if due >= hung]
+    assert 2 == times.count(hung)
+    assert [260, 270, 280, 290] == times[-4:]
     for earlier, later in pairwise(attempts):
         assert earlier.token < later.token
         assert not later.overlaps
         if earlier.due in (fatal, hung) or earlier.name == attempts[0].name:
             assert earlier.name != later.name, "another machine is preferred"
-    failed = {fatal, hung} | {each.due for each in attempts if each.name == attempts[0].name}
-    assert [len(failed)] * 3 == [each.failures for each in statuses]
+    assert [2] * 3 == [status.failures for status in statuses], "the fatal run and the hung one"

@@ -49,6 +49,7 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
         assert total.events[event], event
     assert total.events["healed under the same leader"] > total.seeds / 2
     assert total.commits > 1000
+    assert not total.why_undecided
     for what in ("repeated", "repeated although answered", "session ended"):
         assert total.operations[what], what
 
@@ -66,8 +67,11 @@ def test_invariants_hold_while_two_processes_have_one_name():
 @pytest.mark.long
 def test_fresh_seeds_find_no_violation(fresh_seeds):
     """Each commit explores runs that no earlier one has."""
+    total = Report()
     for seed in fresh_seeds(20):
-        assert [] == [str(one) for one in run(seed, steps=400).violations]
+        total.add(run(seed, steps=400))
+        assert [] == [str(finding) for finding in total.violations]
+    assert not total.why_undecided
 
 
 @pytest.mark.long

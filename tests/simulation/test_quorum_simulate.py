@@ -299,7 +299,7 @@ def test_a_command_that_fails_unexpectedly_is_found():
             await client.propose(b"x")
 
     assert "CommandFailed" in found_in(Counter, wrong)
-    with pytest.warns(UserWarning, match="no command succeeded.*not a number"):
+    with pytest.raises(SimulationFailed, match=r"no command succeeded.*not a number"):
         simulate(Counter, workload=expected, seeds=range(2))
 
 

@@ -41,6 +41,8 @@ def run_seeds(
     if procedures:
         parser.add_argument("--procedure", choices=procedures, help="skip the seeds of all others")
     options = parser.parse_args(arguments)
+    if options.seeds < 1:
+        parser.error("--seeds must be at least 1, or nothing is checked")
     seeds: Iterator[int] = itertools.count(options.first)
     if procedures and options.procedure:
         seeds = (seed for seed in seeds if procedures[seed % len(procedures)] == options.procedure)

@@ -81,7 +81,9 @@ def _sweep(options: argparse.Namespace) -> int:
         _print(json.dumps(report.as_dict(seconds=seconds), indent=2))
     else:
         _print(report.as_text(seconds=seconds))
-    return 1 if report.violations else 0
+    if not report.seeds:
+        sys.stderr.write("no seed was run, so nothing was checked: raise --seeds or --seconds\n")
+    return 1 if report.violations or not report.seeds else 0
 
 
 def _print(text: str) -> None:

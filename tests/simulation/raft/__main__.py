@@ -78,7 +78,9 @@ def main(arguments: list[str] | None = None) -> int:
         _write([json.dumps(total.as_dict(seconds=seconds))])
     else:
         _write([total.as_text(seconds=seconds)])
-    return 1 if total.violations else 0
+    if total.why_undecided:
+        sys.stderr.write(f"{total.why_undecided}\n")
+    return 1 if total.violations or total.why_undecided else 0
 
 
 def _links(options: argparse.Namespace) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -13,6 +14,10 @@ from tests.simulation.raft.exhaustive import Budget, Search
 
 DEPTH = 12
 SECONDS = 120.0
+UNDECIDED = (
+    "undecided: the search ran out of time, or had no event to try. Lower --depth or --nodes, "
+    "change the --budget, or raise --seconds\n"
+)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -55,8 +60,14 @@ def search(options: argparse.Namespace, budget: Budget, clock: Callable[[], floa
     work = Search(options.nodes, budget)
     work.run(options.depth, lambda: clock() - begin > options.seconds)
     seconds = clock() - begin
-    options.failed = work.violation is not None
+    options.failed = work.violation is not None or not _is_decided(work, options.depth)
+    if options.failed and work.violation is None:
+        sys.stderr.write(UNDECIDED)
     return [json.dumps(as_dict(work, seconds))] if options.json else as_text(work, seconds)
+
+
+def _is_decided(work: Search, depth: int) -> bool:
+    return work.depth > 0 and (work.complete or work.depth == depth)
 
 
 def as_dict(work: Search, seconds: float) -> dict[str, Any]:

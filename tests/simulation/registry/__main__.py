@@ -39,6 +39,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     options = parser.parse_args(arguments)
+    if options.seeds < 1:
+        parser.error("--seeds must be at least 1, or nothing is checked")
     if options.traffic:
         for line in table():
             _print(line)
@@ -56,6 +58,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             _print(f"seed {seed}: {violation}")
     result = summary(reports, seconds=monotonic() - begun)
     _print(json.dumps(result, indent=2) if options.json else as_text(result))
+    if not result["counts"].get("reads"):
+        sys.stderr.write("no read was answered, so nothing was checked: raise --length\n")
+        return 1
     return 1 if result["violations"] else 0
 
 
@@ -71,7 +76,7 @@ def _fuzz(requests: int, seed: int) -> int:
         f"{report.requests:,} requests ({outcomes}); {len(report.faults)} faults; after a restart "
         f"all servers run, and {'have the same state' if report.equal else 'DIFFER'}"
     )
-    return int(bool(report.faults) or not report.equal)
+    return int(bool(report.faults) or not report.equal or not report.outcomes["answered"])
 
 
 def summary(reports: Sequence[Report], *, seconds: float) -> dict[str, Any]:

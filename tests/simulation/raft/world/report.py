@@ -13,6 +13,10 @@ from attrs import define, field
 
 from tests.simulation.raft.world.trace import Record
 
+UNDECIDED = ("history too concurrent to decide", "majority of disks lost")
+"""The counts of runs whose linearizability or liveness could not be checked."""
+UNDECIDED_SHARE_MAX = 0.1
+
 
 @define
 class Finding:
@@ -71,6 +75,16 @@ class Report:
         self.violations.extend(other.violations)
         self.digests.update(other.digests)
         self.timeline.extend(other.timeline)
+
+    @property
+    def why_undecided(self) -> str:
+        """Why these runs prove too little, even without a violation; empty if they suffice."""
+        undecided = sum(self.faults[name] for name in UNDECIDED)
+        if undecided > UNDECIDED_SHARE_MAX * self.seeds:
+            return (
+                f"{undecided} of {self.seeds} runs are undecided: use fewer --steps, more --seeds"
+            )
+        return "" if self.commits else "nothing was committed: use more --steps"
 
     def as_dict(self, *, seconds: float) -> dict[str, Any]:
         """Return the report for JSON output; `seconds` is the run's wall-clock time."""
