@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from examples.scheduler.registry import Scheduler
+from quorum.blocking import connect
 from quorumkit import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -79,3 +81,28 @@ def test_the_outage_test_needs_the_grace_period(project, grace, result):
     (project / "registry.py").write_text(file("registry.py").replace("= 30.0", f"= {grace}"))
 
     assert result in python("-m", "pytest", "test_outage.py", cwd=project)
+
+
+@pytest.mark.long
+def test_a_server_accepts_an_edited_command_after_sigterm(project):
+    raft, gossip = (f"127.0.0.1:{port}" for port in free_ports(2))
+    secret = python("-m", "quorum", "secret", cwd=project).strip()
+    env = os.environ | {
+        "QUORUM_SECRET": secret,
+        "QUORUM_MEMBERS": f"s1={raft}",
+        "GOSSIP_SEEDS": gossip,
+    }
+    line = [sys.executable, "registry.py", "server", "s1", gossip]
+    for key in ("job", "job.upper()"):
+        code = file("registry.py").replace("setdefault(job", f"setdefault({key}")
+        (project / "registry.py").write_text(code)
+        with subprocess.Popen(line, cwd=project, env=env) as server:
+            try:
+                with connect(raft, Scheduler, secret=secret, timeout=60) as client:
+                    client.do(Scheduler.submit, "encode")
+                    jobs = client.read(Scheduler.assignments)
+            finally:
+                server.terminate()
+        assert 0 == server.returncode
+
+    assert ["encode", "ENCODE"] == list(jobs)

@@ -6,7 +6,7 @@ It uses only public names, so you can copy it for a registry of your own.
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -123,7 +123,12 @@ class RaftNetwork(MemoryNetwork):
         async def deliver(send):
             while (worker in self.isolated) != (server in self.isolated):  # noqa: ASYNC110
                 await trio.sleep(1)
-            await send()
+            with suppress(trio.BrokenResourceError):
+                await send()
+
+        def close(flush):
+            with suppress(trio.BrokenResourceError):
+                flush()
 
         await deliver(trio.lowlevel.checkpoint)
         if server not in self.nurseries:
@@ -131,6 +136,7 @@ class RaftNetwork(MemoryNetwork):
         ours, theirs = memory_stream_pair()
         for stream in (ours.send_stream, theirs.send_stream):
             stream.send_all_hook = partial(deliver, stream.send_all_hook)
+            stream.close_hook = partial(close, stream.close_hook)
         self.nurseries[server].start_soon(self._handlers[server], theirs)
         return ours
 
@@ -183,15 +189,10 @@ class World:
     async def crash(self, *names):
         for name in sorted(self.raft.servers.keys() & names):
             quorum.testing.simulate_crash(self.raft.servers[name])
-        await self._stop(names)
+        await self.terminate(*names)
 
     async def terminate(self, *names):
         """Stop cleanly, as after SIGTERM."""
-        for name in sorted(self.agents.keys() & names):
-            await self.agents[name].leave()
-        await self._stop(names)
-
-    async def _stop(self, names):
         for name in sorted(self.agents.keys() & names):
             del self.agents[name]
             self.running.pop(name, None)
@@ -274,37 +275,35 @@ class World:
 
     async def _run_process(self, name, task_status):
         PROCESS.set(name)
+        opening = rumor.open_agent(
+            name,
+            bind=ADDRESSES[name],
+            seeds=[ADDRESSES[server] for server in SERVERS],
+            open_port=self.gossip_network.open_port,
+            random=Random(self.random.random()),
+        )
+        run = self._run_server if name in SERVERS else self._run_worker
         with trio.CancelScope() as self._scopes[name]:
-            async with (
-                rumor.open_agent(
-                    name,
-                    bind=ADDRESSES[name],
-                    seeds=[ADDRESSES[server] for server in SERVERS],
-                    open_port=self.gossip_network.open_port,
-                    random=Random(self.random.random()),
-                ) as agent,
-                trio.open_nursery() as nursery,
-            ):
-                if name in SERVERS:
-                    self.raft_network.nurseries[name] = nursery
-                task_status.started(agent)
-                await (self._run_server if name in SERVERS else self._run_worker)(
-                    name, Awaited(agent)
-                )
+            await run(name, opening, task_status)
 
-    async def _run_server(self, name, agent):
-        wrap: Any = UpgradedReplica if name in self.upgraded else Awaited
-        await registry.run_server(wrap(self.raft.replicas[name]), agent)
+    async def _run_server(self, name, opening, task_status):
+        async with trio.open_nursery() as self.raft_network.nurseries[name], opening as agent:
+            task_status.started(agent)
+            wrap = UpgradedReplica if name in self.upgraded else Awaited
+            arguments: Any = wrap(self.raft.replicas[name]), Awaited(agent)
+            await registry.run_server(*arguments)
 
-    async def _run_worker(self, name, agent):
-        client: Any
-        async with quorum.connect(
+    async def _run_worker(self, name, opening, task_status):
+        connecting = quorum.connect(
             [f"{server}:7000" for server in SERVERS],
             Scheduler,
             open_stream=partial(self.raft_network.dial, name),
             random=Random(self.random.random()),
-        ) as client:
-            await registry.run_worker(client, agent)
+        )
+        async with connecting as client, opening as agent:  # a client may be slow to close
+            task_status.started(agent)
+            arguments: Any = client, Awaited(agent)
+            await registry.run_worker(*arguments)
 
 
 def simulate(history, *, seed=0):

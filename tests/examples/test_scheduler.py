@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
+import quorum
 from examples.scheduler.registry import Scheduler, Worker
 from rumor import Health
-from tests.examples.scheduler_world import JOBS, SERVERS, WORKERS, World, simulate
+from tests.examples.scheduler_world import JOBS, SERVERS, WORKERS, NextRelease, World, simulate
 
 FAULTS = st.sampled_from(
     [
@@ -206,6 +209,12 @@ def test_a_rollout_that_rejects_the_leaders_calls_stops_no_server(caplog):
         await world.restart("w1")
         await world.wait(20)
         assert "NotUpgraded" in caplog.text
+        dial = partial(world.raft_network.dial, "consumer")
+        async with quorum.connect(
+            [f"{world.leader}:7000"], NextRelease, open_stream=dial
+        ) as client:
+            with pytest.raises(quorum.NotUpgraded):
+                await client.do(NextRelease.assign, "a", Worker("w9", 1), reason="idle")
 
     simulate(history)
 

@@ -10,12 +10,12 @@ from tests.mutation.framework import NamedTest, caught_by
 TEST = "tests/examples/test_scheduler.py::test_"
 
 
-def edit_lead(patch, old, new):
-    """Replace some text in `lead`, whose rules are single lines."""
-    source, names = inspect.getsource(registry.lead), {}
+def edit(patch, old, new, function="lead"):
+    """Replace some text in `lead` or another function. Its rules are single lines."""
+    source, names = inspect.getsource(getattr(registry, function)), {}
     assert old in source
     exec(source.replace(old, new), vars(registry), names)
-    patch.setattr(registry, "lead", names["lead"])
+    patch.setattr(registry, function, names[function])
 
 
 @caught_by(NamedTest(f"{TEST}restarted_servers_wait_for_gossip_to_find_the_workers"))
@@ -27,7 +27,7 @@ def scheduler_has_no_grace_period(patch):
 @caught_by(NamedTest(f"{TEST}a_new_leader_distrusts_the_failures_that_it_saw_while_cut_off"))
 def scheduler_waits_only_for_unknown_workers(patch):
     """After a partition, the leader evicts the workers that were on the other side."""
-    edit_lead(patch, "gone &= seen_alive", "gone &= seen_alive | health.keys()")
+    edit(patch, "gone &= seen_alive", "gone &= seen_alive | health.keys()")
 
 
 @caught_by(NamedTest(f"{TEST}an_outage_of_all_servers_evicts_only_the_workers_that_died"))
@@ -39,10 +39,34 @@ def scheduler_waits_for_ever(patch):
 @caught_by(NamedTest(f"{TEST}a_suspected_worker_keeps_its_job"))
 def scheduler_evicts_suspects(patch):
     """One missed ping costs a worker its job."""
-    edit_lead(patch, "health.get(worker) is not Health.SUSPECT", "True")
+    edit(patch, "health.get(worker) is not Health.SUSPECT", "True")
 
 
 @caught_by(NamedTest(f"{TEST}a_former_leader_evicts_nobody"))
 def scheduler_outlives_its_term(patch):
     """A deposed leader evicts the workers that it cannot reach."""
-    edit_lead(patch, "not replica.server.is_leader or replica.server.term != term", "False")
+    edit(patch, "not replica.server.is_leader or replica.server.term != term", "False")
+
+
+@caught_by(NamedTest(f"{TEST}a_leader_without_gossip_evicts_nobody_and_hands_over"))
+def scheduler_trusts_gossip_in_a_minority(patch):
+    """A leader whose gossip is cut off evicts the workers."""
+    edit(patch, "grace_from, seen_alive = now, set()", "pass")
+
+
+@caught_by(NamedTest(f"{TEST}a_worker_that_loses_raft_loses_its_job_and_is_fenced"))
+def scheduler_ignores_deaf_workers(patch):
+    """A job stays with a worker that may never have heard of it."""
+    edit(patch, "(busy & alive) - ready", "()")
+
+
+@caught_by(NamedTest(f"{TEST}a_worker_that_cannot_reach_raft_gets_no_job"))
+def scheduler_assigns_to_deaf_workers(patch):
+    """A worker asks for jobs that it cannot hear of."""
+    edit(patch, "watch.connected", "True", "publish_load")
+
+
+@caught_by(NamedTest(f"{TEST}a_rollout_that_rejects_the_leaders_calls_stops_no_server"))
+def scheduler_exits_on_an_error(patch):
+    """A rejected call stops each leader in turn."""
+    edit(patch, "except Exception", "except quorum.ProposalError", "run_server")

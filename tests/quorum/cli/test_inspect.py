@@ -230,6 +230,7 @@ def test_the_calls_in_the_log_are_shown_without_tokens(accounts, capsys):
     assert f"{line}\n" == shown("--calls", "1")
     assert "hunter2" not in (everything := shown("--calls", ":"))
     assert quorum.caller_of("hunter2") not in everything
+    assert "library version" not in everything
     assert before == content(accounts)
 
 

@@ -6,14 +6,16 @@
 import builtins
 import re
 import sys
-from collections import ChainMap, Counter, OrderedDict, UserDict
+from collections import ChainMap, Counter, OrderedDict, UserDict, defaultdict, deque
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
+from operator import neg
 from typing import Annotated, Any, Generic, Literal, NamedTuple, Optional, TypedDict, TypeVar
 
 import pytest
 from attrs import Factory, define
+from sortedcontainers import SortedDict
 
 import quorum
 from quorum import Form, command, register_type
@@ -122,11 +124,30 @@ async def test_a_forward_reference_needs_no_quotes(autojump_clock):
     assert Early([Late(1)]) == await after_restart(keeper_of(Early), Early([Late(1)]))
 
 
-@pytest.mark.parametrize("kind", [UserDict, ChainMap])
-async def test_the_standard_wrappers_of_dicts_keep_their_order(autojump_clock, kind):
-    assert ["b", "a"] == list(
-        await after_restart(keeper_of(kind[str, int]), kind({"b": 1, "a": 2}))
-    )
+@pytest.mark.parametrize("kind", [UserDict, ChainMap, SortedDict])
+def test_a_mapping_that_may_have_settings_is_refused(kind):
+    with pytest.raises(ConfigError, match="restores its settings"):
+        Replicated(keeper_of(kind[str, int])())
+
+
+@pytest.mark.parametrize(
+    "base", [dict, defaultdict, OrderedDict, Counter, list, tuple, set, frozenset, deque]
+)
+def test_a_subclass_of_a_container_is_refused(base):
+    with pytest.raises(ConfigError, match=r"Own is not a supported type.*register_type"):
+        Replicated(keeper_of(type("Own", (base,), {}))())
+
+
+async def test_the_advised_registration_keeps_a_sort_key(autojump_clock):
+    bids: Any = type("Bids", (SortedDict,), {})
+    with pytest.raises(ConfigError) as refusal:
+        Replicated(keeper_of(bids[int, Row])())
+    (advice,) = re.findall(r"`(quorum.register_type.*?)`", str(refusal.value))
+    eval(advice, {"quorum": quorum, "Bids": bids, "SETTINGS": neg})
+
+    kept = await after_restart(keeper_of(bids[int, Row]), bids(neg, {50: Row("a")}))
+    kept[90] = Row("b")
+    assert [(90, Row("b")), (50, Row("a"))] == list(kept.items())
 
 
 def test_an_undefined_name_is_refused():

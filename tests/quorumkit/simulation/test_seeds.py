@@ -309,8 +309,8 @@ def test_workloads_that_hang_are_reported_with_their_line(simulator):
 
     options = {"seeds": [0], "seconds": 2}
     assert "one was waiting in hang, line" in failure_of(simulator, hang, **options)
-    with pytest.warns(UserWarning, match="came to wait for ever.*waiting in hang, line"):
-        assert simulator(hang_later, **options)["unfinished"] == 1
+    with pytest.raises(SimulationFailed, match=r"came to wait for ever.*waiting in hang, line"):
+        simulator(hang_later, **options)
 
 
 def test_a_loop_that_never_waits_fails_the_run(simulate, monkeypatch):

@@ -1,7 +1,9 @@
 """`every` runs a job once for each due time. `tests/simulation/test_quorum_jobs.py` adds faults."""
 
 import asyncio
+import os
 import queue
+import signal
 import subprocess
 import sys
 import threading
@@ -48,6 +50,11 @@ def errors(monkeypatch):
     clock = lambda: START.timestamp() + trio.current_time() + errors[machine.get()]
     monkeypatch.setattr(job_worker, "time", SimpleNamespace(time=clock))
     return errors
+
+
+@pytest.fixture
+def no_retry_pause(monkeypatch):
+    monkeypatch.setattr("quorum.batteries._scheduling.scheduler.RETRY_PAUSE_SECONDS", 0)
 
 
 def alone(links=None, config=PROMPT):
@@ -129,19 +136,19 @@ async def test_an_interrupted_run_is_retried_with_a_higher_attempt_number(
 
 
 async def test_a_failure_is_logged_recorded_and_exported(autojump_clock, schedules, caplog):
-    """The job runs again at its next time, not before."""
+    """After its second attempt, the job runs again at its next time, not before."""
     registry, runs = CollectorRegistry(), []
 
     async def job(run):
         runs.append(run.due)
-        if len(runs) == 1:
+        if len(runs) <= 2:
             raise KeyError("pear")
 
     def metric(name, **labels):
         return registry.get_sample_value(f"quorum_job_{name}", {"name": "sweep", **labels})
 
-    async with every(schedules, 10, job, name="sweep"), exported_jobs(schedules, registry):
-        await trio.sleep_until(19)
+    async with every(schedules, 30, job, name="sweep"), exported_jobs(schedules, registry):
+        await trio.sleep_until(59)
         status = (await schedules.read(Schedules.jobs))["sweep"]
         last = status.last_run
         assert (runs[0], "failed", "KeyError('pear')") == (last.due, last.outcome, last.error)
@@ -150,11 +157,11 @@ async def test_a_failure_is_logged_recorded_and_exported(autojump_clock, schedul
         assert runs[0].timestamp() == metric("last_run_timestamp_seconds", **labels)
         assert status.next_due.timestamp() == metric("next_due_timestamp_seconds")
         assert metric("last_success_timestamp_seconds") is None
-        await trio.sleep_until(29)
-        assert runs[1].timestamp() == pytest.approx(metric("last_success_timestamp_seconds"), abs=1)
+        await trio.sleep_until(69)
+        assert runs[2].timestamp() == pytest.approx(metric("last_success_timestamp_seconds"), abs=1)
         assert [1, 1] == [metric("runs_total", outcome=each) for each in ("succeeded", "failed")]
 
-    assert [START + timedelta(seconds=10), status.next_due] == runs
+    assert [START + timedelta(seconds=30)] * 2 + [status.next_due] == runs
     assert [KeyError] == [one.exc_info[0] for one in caplog.records if one.event == "run_failed"]
 
 
@@ -232,7 +239,7 @@ async def test_a_run_that_is_interrupted_repeatedly_fails(autojump_clock, schedu
 async def test_a_hung_run_is_logged_exported_and_ended_by_its_timeout(
     autojump_clock, schedules, caplog
 ):
-    """It is not repeated."""
+    """Its second attempt hangs too."""
     job, registry = Job(YEAR), CollectorRegistry()
     async with (
         every(schedules, 10, job.run, name="sweep", timeout=15),
@@ -243,10 +250,11 @@ async def test_a_hung_run_is_logged_exported_and_ended_by_its_timeout(
         assert registry.get_sample_value(
             "quorum_job_running_since_timestamp_seconds", {"name": "sweep"}
         )
+        await trio.sleep_until(45)
         job.seconds = 0
-        await trio.sleep_until(31)
+        await trio.sleep_until(61)
 
-    assert [10, 20, 30] == job.due
+    assert [10, 10, 50, 60] == job.due
     assert 1 == (await status_of(schedules)).failures == events(caplog).count("run_failed")
 
 
@@ -283,7 +291,8 @@ async def test_a_run_that_ignores_cancellation_blocks_the_job_until_it_is_forced
         await trio.sleep_until(11)
         async with every(schedules, 10, other.run, name="sweep"):
             await trio.sleep_until(45)
-            assert ([], 1) == (other.due, (await status_of(schedules)).failures)
+            assert [] == other.due
+            assert "timeout" in (await status_of(schedules)).last_run.error
             await schedules.do(Schedules.end_run, "sweep", force=True)
             await trio.sleep_until(65)
             assert other.due
@@ -432,7 +441,7 @@ async def test_a_job_moves_away_from_machines_on_which_it_fails(autojump_clock, 
             raise OSError("the database is down")
 
     async with three_copies(2, SimpleNamespace(run=run)):
-        await trio.sleep_until(30)
+        await trio.sleep_until(45)
 
     assert 3 == len(set(machines[:3]))
     assert {machines[2]} == set(machines[3:])
@@ -564,7 +573,7 @@ def test_asyncio_runs_a_plain_job_in_a_thread_and_a_coroutine_that_it_returns_in
     assert ["succeeded"] * 2 == [each.last_run.outcome for each in statuses]
 
 
-def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
+def test_an_asyncio_run_whose_task_is_cancelled_is_repeated(no_retry_pause):
     """`asyncio.run` cancels all tasks at its end. To await a cancelled task is a failure."""
 
     async def main():
@@ -581,11 +590,10 @@ def test_an_asyncio_run_whose_task_is_cancelled_is_repeated():
             aio.open_replica("ann", Schedules(), **alone()) as schedules,
             every(schedules, 0.05, job),
         ):
-            return [await runs.get() for _ in range(3)]
+            return [await runs.get() for _ in range(4)]
 
     cancelled: list[bool] = []
-    first, second, third = asyncio.run(main())
-    assert (first.due, 2, 1) == (second.due, second.attempt, third.attempt)
+    assert [1, 2, 3, 1] == [run.attempt for run in asyncio.run(main())]
 
 
 def test_a_job_thread_is_woken_at_shutdown_and_its_run_is_retried():
@@ -640,7 +648,7 @@ class App:
     schedules: Schedules = field(factory=Schedules)
 
 
-def test_the_command_shows_the_last_run_and_the_next_due_time(capsys):
+def test_the_command_shows_the_last_run_and_the_next_due_time(capsys, no_retry_pause):
     """It says what to do if the `Schedules` is a field."""
     links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
 
@@ -717,11 +725,39 @@ async def test_a_run_that_fails_in_its_grace_period_is_retried(autojump_clock, s
         if run.attempt == 1:
             raise ConnectionError("the application has closed its pool")
 
-    for end in (11, 19):
-        await run_until(end, schedules, 10, SimpleNamespace(run=job))
+    for end in (31, 59):
+        await run_until(end, schedules, 30, SimpleNamespace(run=job))
 
     assert [1, 2] == attempts
     assert 1 == (await status_of(schedules)).successes
+
+
+async def fail(_run):
+    raise ChildProcessError("the subprocess got SIGTERM")
+
+
+@pytest.mark.parametrize("interruptions", [0, 1])
+async def test_a_stopping_worker_leaves_the_retry_to_its_successor(
+    autojump_clock, schedules, interruptions
+):
+    """The only worker drains its requests for ten seconds. An interruption is no failure."""
+    job = Job()
+    for function, end in [(Job(YEAR).run, 41)] * interruptions + [(fail, 51), (job.run, 70)]:
+        async with every(schedules, 40, function, name="backup", grace=0):
+            await trio.sleep_until(end)
+
+    assert ([40], [2 + interruptions]) == (job.due, job.attempts)
+    assert 0 == (await status_of(schedules)).failures
+
+
+async def test_a_failure_is_final_at_servers_that_cannot_record_an_attempt(autojump_clock, errors):
+    @define
+    class PreviousRelease(Schedules):
+        fail_attempt = None  # type: ignore[assignment]
+
+    async with open_in_trio("ann", PreviousRelease(), **alone(config=SLOW)) as schedules:
+        await run_until(15, schedules, 10, SimpleNamespace(run=fail))
+        assert 1 == (await status_of(schedules)).failures
 
 
 EXITING_WORKER = """
@@ -744,9 +780,36 @@ threading.Thread(target=time.sleep, args=[1]).start()  # delays `atexit`
 
 
 @pytest.mark.long
-def test_a_run_whose_thread_pool_is_shut_down_at_exit_is_retried(tmp_path):
+def test_a_run_whose_thread_pool_is_shut_down_at_exit_is_retried(tmp_path, no_retry_pause):
     address, runs = f"127.0.0.1:{free_ports(1)[0]}", queue.Queue[Run]()
     with blocking.serve(Schedules(), directory=tmp_path, listen=address) as schedules:
         subprocess.run([sys.executable, "-c", EXITING_WORKER, address], check=True, timeout=60)
         with every(schedules, 1, runs.put, name="invoices"):
+            assert 2 == runs.get(timeout=60).attempt
+
+
+DRAINING_WORKER = """
+import signal, subprocess, sys, time
+from quorum.batteries import every
+from quorum.blocking import connect
+
+def job(run):
+    subprocess.run(["sh", "-c", "echo began; exec sleep 60"], check=True)
+
+signal.signal(signal.SIGTERM, lambda *_: time.sleep(0.5) or sys.exit())
+with connect(sys.argv[1], timeout=60) as client, every(client, 1, job, name="backup"):
+    time.sleep(60)
+"""
+
+
+@pytest.mark.long
+def test_a_run_whose_subprocess_gets_the_deploys_signal_is_retried(tmp_path, no_retry_pause):
+    """Like uvicorn, the worker leaves the block only after it has finished its requests."""
+    address, runs = f"127.0.0.1:{free_ports(1)[0]}", queue.Queue[Run]()
+    line = [sys.executable, "-c", DRAINING_WORKER, address]
+    with blocking.serve(Schedules(), directory=tmp_path, listen=address) as schedules:
+        with subprocess.Popen(line, stdout=subprocess.PIPE, process_group=0) as worker:
+            worker.stdout.readline()
+            os.killpg(worker.pid, signal.SIGTERM)
+        with every(schedules, 1, runs.put, name="backup"):
             assert 2 == runs.get(timeout=60).attempt
