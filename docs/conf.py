@@ -41,7 +41,7 @@ myst_heading_anchors = 4
 myst_enable_extensions = ["colon_fence"]
 maximum_signature_line_length = 90
 toc_object_entries_show_parents = "hide"
-autodoc_member_order = "groupwise"
+autodoc_member_order = "bysource"
 autodoc_default_options = {"show-inheritance": True}
 autosummary_generate = False  # reference_pages.py writes the pages
 
@@ -112,6 +112,17 @@ def resolve(app: Sphinx, env: Any, node: nodes.Element, text: nodes.Element) -> 
     return text
 
 
+def write_root_page(app: Sphinx, _error: Exception | None) -> None:
+    """Redirect from the site's root, which is that of the repository, to the manual."""
+    page = f"{root_doc}.html"
+    Path(app.outdir, "index.html").write_text(
+        f"<!doctype html><title>{project}</title>"
+        f'<meta http-equiv="refresh" content="0; url={page}">'
+        f'<a href="{page}">Documentation</a>\n',
+        "utf-8",
+    )
+
+
 def setup(app: Sphinx) -> None:
     """See Sphinx."""
     runpy.run_path(str(Path(app.confdir, "reference_pages.py")))["write_pages"]()
@@ -119,3 +130,4 @@ def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-signature", as_written)
     app.connect("source-read", as_page)
     app.connect("missing-reference", resolve)
+    app.connect("build-finished", write_root_page)
