@@ -193,13 +193,17 @@ class Cluster:
 
     async def wait_compared(self) -> None:
         """Give the servers time to compare their current states, then call `compare`."""
-        goal = min((server.raft.applied_index for server in self.servers), default=0)
+        goal = max((server.raft.applied_index for server in self.servers), default=0)
         with trio.move_on_after(COMPARISON_SECONDS):
             while len(self.servers) > 1:
                 self.compare()
                 if all(server.raft.statistics().compared >= goal for server in self.servers):
                     return
                 await trio.sleep(POLL_SECONDS)
+        # Without a quorum, the servers compare nothing themselves.
+        replicas = [server.replica for server in self.servers if server.raft.applied_index == goal]
+        if len({replica._session.machine.state_digest() for replica in replicas}) > 1:  # noqa: SLF001
+            raise AssertionError(f"the servers have different states at entry {goal}")
 
     def compare(self) -> None:
         """Raise `AssertionError` if the servers have detected divergence."""

@@ -75,10 +75,6 @@ class LinkCluster(Cluster[CommandSet]):
         await super().start(*names, members=members)
         exchange_addresses({name: self.links[name] for name in self.servers})
 
-    def failed(self, name: NodeId, error: Exception) -> None:  # noqa: ARG002 - as in the base class
-        """Fail the check with a server's error."""
-        raise error
-
     async def write(self, size: int = 1) -> NodeId:
         """Commit a new command of this size, and return the leader."""
         command = (b"%d" % len(self._written)).ljust(size)

@@ -5,14 +5,18 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
+import trio
+from attrs import define
 
+import catalog.testing
 import rumor.testing
 from quorum import command
-from quorum.errors import MachineFailed
+from quorum.errors import ConfigError, MachineFailed
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated, encode
 from quorum.testing import (
     LINK_CHECKS,
     STORAGE_CHECKS,
+    Cluster,
     SimulationFailed,
     check_machine,
     check_upgrade,
@@ -33,6 +37,10 @@ class Cell:
     @command
     def refuse(self) -> None:
         raise KeyError("pear")
+
+    @command
+    def diverge(self) -> None:
+        self.value = id(self)
 
     def get(self) -> int | None:
         return self.value
@@ -142,3 +150,57 @@ async def test_a_storage_that_keeps_nothing_fails_each_check_of_durability():
         "keeps_snapshots_that_come_in_chunks",
         "refuses_snapshots_that_are_not_there",
     } == passed
+
+
+@define
+class Unstable(catalog.BaseRegistry):
+    address: int = 0
+
+    @command
+    def diverge(self) -> None:
+        self.address = id(self)
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_a_registrys_last_command_is_compared(autojump_clock, is_cut):
+    async def diverge():
+        async with catalog.testing.open_cluster(Unstable, clients=0) as cluster:
+            await cluster.settle()
+            leader = await cluster.leader()
+            if is_cut:
+                cluster.partition(min(cluster.nodes.keys() - {leader.name}))
+            await leader.do(Unstable.diverge)
+
+    with pytest.raises(AssertionError, match="different states"):
+        await diverge()
+
+
+async def test_a_registry_that_ends_without_a_quorum_is_still_compared(autojump_clock):
+    async def diverge():
+        async with catalog.testing.open_cluster(Unstable, clients=0) as cluster:
+            await cluster.settle()
+            leader = await cluster.leader()
+            await cluster.nodes[min(cluster.nodes.keys() - {leader.name})].do(Unstable.diverge)
+            for name in cluster.nodes:
+                cluster.partition(name)
+
+    with pytest.raises(AssertionError, match="different states at entry"):
+        await diverge()
+
+
+async def test_the_last_command_is_compared(autojump_clock):
+    async def diverge():
+        async with open_cluster(Cell) as cluster:
+            leader = cluster.replicas[(await cluster.leader()).id]
+            await leader.do(Cell.set, 1)
+            await trio.sleep(3)
+            await leader.do(Cell.diverge)
+
+    with pytest.raises(MachineFailed, match="not deterministic"):
+        await diverge()
+
+
+async def test_a_servers_failure_does_not_merely_cancel_the_test(autojump_clock):
+    with pytest.RaisesGroup(ConfigError):
+        async with trio.open_nursery() as nursery:
+            await Cluster(nursery, object, Members(voters=("a",))).start()

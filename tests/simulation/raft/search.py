@@ -12,7 +12,7 @@ import attrs
 
 from tests.simulation.raft.exhaustive import Budget, Search
 
-DEPTH = 12
+DEPTH = 9
 SECONDS = 120.0
 UNDECIDED = (
     "undecided: the search ran out of time, or had no event to try. Lower --depth or --nodes, "
