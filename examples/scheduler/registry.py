@@ -7,6 +7,7 @@ import logging
 import os
 import sys
 from asyncio import TaskGroup, run, sleep
+from contextlib import suppress
 from dataclasses import dataclass, field
 from random import choice
 from signal import SIGTERM, signal
@@ -101,8 +102,9 @@ async def lead(replica: quorum.aio.Replica[Scheduler], gossip: rumor.aio.Agent) 
 
         idle = sorted(ready - busy, key=lambda it: (float(loads[it.name]["load"]), it.name))
         waiting = [job for job in jobs if jobs[job] is None]
-        for job, worker in zip(waiting, idle, strict=False):
-            await replica.do(Scheduler.assign, job, worker)
+        with suppress(quorum.NotUpgraded):  # the jobs wait for the rollout, but evictions go on
+            for job, worker in zip(waiting, idle, strict=False):
+                await replica.do(Scheduler.assign, job, worker)
         await sleep(POLL_SECONDS)
 
 

@@ -101,8 +101,9 @@ def test_a_server_accepts_an_edited_command_after_sigterm(project):
                 with connect(raft, Scheduler, secret=secret, timeout=60) as client:
                     client.do(Scheduler.submit, "encode")
                     jobs = client.read(Scheduler.assignments)
-            finally:
                 server.terminate()
-        assert 0 == server.returncode
+                assert 0 == server.wait(60)
+            finally:
+                server.kill()
 
     assert ["encode", "ENCODE"] == list(jobs)

@@ -152,7 +152,7 @@ class World:
         self.evicted: list[Worker] = []
         self.running: dict[str, dict[str, int]] = {}
         """The jobs and tokens that each worker has last printed."""
-        self.loads = dict.fromkeys(WORKERS, 0.5)
+        self.loads: dict[str, object] = dict.fromkeys(WORKERS, 0.5)
         self.upgraded: set[str] = set()
         self._owners: dict[int, tuple[str, str]] = {}
         self._scopes: dict[str, trio.CancelScope] = {}
@@ -253,8 +253,7 @@ class World:
             self.evicted.append(worker)
 
         name, term = leader.server.id, leader.server.term
-        is_rolling_out = 0 < len(self.upgraded) < len(SERVERS)
-        if is_rolling_out or name not in self._majority(self._without_gossip):
+        if name not in self._majority(self._without_gossip):
             self._seconds_dead.clear()
         self._seconds_dead.update((worker, term) for worker in set(busy) - self.workers)
         for (worker, _term), seconds in self._seconds_dead.items():

@@ -200,21 +200,35 @@ def test_a_leader_without_gossip_evicts_nobody_and_hands_over():
     simulate(history)
 
 
-def test_a_rollout_that_rejects_the_leaders_calls_stops_no_server(caplog):
+def test_a_rollout_that_rejects_the_leaders_calls_stops_no_server():
     async def history(world: World):
         await world.upgrade(*sorted(set(SERVERS) - {world.leader}))
         await world.wait(3)
         await (await world.raft.leader()).transfer_leadership()
         await world.wait(3)
         await world.restart("w1")
-        await world.wait(20)
-        assert "NotUpgraded" in caplog.text
+        await world.wait(5)
+        await world.crash("w2")
+        await world.wait(15)
+        assert ["w1", "w2"] == evicted(world)
+        assert {} == world.running["w1"]
         dial = partial(world.raft_network.dial, "consumer")
         async with quorum.connect(
             [f"{world.leader}:7000"], NextRelease, open_stream=dial
         ) as client:
             with pytest.raises(quorum.NotUpgraded):
                 await client.do(NextRelease.assign, "a", Worker("w9", 1), reason="idle")
+
+    simulate(history)
+
+
+def test_an_error_in_the_leaders_loop_stops_no_server(caplog):
+    async def history(world: World):
+        world.loads["w1"] = "not a number"
+        await world.restart("w1")
+        await world.wait(5)
+        assert "ValueError" in caplog.text
+        world.loads["w1"] = 0.5
 
     simulate(history)
 

@@ -66,7 +66,7 @@ def scheduler_assigns_to_deaf_workers(patch):
     edit(patch, "watch.connected", "True", "publish_load")
 
 
-@caught_by(NamedTest(f"{TEST}a_rollout_that_rejects_the_leaders_calls_stops_no_server"))
+@caught_by(NamedTest(f"{TEST}an_error_in_the_leaders_loop_stops_no_server"))
 def scheduler_exits_on_an_error(patch):
-    """A rejected call stops each leader in turn."""
+    """An error stops each leader in turn."""
     edit(patch, "except Exception", "except quorum.ProposalError", "run_server")
