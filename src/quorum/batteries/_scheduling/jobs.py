@@ -205,10 +205,10 @@ def _in_same_process(scheduler: Scheduler) -> list[Scheduler]:
 async def _stop(scheduler: Scheduler) -> None:
     """Give the run its grace period, which also begins for the blocks that end next.
 
-    Nested blocks end one by one, and none knows whether the others will. So their jobs go on, but
-    leave new runs to other workers if there are any.
+    Nested blocks end one by one, and none knows whether the others will. So their jobs go on.
     """
-    shutdown_at = scheduler.shutdown[0] if scheduler.is_shutting_down else trio.current_time()
+    (since, until), now = scheduler.shutdown, trio.current_time()
+    shutdown_at = since if now < until else now
     for each in _in_same_process(scheduler):
         each.shutdown = shutdown_at, inf
     await scheduler.stop(shutdown_at)

@@ -81,12 +81,7 @@ class Scheduler:
         """True if the current attempt is followed by another one if it fails."""
         self._awaited_token = 0
         self.shutdown = (inf, -inf)
-        """The period, on trio's clock, in which this process seems to be closing its blocks."""
-
-    @property
-    def is_shutting_down(self) -> bool:
-        """True if another block of this process is exiting or has just exited."""
-        return trio.current_time() < self.shutdown[1]
+        """The period, on trio's clock, in which an exiting block joins the last grace period."""
 
     async def stop(self, since: float) -> None:
         """Stop claiming runs, and wait for the current run until its grace period expires."""
@@ -150,8 +145,6 @@ class Scheduler:
         )
         if has_just_succeeded and worker_id not in record.avoided:
             rank = 0  # the preferred workers may be dead
-        if self.is_shutting_down:
-            rank += 1
         first = crc32(f"{self.name} {record.revision}".encode())  # spreads runs over the workers
         position = (list(record.workers).index(worker_id) - first) % len(record.workers)
         stagger = min(position * STAGGER_SECONDS, HEAD_START_SECONDS / 4)
