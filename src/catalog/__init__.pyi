@@ -59,6 +59,7 @@ from catalog.errors import NoLeader as NoLeader
 from catalog.errors import NoPath as NoPath
 from catalog.errors import NoServers as NoServers
 from catalog.errors import NotRegistered as NotRegistered
+from catalog.errors import NotUpgraded as NotUpgraded
 from catalog.errors import Overloaded as Overloaded
 from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
