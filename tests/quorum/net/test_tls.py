@@ -29,6 +29,7 @@ from quorumkit._net import streams
 from tests.quorum.net.helpers import call, open_links, wait_until
 
 LIMIT = 1 << 20
+ROLE = "server.dc1.catalog"
 NOW = dt.datetime.now(dt.UTC)
 DAY = dt.timedelta(days=1)
 
@@ -47,7 +48,11 @@ class Issuer:
         path.write_bytes(content)
         return path
 
-    def issue(self, *names, authority=None, until=NOW + DAY):
+    def issue(self, *names, **options):
+        """Issue a server's certificate."""
+        return self.issue_client(*names, ROLE, **options)
+
+    def issue_client(self, *names, authority=None, until=NOW + DAY):
         signer = authority or self.ours
         issued = signer.issue_cert(*names, not_after=until)
         chain = b"".join(blob.bytes() for blob in issued.cert_chain_pems)
@@ -68,7 +73,10 @@ class Issuer:
             .not_valid_before(NOW - DAY)
             .not_valid_after(NOW + DAY)
             .add_extension(
-                x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), critical=True
+                x509.SubjectAlternativeName(
+                    [x509.UniformResourceIdentifier(uri), x509.DNSName(ROLE)]
+                ),
+                critical=True,
             )
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
@@ -196,7 +204,9 @@ async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
 async def test_a_server_with_the_wrong_certificate_name_is_refused(nursery, issuer, caplog):
     """The dialer refuses before it sends any data."""
     text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
-    assert re.search(r"cannot reach bob: \S+ the certificate there is for cem, not for bob", text)
+    assert re.search(
+        r"cannot reach bob: \S+ the certificate there is for cem, .* not for bob", text
+    )
 
 
 @pytest.mark.parametrize("expired", ["ann", "bob"])
@@ -324,7 +334,7 @@ async def test_a_renewed_certificate_needs_no_restart(nursery, issuer, caplog):
     bob, mailbox = await open_links(nursery, "bob", tls=tls)
     ann.learn("bob", bob.address)
     ann.send([Send("bob", TimeoutNow(1))])
-    await wait_until(lambda: "is for somebody.else, not for bob" in caplog.text)
+    await wait_until(lambda: f"is for somebody.else, {ROLE}, not for bob" in caplog.text)
     replace_files(tls, issuer.issue("bob"))
 
     def try_again():
