@@ -90,7 +90,7 @@ def require_success(results: Sequence[object]) -> None:
     reasons = [result.reason for result in results if isinstance(result, Failed)]
     if len(reasons) == len(results):
         last = f"; the last one failed with {reasons[-1]}" if reasons else ""
-        raise ValueError(f"nothing was checked: pass at least one command that succeeds{last}")
+        raise ValueError(f"nothing was tested: pass at least one command that succeeds{last}")
 
 
 def _digest(machine: StateMachine, result: object) -> bytes:

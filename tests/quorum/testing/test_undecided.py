@@ -86,14 +86,14 @@ def test_a_history_without_reads_fails():
 
 @pytest.mark.parametrize(("machine", "commands"), [(Journal, []), (Cell, [encode(Cell.refuse)])])
 def test_check_upgrade_needs_a_command_that_succeeds(machine, commands):
-    with pytest.raises(ValueError, match="nothing was checked"):
+    with pytest.raises(ValueError, match="nothing was tested"):
         check_upgrade(machine, machine, commands)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("commands", [[], [encode(Cell.refuse)]])
 def test_check_machine_needs_a_command_that_succeeds(commands):
-    with pytest.raises(ValueError, match="nothing was checked"):
+    with pytest.raises(ValueError, match="nothing was tested"):
         check_machine(partial(Replicated, Cell()), commands)
 
 

@@ -293,7 +293,7 @@ class Scheduler:
     def _log_failure(
         self, run: RunStatus, reason: str, error: Exception | None = None, *, retry: bool = False
     ) -> None:
-        fields: Any = {"job": self.name, "due": self._format_due(run), "error": reason}
+        fields = {"job": self.name, "due": self._format_due(run), "error": reason}
         if retry:
             text = "the job %(job)s has failed for %(due)s, and will be retried: %(error)s"
             log_event(WARNING, "run_aborted", text, exc_info=error, **fields)
