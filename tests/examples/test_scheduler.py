@@ -130,6 +130,19 @@ def test_a_former_leader_evicts_nobody():
     simulate(history)
 
 
+def test_a_former_leader_leaves_evictions_to_its_successor():
+    """It sees most servers, but only its successor still sees the worker."""
+
+    async def history(world: World):
+        successor = min(set(SERVERS) - {world.leader})
+        await (await world.raft.leader()).transfer_leadership(successor)
+        await world.cut_gossip(successor, "w1")
+        await world.wait(25)
+        assert [] == evicted(world)
+
+    simulate(history)
+
+
 def test_a_suspected_worker_keeps_its_job():
     async def history(world: World):
         leader = world.agents[str(world.leader)]

@@ -42,7 +42,7 @@ def scheduler_evicts_suspects(patch):
     edit(patch, "health.get(worker) is not Health.SUSPECT", "True")
 
 
-@caught_by(NamedTest(f"{TEST}a_former_leader_evicts_nobody"))
+@caught_by(NamedTest(f"{TEST}a_former_leader_leaves_evictions_to_its_successor"))
 def scheduler_outlives_its_term(patch):
     """A deposed leader evicts the workers that it cannot reach."""
     edit(patch, "not replica.server.is_leader or replica.server.term != term", "False")
