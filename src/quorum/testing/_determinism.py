@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import contextmanager
 from hashlib import blake2b
 from multiprocessing import get_context
 from typing import Final
+from unittest.mock import patch
 
 from quorum._core.messages import Entries
 from quorum._machine.result_codec import encode
 from quorum._machine.state_machine import (
+    Failed,
     OnDisk,
     StateMachine,
     restore_bytes,
     snapshot_bytes,
 )
 from quorum.errors import MachineFailed
-
-HASH_SEED: Final = "PYTHONHASHSEED"
 
 CAUSES: Final = (
     "the machine is not deterministic. Look for a clock (use the entry's stamp, or a `Moment`), "
@@ -55,14 +54,14 @@ def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -
     Args:
         make: creates an empty state machine. It must be importable from another process: a
             module-level class or function, or a `functools.partial` of one.
-        commands: the commands to apply, in order.
+        commands: the commands to apply, in order. Unless one succeeds, `ValueError` is raised.
 
     """
     spawn = get_context("spawn")
     with ProcessPoolExecutor(1, spawn) as one, ProcessPoolExecutor(1, spawn) as other:
         running = []
         for seed, pool in enumerate((one, other), 1):
-            with _hash_seed(seed):
+            with patch.dict(os.environ, PYTHONHASHSEED=str(seed)):  # the new process inherits it
                 running.append(pool.submit(_digests, make, commands, snapshots=seed == 2))
         results = [future.result() for future in running]
     for command, *digests in zip(commands, *results, strict=True):
@@ -74,14 +73,24 @@ def _digests(
     make: Callable[[], StateMachine], commands: Sequence[bytes], *, snapshots: bool
 ) -> list[bytes]:
     """Return the digest of state and result after each command."""
-    machine, digests = opened(make()), []
+    machine, digests, results = opened(make()), [], []
     for index, command in enumerate(commands, 1):
         if snapshots:
             data, machine = snapshot_bytes(machine), opened(make())
             restore_bytes(machine, data)
         (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
         digests.append(_digest(machine, result))
+        results.append(result)
+    require_success(results)
     return digests
+
+
+def require_success(results: Sequence[object]) -> None:
+    """Raise `ValueError` unless one of these results is that of a successful command."""
+    reasons = [result.reason for result in results if isinstance(result, Failed)]
+    if len(reasons) == len(results):
+        last = f"; the last one failed with {reasons[-1]}" if reasons else ""
+        raise ValueError(f"nothing was tested: pass at least one command that succeeds{last}")
 
 
 def _digest(machine: StateMachine, result: object) -> bytes:
@@ -91,16 +100,3 @@ def _digest(machine: StateMachine, result: object) -> bytes:
     except ValueError:
         encoded_result = b""
     return blake2b(state_bytes(machine) + encoded_result, digest_size=8).digest()
-
-
-@contextmanager
-def _hash_seed(seed: int) -> Iterator[None]:
-    """Let processes that are started in this block hash text with this seed."""
-    before = os.environ.get(HASH_SEED)
-    os.environ[HASH_SEED] = str(seed)
-    try:
-        yield
-    finally:
-        del os.environ[HASH_SEED]
-        if before is not None:
-            os.environ[HASH_SEED] = before
