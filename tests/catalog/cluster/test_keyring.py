@@ -46,18 +46,19 @@ def test_a_key_that_was_never_changed_is_not_stored(config):
 
 
 def test_a_setting_that_was_changed_replaces_the_stored_keys(config, caplog):
-    """This holds even after a change by request. The stored keys still decrypt."""
+    """This holds even after a change by request. A stored key may have leaked."""
     third = bytes(range(1, 33))
     load_keyring(config).install(NEW)
     load_keyring(config).use(NEW)
     corrected = evolve(config, encrypt=base64.b64encode(third).decode())
 
     assert NEW == load_keyring(config).primary
-    assert (third, (third, NEW, OLD)) == (
+    assert (third, (third,)) == (
         load_keyring(corrected).primary,
         load_keyring(corrected).keys,
     )
     assert "encrypt was changed" in caplog.text
+    assert (third,) == load_keyring(evolve(config, encrypt=None)).keys
 
 
 def test_keys_that_were_changed_are_used_after_a_restart(config):
@@ -119,3 +120,13 @@ def test_a_damaged_file_is_refused(config, damage):
     with pytest.raises(StartError):
         load_keyring(config)
     assert damage == (config.data_dir / "keyring.json").read_text()
+
+
+def test_a_restart_during_a_rotation_keeps_the_installed_key(config):
+    """After the previous rotation, the operator has updated the setting without a restart."""
+    keyring, third = load_keyring(config), bytes(range(1, 33))
+    keyring.install(NEW)
+    keyring.use(NEW)
+    keyring.remove(OLD)
+    keyring.install(third)
+    assert (NEW, third) == load_keyring(evolve(config, encrypt=base64.b64encode(NEW).decode())).keys
