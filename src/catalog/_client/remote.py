@@ -37,7 +37,15 @@ from catalog._servers.copies import QueryCache
 from catalog._servers.options import ReadOptions
 from catalog._servers.route import LAN_ONLY_MESSAGE, RemoteRoutes, Route, open_client
 from catalog._servers.servers import Servers
-from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ProtocolError, ServersNeeded
+from catalog.errors import (
+    CatalogError,
+    NoLeader,
+    NoPath,
+    NoServers,
+    ProtocolError,
+    ServersNeeded,
+    Unavailable,
+)
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
 from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._tasks.backoff import pauses
@@ -84,6 +92,7 @@ class RemoteAgent:
         """The open calls of `Registrar.hold`. If they fail, their services are registered again."""
         self._is_leaderless = False
         """True if the last lookup has shown that the agent in use reaches no leader."""
+        self._has_waiting_subscriber = False
         self._discovered_servers: list[Address] = []
         self._no_servers_reason = ""
         """The agent's explanation, if its cluster has no servers."""
@@ -109,9 +118,12 @@ class RemoteAgent:
         """Return the response from the pinned agent, or from any agent if any will do."""
         hold = self._hold_timeout
         if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
-            return await self._connections.send(
-                await self._connections.reach(self._all_addresses()), call
-            )
+            try:
+                agent = await self._connections.reach(self._all_addresses())
+                return await self._connections.send(agent, call)
+            except Unavailable:
+                self._has_waiting_subscriber |= not call.datacenter
+                raise
         if any(
             isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
         ):
@@ -232,7 +244,7 @@ class RemoteAgent:
                 # In order, so that an agent gets its clients back after a restart.
                 agent = await self._connections.reach(self._configured_addresses, in_order=True)
                 await self._connections.wait_end(agent)
-            self._demote_leaderless_agent()
+            await self._demote_leaderless_agent()
             for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self.random):
                 try:
                     await self._discover_servers(self._configured_addresses)
@@ -243,8 +255,12 @@ class RemoteAgent:
                     await self._discover_servers(self._discovered_servers)
                 await trio.sleep(IDLE_PAUSE_FACTOR * pause)
 
-    def _demote_leaderless_agent(self) -> None:
+    async def _demote_leaderless_agent(self) -> None:
         """Prefer the next given agent if the present one has no leader: it may be isolated."""
+        if self._has_waiting_subscriber:  # it makes no lookups, and its watch may only be queued
+            self._has_waiting_subscriber = False
+            with suppress(CatalogError):
+                await self._call_any_agent(call_of(HomeRoute.diagnose, (), {}), 0.0)
         if self._is_leaderless:
             self._configured_addresses = [
                 *self._configured_addresses[1:],
