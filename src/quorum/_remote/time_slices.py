@@ -22,7 +22,6 @@ class TimeSlices:
     """Starts at most one slice in each iteration of the event loop."""
 
     def __init__(self) -> None:
-        self._now = trio.lowlevel.current_clock().current_time
         self._ends_at = -inf
         self._task_count = 0
         self._sleepers = trio.lowlevel.ParkingLot()
@@ -33,10 +32,10 @@ class TimeSlices:
         try:
             if self._task_count > 1 and not keeps_place:
                 await self._sleepers.park()
-            while self._now() >= (ended_at := self._ends_at):
+            while trio.current_time() >= (ended_at := self._ends_at):
                 await trio.lowlevel.checkpoint()
                 if self._ends_at == ended_at:
-                    self._ends_at = self._now() + SLICE_SECONDS
+                    self._ends_at = trio.current_time() + SLICE_SECONDS
         finally:
             self._task_count -= 1
             if self._task_count == len(self._sleepers):  # no sooner, or a contender could starve
