@@ -6,18 +6,17 @@ available even if every server is down.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from copy import copy as copy_of
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
 from catalog._registry.calls import Reply
 from catalog._servers.options import FAILURE_DETECTION_SECONDS
 from catalog._turns import current_turns
-from quorum import Watch
 
 UNUSED_MAX: Final = 512
 """The maximum number of entries without a reader. The least recently used one is evicted."""
@@ -26,10 +25,22 @@ CONTACT_SECONDS: Final = 0.5
 """The interval at which all entries are checked for contact with their servers."""
 
 
+class Source(Protocol):
+    """The results of a query; see `catalog._servers.servers.Results`."""
+
+    datacenter: str
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage."""
+
+    def __aiter__(self) -> AsyncIterator[Reply[Any]]: ...
+
+
 class CacheEntry:
     """The last result of one query."""
 
-    def __init__(self, source: Watch[Reply[Any]]) -> None:
+    def __init__(self, source: Source) -> None:
         self.source = source
         self.reply: Reply[Any] | None = None
         self.connected = False
@@ -100,7 +111,7 @@ class QueryCache:
 
     @contextmanager
     def reading(
-        self, key: Hashable, source: Callable[[], Watch[Reply[Any]]], linger: float
+        self, key: Hashable, source: Callable[[], Source], linger: float
     ) -> Iterator[CacheEntry]:
         """Keep an entry current during the block, and for `linger` seconds after it."""
         self._idle_entries.pop(key, None)
@@ -116,7 +127,7 @@ class QueryCache:
                 if len(self._idle_entries) > UNUSED_MAX:
                     self._evict(next(iter(self._idle_entries)))
 
-    def _add(self, key: Hashable, source: Watch[Reply[Any]]) -> CacheEntry:
+    def _add(self, key: Hashable, source: Source) -> CacheEntry:
         entry = self._entries[key] = CacheEntry(source)
 
         async def follow() -> None:
