@@ -32,7 +32,7 @@ from catalog._registry.services.part import Pairs, Services, Tags, readable
 from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
 from catalog._rpc.offers import offered
 from catalog._servers.options import CURRENT, STALE, Consistency, Following, ReadOptions
-from catalog._servers.servers import Servers
+from catalog._servers.servers import FAILOVER_SECONDS, Servers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, NoServers, Unavailable
 from catalog.limits import NAME_CHARS_MAX
@@ -252,7 +252,8 @@ class Lookups:
 
     async def _follow_raft_and_gossip(self, read: Read, options: Following) -> Reply[Any]:
         """Like `_read_raft_and_gossip`, but do not wait through an outage of the servers."""
-        raft, after = await self._read_raft(read, STALE), options.after
+        raft = self._reply_during_restart(read) or await self._read_raft(read, STALE)
+        after = options.after
         reply = _with_min_index(self._result(read, raft), after)
         if reply.index != after or not (reply.known_leader and options.is_known(reply)):
             return reply
@@ -337,13 +338,23 @@ class Lookups:
         if mode not in self._unavailable_reads:
             self._unavailable_reads.add(mode)
             self._nursery.start_soon(self._wait_available, read, mode)
+        return evolve_unchecked(self._last_reply(read), known_leader=False, cached=True)
+
+    def _last_reply(self, read: Read) -> Reply[Any]:
         now = trio.current_time()
         cached_at, last_reply = self._fallback_replies.get(
             (read.arguments, read.token), (now, UNKNOWN)
         )
-        return evolve_unchecked(
-            last_reply, age=last_reply.age + now - cached_at, known_leader=False, cached=True
-        )
+        return evolve_unchecked(last_reply, age=last_reply.age + now - cached_at)
+
+    def _reply_during_restart(self, read: Read) -> Reply[Any] | None:
+        """Return the servers' last answer if its watch is restarting, which a read would delay."""
+        if self._is_local(read) or (last := self._last_reply(read)).partial:
+            return None
+        servers = self._servers.with_token(read.token)
+        with servers.following(0.0, read.query, **dict(read.arguments)) as entry:
+            is_outage = trio.current_time() > entry.lost_at + FAILOVER_SECONDS
+            return None if entry.connected or entry.reply is None or is_outage else last
 
     async def _wait_raft(self, read: Read, options: ReadOptions) -> Reply[Any]:
         """Return the servers' part once they answer."""

@@ -4,6 +4,11 @@ Clients and replicas follow the same rule. They keep only as many calls in fligh
 answers within a target latency, so the servers' queues stay far shorter than any timeout or lease.
 The other calls wait, and are refused once too little of their timeout is left for an answer.
 
+The target is the *base latency*, which a smaller window cannot cure, plus an allowance for queueing
+(as in LEDBAT, RFC 6817). A caller cannot tell distance or a slow disk from other callers' queues.
+So only lone calls raise the base, and each round trip above the target halves it. Otherwise every
+latecomer would add its allowance to the queue that it finds, and starve the earlier callers.
+
 Calls leave the queue in order, until the oldest one is refused or cancelled. From then until the
 queue is empty, the newest go first (adaptive LIFO; Maurer, "Fail at Scale", 2015). Otherwise
 sustained overload would send every call just before its caller gives up.
@@ -23,7 +28,7 @@ from quorumkit._tasks.outage import Outage
 T = TypeVar("T")
 
 WINDOW_INITIAL: Final = 8
-"""The calls that may be in flight before anything is known about their cost."""
+"""The calls that may be sent at first, and for each recent answer when a burst begins."""
 
 QUERY_WINDOW_MIN: Final = 4
 """Queries may run concurrently, so one slow query must not hold up all others."""
@@ -31,12 +36,17 @@ QUERY_WINDOW_MIN: Final = 4
 UNLIMITED: Final = 1 << 30
 """The window for lease renewals, which never wait."""
 
-GROWTH_MAX: Final = 8
-"""The factor by which a window can grow in one round trip."""
+GROWTH_MAX: Final = 16
+"""The factor by which a window can grow in one round trip while calls are waiting."""
 
-TARGET_SECONDS_MIN: Final = 0.5
-TARGET_SECONDS_MAX: Final = 2.0
-"""The bounds of the target latency, which is three times the latency of a lone call."""
+ALLOWANCE_SECONDS: Final = 0.5
+"""The queueing delay to aim for, unless the timeout is short."""
+
+OVERSHOOT_SECONDS: Final = 4.0
+"""The latency that quick growth may cause if the base latency turns out to be all work."""
+
+CAUTION_SECONDS: Final = 30.0
+"""After congestion, a window takes no such risk for this long."""
 
 BATCH_SECONDS: Final = 0.1
 """The work in one batch, during which a server sends no heartbeats. Also the most by which the
@@ -59,7 +69,9 @@ class Throttle(Generic[T]):
         self.batch_calls_max: int = WINDOW_INITIAL
         self.timeout: float = timeout
         self._window_min = window_min
-        self._base_latency, self._answered_at, self._waiting_since = inf, -inf, inf
+        self._allowance = min(ALLOWANCE_SECONDS, timeout / 6)
+        self._base_latency = OVERSHOOT_SECONDS
+        self._answered_at, self._waiting_since, self._cautious_until = -inf, inf, -inf
         self._reserve = 0.0
         """The part of its timeout that a waiting call needs for its answer."""
         self._is_newest_first = False
@@ -83,10 +95,18 @@ class Throttle(Generic[T]):
     def withdraw(self, call: T) -> None:
         """Remove a call that will not be sent, if it is waiting."""
         if call in self.waiting:
-            # A cancellation within one burst is no sign of overload.
-            is_old = next(reversed(self.waiting.values())) - self.waiting[call] > BATCH_SECONDS
-            self._is_newest_first |= is_old and call is next(iter(self.waiting))
+            self._is_newest_first |= call is next(iter(self.waiting)) and self._has_backlog
             del self.waiting[call]
+
+    @property
+    def _has_backlog(self) -> bool:
+        """True if the waiting calls are not just one burst, which should stay in order."""
+        times = self.waiting.values()
+        return bool(times) and next(reversed(times)) - next(iter(times)) > BATCH_SECONDS
+
+    def restart(self, now: float) -> None:
+        """Begin with the smallest window, because all other callers are starting too."""
+        self.window, self._cautious_until = self._window_min, now + CAUTION_SECONDS
 
     def extend_deadlines(self, seconds: float, now: float) -> None:
         """Give the waiting calls back the time for which their process was suspended."""
@@ -135,24 +155,37 @@ class Throttle(Generic[T]):
         self.answer_count += count
         self._answered_at, latency = now, now - sent_at + 1e-9  # a virtual clock may stand still
         answers = self.answer_count - answers_before
-        is_unloaded = answers <= self._window_min and self.in_flight < self._window_min
-        if is_unloaded or latency < self._base_latency:
-            self._base_latency = latency  # a smaller window cannot cure distance or a slow disk
-        target_min = min(TARGET_SECONDS_MIN, self.timeout / 6)
-        target_max = min(TARGET_SECONDS_MAX, self.timeout / 2)
-        target, rate = min(max(target_min, 3 * self._base_latency), target_max), answers / latency
-        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
-            self._reserve = min(2 * max(latency, target_min), self.timeout / 2)
-        if latency > target:
-            self.window = max(int(rate * target), self._window_min)
-        else:
-            proven = min(ceil(rate * target), max(GROWTH_MAX * answers, WINDOW_INITIAL))
-            self.window = max(proven, self._window_min)
-        self.batch_calls_max = ceil(rate * BATCH_SECONDS)
-        if is_unloaded:
+        is_lone = answers <= self._window_min and self.in_flight < self._window_min
+        if is_lone or latency < self._base_latency:
+            self._base_latency = min(latency, self._base_latency + 2 * self._allowance)
+        elif latency > self._base_latency + self._allowance:
+            self._base_latency *= 0.5 ** (count / answers)
+            self._cautious_until = now + CAUTION_SECONDS
+        window = self._next_window(answers, latency, is_base_known=is_lone or answers_before > 0)
+        self.window = max(window, self._window_min)
+        self.batch_calls_max = ceil(answers / latency * BATCH_SECONDS)
+        if is_lone:
             self.batch_calls_max = max(self.batch_calls_max, WINDOW_INITIAL)
+        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
+            margin = latency if now < self._cautious_until else latency - 0.75 * self._base_latency
+            reserve = max(latency + margin, 2 * self._allowance)
+            self._reserve = min(reserve, max(latency, self.timeout / 2))
+
+    def _next_window(self, answers: int, latency: float, *, is_base_known: bool) -> int:
+        """Scale the number of answers in the last round trip to the target latency."""
+        growth = (self._base_latency + self._allowance) / latency
+        if growth < 1:
+            return int(answers * growth)
+        if is_base_known:  # only the queueing delay should grow with the window
+            is_cautious = self._answered_at < self._cautious_until
+            limit = 2 if is_cautious else max(2, OVERSHOOT_SECONDS / latency)
+            delay = latency - self._base_latency
+            growth = max(growth, min(self._allowance / delay, limit) if delay else limit)
+        return ceil(answers * min(growth, GROWTH_MAX if self.waiting else WINDOW_INITIAL))
 
     def abandoned(self, count: int) -> None:
         """Note calls that ended unanswered. They free no room, as a server may still run them."""
         self.in_flight -= count
+        # The smallest window does free room, and the oldest call would be abandoned at once too.
+        self._is_newest_first |= self.window - count < self._window_min and self._has_backlog
         self.window = max(self.window - count, self._window_min)

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from contextvars import Context, copy_context
+from functools import partial
 from logging import WARNING
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import trio
 from outcome import Error, Value
 
+from quorum._calls.throttle import Throttle
 from quorum._log import log_event
 from quorum.errors import ClusterRecovered, Indeterminate, Stopped, Unavailable
 from quorumkit._tasks.nursery import shielded_tasks
@@ -36,13 +39,45 @@ class UndoableCalls:
     def __init__(self, nursery: trio.Nursery, timeout: float) -> None:
         self.timeout = timeout
         """Seconds after which a caller without a result gets `Indeterminate`."""
-        self.slots: trio.Semaphore = trio.Semaphore(UNDOABLE_CALLS_MAX)
+        self.throttle: Throttle[UndoableCall[Any]] = Throttle(timeout, UNDOABLE_CALLS_MAX)
         self.on_unseen_recovery: Callable[[], None] = lambda: None
         """Called if a task gets `ClusterRecovered` after its caller has stopped waiting."""
         self.nursery = nursery
         """The batches of calls run here too, so that an undo can still be sent while closing."""
         self._task_count = 0
         self._idle = trio.lowlevel.ParkingLot()
+
+    def enqueue(self, call: UndoableCall[Any]) -> None:
+        """Start an action as soon as there is room, or refuse it if that is too late."""
+        self.throttle.add(call, trio.current_time())
+        self._refuse_or_start()
+
+    def refusal(self) -> Exception:
+        """Return the error for an action that could not start in time."""
+        return self.throttle.refusal(trio.current_time()) or Unavailable(
+            "earlier calls have no answer yet: check that most servers are up"
+        )
+
+    def _refuse_or_start(self) -> None:
+        throttle = self.throttle
+        throttle.window = UNDOABLE_CALLS_MAX  # the commands of the actions have an adaptive one
+        for call in throttle.take_overdue(trio.current_time()):
+            call.refuse(self.refusal())
+        while calls := throttle.take_batch():
+            for call in calls:
+                if call.context.run(self.start, partial(self._run_action, call)):
+                    call.has_started = True
+                    throttle.in_flight += 1
+                else:
+                    call.refuse(Stopped("this replica or client is closed", in_doubt=False))
+
+    async def _run_action(self, call: UndoableCall[Any]) -> None:
+        answers_before, started_at = self.throttle.answer_count, trio.current_time()
+        try:
+            await call.run()
+        finally:
+            self.throttle.answered(1, answers_before, started_at, trio.current_time())
+            self._refuse_or_start()
 
     def start(self, work: Callable[[], Awaitable[None]]) -> bool:
         """Start a task. Return False if the replica or the client is closed."""
@@ -79,6 +114,10 @@ async def open_undoable_calls(timeout: float) -> AsyncIterator[UndoableCalls]:  
 class UndoableCall(Generic[T]):
     """One action, and its undo. It may be created in any thread, and is used in trio's."""
 
+    has_started = False
+    context: Context
+    """The caller's context, in which the action runs."""
+
     def __init__(
         self,
         calls: UndoableCalls,
@@ -92,18 +131,18 @@ class UndoableCall(Generic[T]):
 
     async def wait(self) -> T:
         """Start the action and return its result. If this is cancelled or times out, undo it."""
-        timeout = self._calls.timeout
+        await trio.lowlevel.checkpoint_if_cancelled()
+        timeout, self.context = self._calls.timeout, copy_context()
         with trio.move_on_after(timeout):
-            await self._calls.slots.acquire()
-            if not self._calls.start(self._run):
-                self._calls.slots.release()
-                raise Stopped("this replica or client is closed", in_doubt=False)
+            self._calls.enqueue(self)
             try:
                 await self._result_ready.wait()
             except BaseException:
-                self.abandon()
-                with trio.move_on_after(CANCEL_SECONDS, shield=True):
-                    await self._undone.wait()
+                self._calls.throttle.withdraw(self)
+                if self.has_started:
+                    self.abandon()
+                    with trio.move_on_after(CANCEL_SECONDS, shield=True):
+                        await self._undone.wait()
                 raise
             if isinstance(self._result, Value):
                 return self._result.value
@@ -111,6 +150,8 @@ class UndoableCall(Generic[T]):
                 self._is_abandoned = True  # there is nothing to undo
                 raise self._result.error
             raise Stopped("this replica or client was closed during the request")
+        if not self.has_started:
+            raise self._calls.refusal()
         raise Indeterminate(
             f"no success within {timeout:g} s; any effect of the request is undone when a majority "
             f"answers again"
@@ -123,18 +164,21 @@ class UndoableCall(Generic[T]):
             if self._result_ready.is_set():
                 self._calls.start(self._undo_result)
 
-    async def _run(self) -> None:
+    def refuse(self, error: Exception) -> None:
+        """Fail the caller without running the action."""
+        self._result = Error(error)
+        self._result_ready.set()
+
+    async def run(self) -> None:
+        """Run the action, and its undo if the caller has left meanwhile."""
         try:
-            try:
-                self._result = Value(await self._action())
-            except Exception as error:  # noqa: BLE001 - raised where the caller waits
-                self._result = Error(error)
-            finally:
-                self._result_ready.set()
-            if self._is_abandoned:
-                await self._undo_result()
+            self._result = Value(await self._action())
+        except Exception as error:  # noqa: BLE001 - raised where the caller waits
+            self._result = Error(error)
         finally:
-            self._calls.slots.release()
+            self._result_ready.set()
+        if self._is_abandoned:
+            await self._undo_result()
 
     async def _undo_result(self) -> None:
         try:
