@@ -6,7 +6,7 @@ The other calls wait, and are refused once too little of their timeout is left f
 
 The target is the *base latency*, which a smaller window cannot cure, plus an allowance for queueing
 (as in LEDBAT, RFC 6817). A caller cannot tell distance or a slow disk from other callers' queues.
-So only lone calls raise the base, and each round trip above the target halves it. Otherwise every
+So only lone calls raise the base, and each round trip above the target cuts it. Otherwise every
 latecomer would add its allowance to the queue that it finds, and starve the earlier callers.
 
 Calls leave the queue in order, until the oldest one is refused or cancelled. From then until the
@@ -41,6 +41,12 @@ GROWTH_MAX: Final = 16
 
 ALLOWANCE_SECONDS: Final = 0.5
 """The queueing delay to aim for, unless the timeout is short."""
+
+SYNC_SECONDS_MAX: Final = 1.5
+"""The allowance grows with the base up to this, as a write may await an earlier one's `fsync`."""
+
+BASE_DECAY: Final = 0.1
+"""The share of the base latency that is left after a whole round trip above the target."""
 
 OVERSHOOT_SECONDS: Final = 4.0
 """The latency that quick growth may cause if the base latency turns out to be all work."""
@@ -158,30 +164,39 @@ class Throttle(Generic[T]):
         is_lone = answers <= self._window_min and self.in_flight < self._window_min
         if is_lone or latency < self._base_latency:
             self._base_latency = min(latency, self._base_latency + 2 * self._allowance)
-        elif latency > self._base_latency + self._allowance:
-            self._base_latency *= 0.5 ** (count / answers)
+        elif latency > self._target:
+            self._base_latency *= BASE_DECAY ** (count / max(answers, self.in_flight + count))
             self._cautious_until = now + CAUTION_SECONDS
-        window = self._next_window(answers, latency, is_base_known=is_lone or answers_before > 0)
+        if is_lone and latency > self._base_latency:
+            window = 0  # let a crowd's queue drain, and measure again
+        elif latency > self._target:
+            window = int(answers * self._target / latency)
+        else:
+            window = ceil(answers * self._growth(latency, is_first=not (is_lone or answers_before)))
         self.window = max(window, self._window_min)
         self.batch_calls_max = ceil(answers / latency * BATCH_SECONDS)
         if is_lone:
             self.batch_calls_max = max(self.batch_calls_max, WINDOW_INITIAL)
         if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
-            margin = latency if now < self._cautious_until else latency - 0.75 * self._base_latency
-            reserve = max(latency + margin, 2 * self._allowance)
+            # The latency may double, but without congestion most of it is fixed.
+            fixed = 0 if now < self._cautious_until else 0.75 * self._base_latency
+            reserve = max(2 * latency - fixed, 2 * self._allowance)
             self._reserve = min(reserve, max(latency, self.timeout / 2))
 
-    def _next_window(self, answers: int, latency: float, *, is_base_known: bool) -> int:
-        """Scale the number of answers in the last round trip to the target latency."""
-        growth = (self._base_latency + self._allowance) / latency
-        if growth < 1:
-            return int(answers * growth)
-        if is_base_known:  # only the queueing delay should grow with the window
+    @property
+    def _target(self) -> float:
+        sync_wait = min(1.5 * self._base_latency, SYNC_SECONDS_MAX, self.timeout / 4)
+        return self._base_latency + max(self._allowance, sync_wait)
+
+    def _growth(self, latency: float, *, is_first: bool) -> float:
+        """Return how many calls may be in flight for each answer of the last round trip."""
+        growth = self._target / latency  # this is safe even if the latency is all work
+        if not is_first:  # but only the delay beyond the base should grow with the window
             is_cautious = self._answered_at < self._cautious_until
             limit = 2 if is_cautious else max(2, OVERSHOOT_SECONDS / latency)
             delay = latency - self._base_latency
             growth = max(growth, min(self._allowance / delay, limit) if delay else limit)
-        return ceil(answers * min(growth, GROWTH_MAX if self.waiting else WINDOW_INITIAL))
+        return min(growth, GROWTH_MAX if self.waiting else WINDOW_INITIAL)
 
     def abandoned(self, count: int) -> None:
         """Note calls that ended unanswered. They free no room, as a server may still run them."""
