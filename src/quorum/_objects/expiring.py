@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 
 from quorum._machine.running import NOW, Moment
 from quorum._objects.commands import command
+from quorumkit._tasks.leased import urgent
 
 
 class Expiring(ABC):
@@ -27,6 +28,7 @@ class Expiring(ABC):
         """Remove everything that expires at the cluster time `now`, or before."""
 
     @command
+    @urgent
     def tick(self, at: Moment = NOW) -> float:
         """Remove expired contents and return the cluster time in seconds."""
         self._expire(at.time)

@@ -23,6 +23,7 @@ from quorum import NOW, Moment, QuorumError, Unavailable, command
 from quorum._objects.topics import note_change, note_read, tracked
 from quorum.batteries._sizes import size_of
 from quorum.lowlevel import Expiring
+from quorumkit._tasks.leased import urgent
 
 V = TypeVar("V")
 
@@ -102,6 +103,7 @@ class Leases(Expiring, Generic[V]):
         return self.revision
 
     @command
+    @urgent
     def renew(self, key: str, ttl: float, version: int | None = None, at: Moment = NOW) -> bool:
         """Reset a key's TTL to `ttl` seconds. Return False if it is absent or `version` differs."""
         expires = _deadline(ttl, at)

@@ -58,7 +58,7 @@ from quorum.errors import LockHeld
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
-from quorumkit._tasks.leased import Leased, LeaseHolder
+from quorumkit._tasks.leased import Leased, LeaseHolder, urgent
 from quorumkit._tasks.nursery import background_tasks
 
 T = TypeVar("T")
@@ -203,6 +203,7 @@ class Lock:
         self.waiters.pop(ticket, None)
 
     @command
+    @urgent
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
         """Extend the lease, counting from now; return False if the token does not hold the lock."""
         if not token or token != self.token:
@@ -274,6 +275,7 @@ class Locks:
             self._delete_if_free(name)
 
     @command
+    @urgent
     def renew(self, name: str, token: int, lease: float, at: Moment = NOW) -> bool:
         """See `Lock.renew`."""
         return name in self.held and self.held[name].renew(token, lease, at)

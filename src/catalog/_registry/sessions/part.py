@@ -22,6 +22,7 @@ from catalog._registry.timers import Timers, expire_due_timers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
+from quorumkit._tasks.leased import urgent
 
 GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
@@ -88,6 +89,7 @@ class Sessions(quorum.lowlevel.Expiring):
 
     @needs(_permissions_to_change)
     @quorum.command
+    @urgent
     def renew(self, session: str) -> SessionRecord | None:
         """Renew a session for another TTL and return it, or `None` if it no longer exists."""
         row = self.rows.get(session)
