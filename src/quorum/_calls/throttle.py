@@ -171,8 +171,11 @@ class Throttle(Generic[T]):
             window = 0  # let a crowd's queue drain, and measure again
         elif latency > self._target:
             window = int(answers * self._target / latency)
-        else:
-            window = ceil(answers * self._growth(latency, is_first=not (is_lone or answers_before)))
+        elif answers_before:
+            window = ceil(answers * self._growth(latency))
+        else:  # the first round trip includes connecting, and has no base to compare with
+            growth = min(self._target / latency, WINDOW_INITIAL)
+            window = max(ceil(answers * growth), WINDOW_INITIAL)
         self.window = max(window, self._window_min)
         self.batch_calls_max = ceil(answers / latency * BATCH_SECONDS)
         if is_lone:
@@ -188,14 +191,13 @@ class Throttle(Generic[T]):
         sync_wait = min(1.5 * self._base_latency, SYNC_SECONDS_MAX, self.timeout / 4)
         return self._base_latency + max(self._allowance, sync_wait)
 
-    def _growth(self, latency: float, *, is_first: bool) -> float:
+    def _growth(self, latency: float) -> float:
         """Return how many calls may be in flight for each answer of the last round trip."""
-        growth = self._target / latency  # this is safe even if the latency is all work
-        if not is_first:  # but only the delay beyond the base should grow with the window
-            is_cautious = self._answered_at < self._cautious_until
-            limit = 2 if is_cautious else max(2, OVERSHOOT_SECONDS / latency)
-            delay = latency - self._base_latency
-            growth = max(growth, min(self._allowance / delay, limit) if delay else limit)
+        is_cautious = self._answered_at < self._cautious_until
+        limit = 2 if is_cautious else max(2, OVERSHOOT_SECONDS / latency)
+        delay = latency - self._base_latency  # only this part should grow with the window
+        growth = min(self._allowance / delay, limit) if delay else limit
+        growth = max(growth, self._target / latency)  # which is safe even if all of it grows
         return min(growth, GROWTH_MAX if self.waiting else WINDOW_INITIAL)
 
     def abandoned(self, count: int) -> None:
