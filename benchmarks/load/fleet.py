@@ -86,7 +86,7 @@ class Fleet:
                 )
                 opening = catalog.open_catalog(config, ShopRegistry())
             else:
-                opening = quorum.connect([self.addresses[number % 3]], Shop)
+                opening = quorum.connect(self.addresses, Shop)
             async with opening as client:
                 task_status.started(client)
                 await trio.sleep_forever()

@@ -2,7 +2,7 @@
 
 It measures the longest pause of writes, and the time until all watches are connected again. Then it
 changes all watched data, and counts the watches that miss the change. All clients share this
-process, which can be the bottleneck.
+process, which can be the bottleneck: the 50 agents of `--registry` need a minute of its CPU time.
 """
 
 from __future__ import annotations
