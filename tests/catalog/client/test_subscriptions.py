@@ -350,6 +350,39 @@ async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
         assert all(web.connected and web.age < oldest for web in webs)
 
 
+async def test_subscriptions_with_gossip_instances_do_not_poll_while_their_watches_restart(
+    monkeypatch, autojump_clock
+):
+    """They still report the changes of those instances."""
+    reads, ask, restarting = [], Servers._query_once, set[str]()
+
+    def counted(self, options, query, *arguments):
+        reads.append(query)
+        return ask(self, options, query, *arguments)
+
+    names = [f"web-{number}" for number in range(6)]
+    connected = property(lambda results: results._kwargs.get("name") not in restarting)
+    monkeypatch.setattr(Servers, "_query_once", counted)
+    monkeypatch.setattr(Results, "connected", connected)
+    async with open_cluster(servers=1, clients=0) as cluster, AsyncExitStack() as stack:
+        agent = cluster.nodes["s1"]
+        for name in names:
+            await agent.register(Service(name, replication="gossip"))
+        webs = [await stack.enter_async_context(agent.subscribe(name)) for name in names]
+        await trio.sleep(2)
+        reads.clear()
+        restarting.update(names)
+        for number, name in enumerate(names):
+            await agent.register(Service(names[-1], f"new-{number}", replication="gossip"))
+            await trio.sleep(2)
+            assert len(webs[-1].view.instances) == number + 2
+            restarting.remove(name)
+        await trio.sleep(2)
+
+        assert reads.count(Services.lookup) <= 2 * len(webs)
+        assert all(web.connected for web in webs)
+
+
 @pytest.mark.long
 async def test_subscriptions_become_stale_without_a_server(cluster, autojump_clock):
     """Their age counts from the last contact, not from the last change. Later they recover."""

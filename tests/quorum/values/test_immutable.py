@@ -103,7 +103,8 @@ def test_the_oldest_cached_answers_are_evicted():
     assert kept == [b"b", b"c"]
 
 
-async def test_readers_of_a_large_result_share_its_encodings_while_it_changes(monkeypatch):
+@pytest.mark.parametrize("call", ["read", "read_stale"])
+async def test_readers_of_a_large_result_share_its_encodings_while_it_changes(call, monkeypatch):
     """Each encoding is overtaken by a write. Readers come faster than results can be encoded."""
     encodings, readers = 0, 40
 
@@ -119,7 +120,7 @@ async def test_readers_of_a_large_result_share_its_encodings_while_it_changes(mo
 
     async def read():
         written = (await replica.read_stale(Book.page)).number
-        assert (await client.read(Book.page)).number >= written
+        assert (await getattr(client, call)(Book.page)).number >= written
 
     monkeypatch.setattr("quorum._objects.large_results.INLINE_VALUES_MAX", 10)
     monkeypatch.setattr(Offloader, "run", slowly)
