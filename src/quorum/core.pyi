@@ -42,6 +42,7 @@ from quorum._core.events import UpgradeProposed as UpgradeProposed
 from quorum._core.messages import AppendEntries as AppendEntries
 from quorum._core.messages import AppendReply as AppendReply
 from quorum._core.messages import ClusterId as ClusterId
+from quorum._core.messages import CommitOffer as CommitOffer
 from quorum._core.messages import ConfirmLeader as ConfirmLeader
 from quorum._core.messages import ConfirmReply as ConfirmReply
 from quorum._core.messages import Digest as Digest

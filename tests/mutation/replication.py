@@ -284,9 +284,9 @@ def refusals_ignored(patch):
     """A server never goes back when a follower refuses: safe, and stuck."""
     handle = replication.on_append_reply
 
-    def mutated(state, sender, reply, server_id):
+    def mutated(state, sender, reply, origin):
         if reply.match is not None:
-            handle(state, sender, reply, server_id)
+            handle(state, sender, reply, origin)
 
     patch.setattr(replication, "on_append_reply", mutated)
 

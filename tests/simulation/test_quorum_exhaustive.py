@@ -67,6 +67,26 @@ def test_thrifty_rounds_keep_all_invariants_up_to_depth_8():
     assert (None, 8) == (search.violation, search.depth)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("nodes", "budget", "depth"),
+    [
+        (3, {"timeouts": 0, "crashes": 1}, 11),
+        (3, {"instant_disks": True}, 9),
+        (4, {"timeouts": 0, "crashes": 1, "changes": 1, "instant_disks": True}, 8),
+        (3, {"timeouts": 0, "crashes": 1, "changes": 1, "instant_disks": True}, 9),
+    ],
+    ids=["crash", "election", "change of three voters", "change of two voters"],
+)
+def test_commit_offers_keep_all_invariants(nodes, budget, depth):
+    """An established leader gets a write, and any server gets a read."""
+    calls = {"requests": 1, "reads": 1, "follower_reads": True}
+    search = searched(nodes, depth, established=True, **calls, **budget)
+
+    assert (None, depth) == (search.violation, search.depth)
+    assert search.accepted_offers
+
+
 def test_a_replaced_server_that_still_runs_breaks_no_invariant_up_to_depth_7():
     """Each message for its name reaches it, its replacement, both or neither."""
     search = searched(3, 7, replaced=True, instant_disks=True)

@@ -47,6 +47,7 @@ def test_a_quick_sweep_keeps_invariants_and_covers_every_fault():
     quieter = ("snapshot taken", "active snapshot", "learner promoted", "read under a lease")
     for event in (*events, *quieter, "pause reported", "snapshot cheaper than the tail"):
         assert total.events[event], event
+    assert total.events["offer accepted"]
     assert total.events["healed under the same leader"] > total.seeds / 2
     assert total.commits > 1000
     assert not total.why_undecided

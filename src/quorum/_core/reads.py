@@ -2,7 +2,8 @@
 
 1. The leader must have committed an entry of its own term; until then it may not know which entries
    are committed (§8). Reads that arrive earlier wait.
-2. The leader notes its commit index as the read's index.
+2. The leader notes its commit index as the read's index, or the index of its last offer if that is
+   higher, because a follower may have committed it (`offers`, rule 4).
 3. The leader confirms its leadership: it sends a round of messages *after* the read arrived, and
    waits until a majority has responded. Rounds are numbered, and a response to an earlier round
    proves nothing. All reads of one step share a round, of AppendEntries or of the cheaper messages
@@ -17,6 +18,7 @@ are a majority, as they are among three voters, the request itself replaces the 
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 
 from quorum._core import lease
 from quorum._core.effects import Answer, Refusal
@@ -29,8 +31,7 @@ from quorum._core.state import PendingRequest, Read, State
 def on_read_requested(state: State, event: ReadRequested) -> None:
     """Start a read for a local caller."""
     confirmed_at, index = state.last_confirmed_read
-    is_reachable = index <= state.commit or state.leader is not None
-    if is_reachable and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
+    if event.max_age > 0 and state.now - confirmed_at <= event.max_age:
         # This caller accepts a state that is `max_age` old, and an earlier read was confirmed
         # within that time. So the index of the earlier read is good enough.
         state.waiting_reads.append((index, (event.tag,)))
@@ -53,17 +54,17 @@ def begin(
     if state.commit < state.term_start:
         state.early_reads.append(requester)
         return
-    round_ = state.round + 1
+    round_, index = state.round + 1, state.commit_bound
     if isinstance(requester, tuple):
         peer, context = requester
-        state.reads.append(Read(state.commit, round_, state.now, (), peer, context, lease_for))
-        state.note_awaited(peer, state.commit)
+        state.reads.append(Read(index, round_, state.now, (), peer, context, lease_for))
+        state.note_awaited(peer, index)
         return
     newest = state.reads[-1] if state.reads else None
     if newest is not None and newest.round == round_ and newest.requester is None:
-        newest.tags = (*newest.tags, requester)
+        newest.index, newest.tags = index, (*newest.tags, requester)
     else:
-        state.reads.append(Read(state.commit, round_, state.now, (requester,)))
+        state.reads.append(Read(index, round_, state.now, (requester,)))
 
 
 def _request_read_index(state: State, leader: NodeId, read: ReadRequested) -> None:
@@ -88,8 +89,8 @@ def on_read_index(state: State, sender: NodeId, message: ReadIndex, server_id: S
     if not state.is_leader:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
     elif state.commit >= state.term_start and request_proves_term(state, sender, server_id):
-        _reply(state, sender, message.context, state.commit, lease_for)
-        state.note_awaited(sender, state.commit)  # no round will tell the follower of this commit
+        _reply(state, sender, message.context, state.commit_bound, lease_for)
+        state.note_awaited(sender, state.commit_bound)  # no round will tell it of this commit
     else:
         begin(state, (sender, message.context), lease_for)
 
@@ -111,7 +112,7 @@ def request_proves_term(state: State, sender: NodeId, server_id: ServerId) -> bo
 
     The request already names two such servers. The follower was in our term when it sent the
     request, which was after the read began. This leader is in that term now, which is later still.
-    If these two are a majority, a round could add nothing. Our commit index then includes every
+    If these two are a majority, a round could add nothing. `commit_bound` then includes every
     write that was acknowledged before the read began, provided that step 1 is done.
 
     - **Joint configurations.** The two must be a majority of the old voters and of the new ones.
@@ -160,10 +161,14 @@ def start_early_reads(state: State) -> None:
 
 
 def confirm(state: State) -> None:
-    """Step 3, on the leader: release the reads whose round a majority has answered."""
-    confirmed = confirmed_round(state)
-    while state.reads and state.reads[0].round <= confirmed:
-        read = state.reads.popleft()
+    """Step 3, on the leader: release the reads whose round a majority has answered.
+
+    A read also waits here for the commit of its index, so that `refuse_all` finds it if the
+    offered entries are lost.
+    """
+    confirmed, reads = confirmed_round(state), state.reads
+    while reads and reads[0].round <= confirmed and reads[0].index <= state.commit:
+        read = reads.popleft()
         if (read.started_at, read.index) > state.last_confirmed_read:
             state.last_confirmed_read = read.started_at, read.index
         if state.log.members.read_lease:
@@ -220,6 +225,8 @@ def abort_requests(state: State) -> None:
     A read that has its index already is refused too, unless this server knows that the index is
     committed. Without a leader, the entries up to that index may never arrive.
     """
+    if state.last_confirmed_read[1] > state.commit:
+        state.last_confirmed_read = (-inf, 0)
     for request in state.read_requests.values():
         for tag in request.tags:
             state.refuse(tag, Refusal.NOT_LEADER)

@@ -23,10 +23,10 @@ from quorum._core.messages import (
     AppendEntries,
     AppendReply,
     Entries,
+    Identity,
     Index,
     Kind,
     NodeId,
-    ServerId,
     Term,
 )
 from quorum._core.progress import Mode, Progress
@@ -136,14 +136,12 @@ def _truncate(state: State, start: Index) -> None:
         state.first_unsaved_index = min(state.first_unsaved_index, start)
 
 
-def on_append_reply(
-    state: State, sender: NodeId, reply: AppendReply, server_id: ServerId = ""
-) -> None:
+def on_append_reply(state: State, sender: NodeId, reply: AppendReply, origin: Identity) -> None:
     """Handle a follower's reply in our own term (Figure 2, Leaders)."""
     peer = state.peers.get(sender)
     if peer is None or not state.is_leader or not peer.first_round <= reply.round <= state.round:
         return  # not from a peer, or it answers no message that was sent since the peer was added
-    if not identity.check_server_id(state, sender, peer, server_id):
+    if not identity.check_server_id(state, sender, peer, origin.server_id):
         return
     if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
@@ -159,7 +157,7 @@ def on_append_reply(
         peer.state_needed_at = 0
     if reply.round > peer.acked_round:
         peer.acked_round = reply.round
-    peer.read_lease = reply.read_lease
+    peer.read_lease, peer.protocol_version = reply.read_lease, origin.protocol_version
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):

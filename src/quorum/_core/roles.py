@@ -72,6 +72,7 @@ def become_leader(state: State) -> None:
     state.role_change_reason = "elected"
     state.votes = {}
     state.term_start = state.log.last_index + 1
+    state.offered = 0
     lease.await_older_leases(state)
     clock.start(state)
     state.uncommitted_bytes = state.log.size(

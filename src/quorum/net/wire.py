@@ -45,6 +45,7 @@ from quorum._core.messages import (
     OLDEST_PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
+    CommitOffer,
     ConfirmLeader,
     ConfirmReply,
     Digest,
@@ -139,13 +140,17 @@ class SnapshotChunk:
 _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
-_DIGESTS = 13
+_DIGESTS, _COMMIT_OFFER = 13, 14
 _HELLO, _CHUNK = 0x40, 0x41
+
+_VERSIONS = {_VOTE_REPLY: (_V8, _V9), _COMMIT_OFFER: (_V9,)}
+"""The versions of each type's layouts. All other types have only that of version 8."""
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
 _APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQQ")
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQIdQ")
+_COMMIT_OFFER_BODY = struct.Struct("<BBQQ")
 _CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
 _VOTE_REPLY_BODY = struct.Struct("<BBQBBBQ")
@@ -181,7 +186,7 @@ def decode(data: bytes) -> Message:
     if len(data) < _HEAD.size:
         raise ProtocolError(f"a message of {len(data)} bytes is cut short")
     version, type_ = data[0], data[1]
-    if version != _V8 and (version, type_) != (_V9, _VOTE_REPLY):
+    if version not in _VERSIONS.get(type_, (_V8,)):
         raise ProtocolError(f"a message of type {type_} has the unknown version {version}")
     reader = _READERS.get(type_)
     if reader is None:
@@ -209,6 +214,8 @@ def _encode(message: Message) -> bytes:
             message.read_lease, message.release,
         )  # fmt: skip
     match message:
+        case CommitOffer(term, index, server_id):
+            return _COMMIT_OFFER_BODY.pack(_V9, _COMMIT_OFFER, term, index) + server_id.encode()
         case RequestVote(term, index, last_term, pre_vote, disrupt):
             numbers = (term, index, last_term, pre_vote, disrupt)
             return _REQUEST_VOTE_BODY.pack(_V8, _REQUEST_VOTE, *numbers)
@@ -281,6 +288,11 @@ def _read_append_reply(data: bytes) -> AppendReply:
     _, _, term, round_, is_present, index, hint_index, hint_term, version, lease, release = numbers
     match, read_lease = _optional(is_present, index), _lease_length(lease)
     return AppendReply(term, round_, match, hint_index, hint_term, version, read_lease, release)
+
+
+def _read_commit_offer(data: bytes) -> CommitOffer:
+    _, _, term, index = _COMMIT_OFFER_BODY.unpack_from(data)
+    return CommitOffer(term, index, data[_COMMIT_OFFER_BODY.size :].decode())
 
 
 def _read_confirm_leader(data: bytes) -> ConfirmLeader:
@@ -401,6 +413,7 @@ def _take(source: BytesIO, length: int) -> bytes:
 _READERS: dict[int, Callable[[bytes], Message]] = {
     _APPEND_ENTRIES: _read_append_entries,
     _APPEND_REPLY: _read_append_reply,
+    _COMMIT_OFFER: _read_commit_offer,
     _CONFIRM_LEADER: _read_confirm_leader,
     _CONFIRM_REPLY: _read_confirm_reply,
     _REQUEST_VOTE: _read_request_vote,

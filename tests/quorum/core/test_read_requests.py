@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorum._config import Config
 from quorum._core.effects import Answer, Refuse, Send
 from quorum._core.events import MembersProposed, ReadRequested, Received, TransferRequested
 from quorum._core.messages import (
@@ -53,8 +54,9 @@ def test_a_read_at_one_of_three_voters_takes_two_messages(make_group):
 
 def test_a_read_after_a_write_does_not_wait_for_the_commit_delay(make_group):
     """The leader sends the commit index along, and only to the follower that has asked."""
-    group = make_group()
+    group = make_group(config=Config(read_lease=0.1))  # or both would commit by its offers
     group.elect("a")
+    group.advance_time(1.0)
     group.propose("a", b"x")
     group.settle()
 

@@ -220,10 +220,12 @@ def test_a_linearizable_read_never_uses_an_earlier_confirmation(make_group):
     group.settle()
     now, before = group.now, answers(group, "a")
     group.propose("b", b"x")
+    delayed = [envelope for envelope in group.in_flight if envelope[1] == "a"]
     group.settle(lambda _s, to, _m: to != "a")
     written = group.nodes["b"].statistics().commit
 
     group.step("a", ReadRequested(102))
+    group.in_flight += delayed
     group.settle()
 
     assert (101, 102) == (before[-1].tag, answers(group, "a")[-1].tag)

@@ -247,8 +247,8 @@ def test_lost_messages_are_noticed_by_the_next_heartbeat(make_group):
 
 
 def test_an_idle_leader_sends_its_commit_index_promptly(make_group):
-    """Followers need not wait for a heartbeat to apply."""
-    group = make_group(config=Config(heartbeat=0.2, commit_delay=0.005))
+    """Followers need not wait for a heartbeat to apply. Among five voters they get no offers."""
+    group = make_group("abcde", Config(heartbeat=0.2, commit_delay=0.005))
     group.elect("a")
     group.propose("a", b"x")
     group.settle()
@@ -427,7 +427,7 @@ def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
     leader = group.nodes["a"].statistics()
     assert leader.first_index > match + 2
 
-    newest = group.effects("a", Send)[-1].message.round
+    newest = max(getattr(send.message, "round", 0) for send in group.effects("a", Send))
     refusal = AppendReply(leader.term, newest, None, hint_index=match + 1, hint_term=0)
     group.step("a", Received("c", refusal))
 

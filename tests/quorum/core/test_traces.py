@@ -46,6 +46,7 @@ from quorum._core.events import (
 from quorum._core.messages import (
     AppendEntries,
     AppendReply,
+    CommitOffer,
     ConfirmLeader,
     ConfirmReply,
     Entries,
@@ -433,6 +434,8 @@ def _format_message(message: Message) -> str:
             return f"Append no, {term}, try after {message.hint_index} (term {message.hint_term})"
         case AppendReply():
             return f"Append yes, {term}, the same up to {message.match}"
+        case CommitOffer(index=index):
+            return f"CommitOffer {term}, up to {index}"
         case InstallSnapshot(mark=mark):
             return f"InstallSnapshot {term}, up to {mark.index}"
         case TimeoutNow() | ConfirmLeader() | ConfirmReply():

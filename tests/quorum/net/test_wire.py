@@ -17,6 +17,7 @@ from quorum._core.messages import (
     PROTOCOL_VERSION,
     AppendEntries,
     AppendReply,
+    CommitOffer,
     ConfirmLeader,
     ConfirmReply,
     Digest,
@@ -103,6 +104,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(VoteReply, NUMBERS, st.booleans(), st.booleans(), st.booleans()),
     st.builds(VoteReply, NUMBERS, st.booleans(), candidate=st.text("0123abcd", max_size=32)),
     st.builds(InstallSnapshot, NUMBERS, NUMBERS, MARKS),
+    st.builds(CommitOffer, NUMBERS, NUMBERS, st.text("0123abcd", max_size=32)),
     st.builds(ConfirmLeader, NUMBERS, NUMBERS),
     st.builds(ConfirmReply, NUMBERS, NUMBERS),
     st.builds(Digests, NUMBERS, st.lists(DIGEST_ROWS, max_size=3).map(tuple), st.booleans()),
@@ -254,12 +256,12 @@ def test_other_versions_and_types_are_refused() -> None:
         decode(bytes([body[0], 99]) + body[2:])
 
 
-def test_only_a_vote_that_names_its_candidate_needs_version_9() -> None:
+def test_only_offers_and_votes_that_name_their_candidate_need_version_9() -> None:
     """Release 0.9 can decode everything else."""
     named, plain = encode(VoteReply(8, True, candidate="a1")), encode(VoteReply(8, True))
 
     assert {8} == {encode(message)[0] for message in SAMPLES}
-    assert 9 == named[0]
+    assert 9 == named[0] == encode(CommitOffer(8, 21, "a1"))[0]
     for mislabelled in (plain[:1] + named[1:], named[:1] + plain[1:]):
         with pytest.raises(ProtocolError, match="names its candidate"):
             decode(mislabelled)

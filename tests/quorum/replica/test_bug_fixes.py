@@ -12,6 +12,7 @@ import trio
 from quorum import Config
 from quorum._trio.backup_file import open_backup
 from quorum._trio.server import loop_of
+from quorum.core import CommitOffer, Forward
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import (
@@ -129,8 +130,8 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_c
         await upgrade(servers, "b", HARMLESS)
         for name in "ba" if release is OLD else "ca":
             await upgrade(servers, name, release)
+        await (await servers.leader()).transfer_leadership(leader := "b")
         await trio.sleep(1)
-        leader = (await servers.leader()).id
         await servers.end("a", kill=False)
         sessions: Any = loop_of(servers.servers[leader]).host.machine
         sessions.machine.state.names.append("damage")
@@ -142,18 +143,42 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_c
         assert NAMES == await servers.names(leader)
 
 
-@pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.1, 0)], ids=["busy", "idle"])
+@pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.3, 0)], ids=["busy", "idle"])
 async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_state(
     autojump_clock, pause, snapshots
 ):
     """It has not heard of the commit, but the leader has already answered with the old code."""
     async with led_by_a() as servers:
+        send = servers.links["a"].send
+        servers.links["a"].send = lambda orders: send(
+            [order for order in orders if not isinstance(order.message, CommitOffer)]
+        )
         await servers.add("a", "dan")
         await trio.sleep(pause)
         await upgrade(servers, "b")
 
         assert snapshots == servers.servers["b"].counters().snapshots_received
         assert [*NAMES, "dan"] == await servers.names("b")
+
+
+async def test_a_stopped_leader_does_not_run_edited_code_for_a_call_that_a_follower_has_answered(
+    autojump_clock,
+):
+    """The follower's acknowledgement is lost, so the leader does not know of the commit."""
+    async with led_by_a() as servers:
+        await servers.add("b", "dan")
+        await servers.end("c", kill=False)
+        send = servers.links["b"].send
+        servers.links["b"].send = lambda orders: send(
+            [order for order in orders if isinstance(order.message, Forward)]
+        )
+        await servers.add("b", "eve")
+        await servers.end("a", "b", kill=False)
+        servers.links["b"].send = send
+
+        await servers.run(SUFFIXED)
+
+        assert [[*NAMES, "dan", "eve"]] * 3 == [await servers.names(name) for name in "abc"]
 
 
 async def test_an_interrupted_repair_resumes_under_writes(autojump_clock):

@@ -52,6 +52,8 @@ class Budget:
     """Writes complete at once, which halves the events that a history needs."""
     reads: int = 0
     """Linearizable reads, at any server that considers itself leader."""
+    follower_reads: bool = False
+    """Followers are asked to read too."""
     changes: int = 0
     """Membership changes. The last server starts outside the cluster and replaces the first."""
     transfers: int = 0
@@ -103,6 +105,8 @@ class Search:
     budget: Budget = field(factory=Budget)
     states: int = 1
     transitions: int = 0
+    accepted_offers: int = 0
+    """The transitions in which a follower committed an entry before any other server."""
     depth: int = 0
     """Every history of this many events was tried."""
     complete: bool = False
@@ -211,13 +215,13 @@ class Search:
         for place, server in enumerate(servers):
             if server.disk.queue:
                 yield "completes a write", place, -1
+            if reads and (server.leads or (self.budget.follower_reads and server.state.leader)):
+                yield "is asked to read", place, -1 - reads
             if server.leads:
                 if requests:
                     yield "takes a request", place, -1
                 if heartbeats:
                     yield "sends heartbeats", place, -1
-                if reads:
-                    yield "is asked to read", place, -1 - reads
                 if changes:
                     yield "changes the members", place, -1
                 if server.state.transfer is not None:
@@ -368,6 +372,7 @@ class Search:
             history = _elect(history, after)
         if after.state.commit > before.state.commit:
             force = before if before.leads else after  # a leader may step down as it commits
+            self.accepted_offers += not force.leads and after.state.commit > len(history.committed)
             history = _commit(history, servers, force, after)
         return self._remember(history)
 
@@ -444,15 +449,17 @@ def _commit(history: History, servers: tuple[Local, ...], force: Local, server: 
             )
     if commit <= known:
         return history
-    if not force.leads or server.log[commit - 1][0] != term:
+    if server.log[commit - 1][0] != term:
         raise Violation("Commit", f"{server.name} counted replicas of an older term's {commit}")
+    # A follower that accepts an offer may have received a later configuration meanwhile.
+    members = force.state.log.members if force.leads else server.state.log.members_at(known)
     holders = {
         holder.state.id
         for holder in servers
         if holder.durable[:commit] == server.log[:commit]
-        and force.state.log.members.counts(holder.state.id, holder.disk.server_id)
+        and members.counts(holder.state.id, holder.disk.server_id)
     }
-    if not is_quorum(force.state.log.members, holders):
+    if not is_quorum(members, holders):
         raise Violation("Commit", f"{server.name} committed {commit}, durable on {sorted(holders)}")
     news = tuple((entry, term) for entry in server.log[known:commit])
     return evolve(history, committed=history.committed + news)

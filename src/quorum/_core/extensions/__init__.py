@@ -6,5 +6,6 @@
 - For state machines: `clock` (cluster time), `versions` (rolling upgrades) and `backlog`
   (backpressure).
 - For monitoring: `readiness`, `redundancy` (lagging members) and `statistics`.
-- For speed: `confirmation` (cheap rounds for reads) and `thrift` (rounds to a majority only).
+- For speed: `confirmation` (cheap rounds for reads), `thrift` (rounds to a majority only) and
+  `offers` (a follower commits without asking the leader).
 """

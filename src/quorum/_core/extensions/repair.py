@@ -73,7 +73,7 @@ def restore_snapshot(state: State, mark: SnapshotMark) -> None:
 
 def on_state_needed(state: State, name: NodeId, peer: Progress) -> None:
     """On the leader: send a snapshot of all entries committed before the follower first asked."""
-    peer.state_needed_at = peer.state_needed_at or max(state.commit, state.term_start)
+    peer.state_needed_at = peer.state_needed_at or max(state.commit_bound, state.term_start)
     if state.log.mark.index < peer.state_needed_at:
         if state.applying_index >= peer.state_needed_at and not state.snapshotting:
             state.snapshot_requested = True

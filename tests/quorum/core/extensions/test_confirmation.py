@@ -9,7 +9,14 @@ import pytest
 from quorum._core.effects import Answer, Refuse, Send
 from quorum._core.events import Proposed, ReadRequested, Received
 from quorum._core.extensions import confirmation
-from quorum._core.messages import AppendEntries, ConfirmLeader, ConfirmReply, Identity, TimeoutNow
+from quorum._core.messages import (
+    AppendEntries,
+    CommitOffer,
+    ConfirmLeader,
+    ConfirmReply,
+    Identity,
+    TimeoutNow,
+)
 from tests.simulation.raft.local import digest
 
 TAG = 100
@@ -51,7 +58,8 @@ def test_a_read_shares_the_round_of_a_write(make_group):
     group, _ = group_with_pending_read(make_group)
     group.step("a", ReadRequested(101), Proposed(102, (b"x",)))
 
-    assert [type(message) for _, _, message in group.in_flight] == [AppendEntries] * 2
+    sent = [type(message) for _, _, message in group.in_flight]
+    assert sent == [AppendEntries] * 2 + [CommitOffer] * 2
 
 
 def test_the_next_heartbeat_replaces_a_lost_request(make_group):

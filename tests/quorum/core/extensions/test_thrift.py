@@ -119,7 +119,7 @@ def test_a_command_at_a_follower_needs_no_message_to_the_other_one(make_group):
         group.settle()
 
     sent = [effect.to for _, effect in group.log[start:] if isinstance(effect, Send)]
-    assert sorted(sent) == ["a", "a", "a", "c", "c", "c"]
+    assert sorted(sent) == ["a", "a", "c", "c", "c"]
     assert len(group.applied["c"]) == 6
     group.advance_time(CONFIG.commit_delay)
     assert len(group.applied["b"]) == 6

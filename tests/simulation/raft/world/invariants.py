@@ -220,7 +220,7 @@ class Invariants:
                 # commit.
                 self._check_counted(name, view, statistics.commit, members[1])
             elif statistics.commit > self.commit and before[0] is not Role.LEADER:
-                raise Violation("Commit", f"{name} committed {statistics.commit} before a leader")
+                self._check_accepted_offer(name, view, statistics.commit)
             self._check_commit(name, view, statistics.commit)
             if self.commit > self.commits[-1][1]:
                 self.commits.append((now, self.commit))
@@ -433,6 +433,14 @@ class Invariants:
             raise Violation(
                 "Commit", f"{name} committed {commit}, durable only on {sorted(durable)}"
             )
+
+    def _check_accepted_offer(self, name: NodeId, view: View, commit: Index) -> None:
+        """A follower may commit first, by the leader's rule, but never a configuration."""
+        self.counts["offer accepted"] += 1
+        index, members = [pair for pair in view.log.configurations if pair[0] <= commit][-1]
+        if index > self.commit or members.read_lease:
+            raise Violation("Commit", f"{name} committed {commit} before a leader, under {members}")
+        self._check_counted(name, view, commit, members)
 
     def _counting(self, members: Members) -> list[tuple[NodeId, SimulatedDisk]]:
         """Return the disks, present or lost, that count in this configuration."""
