@@ -153,7 +153,7 @@ def offer_ignored_by_a_clean_stop(patch):
 
 @caught_by(LOST_ENTRIES)
 def offer_awaited_after_stepping_down(patch):
-    """A leader releases a read before its index is committed, and then never refuses it."""
+    """A leader releases a read before its index is committed, so stepping down leaves it waiting."""
     _mislead(patch, reads, "confirm", lambda state: (state, "commit", state.commit_bound))
 
 

@@ -200,9 +200,11 @@ def test_a_read_does_not_wait_for_ever_for_offered_entries_that_are_lost():
         group.in_flight.clear()
         group.step(reader, ReadRequested(READ))
         group.settle(lambda _sender, _to, message: not isinstance(message, AppendEntries))
-        group.advance_time(5.0, without("a"))
+        while group.nodes[reader].statistics().leader == "a":
+            group.advance_time(CONFIG.heartbeat, without("a"))
         assert [Refuse] == [type(outcome) for outcome in outcomes(group, reader)]
 
+        group.advance_time(5.0, without("a"))
         group.elect("b")
         group.advance_time(1.0)
         group.step(reader, ReadRequested(READ + 1, max_age=60.0))
