@@ -117,6 +117,7 @@ class KnownAgents:
             self.present = _with_updates(self.present, present)
             if not self.identity.id:
                 # Take only the part of the ID that a recovery keeps; see `recoveries` for the rest.
+                # `split_id` would not do: it removes one suffix, and a forged ID may have two.
                 for agent in sorted(self.known.values(), key=lambda it: (-it.alive, -it.server)):
                     self.identity.learn(agent.metadata.cluster_id.partition("-")[0])
             self._classify_servers()

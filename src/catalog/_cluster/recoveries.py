@@ -7,6 +7,7 @@ cluster ID in the handshake of that call, where certificates show who is a serve
 from __future__ import annotations
 
 from contextlib import suppress
+from random import Random
 from typing import Final
 
 import trio
@@ -20,8 +21,10 @@ from quorumkit._net.cluster_ids import succeeds
 
 ROUND_SECONDS: Final = 1.0
 """The pause between two rounds of calls, and their timeout. A slower dial continues meanwhile."""
-ASKED_MAX, TOLD_MAX = 3, 16
-"""The number of agents with a newer ID, and with an older one, that are called in each round."""
+ASKED_MAX: Final = 3
+"""The number of agents with a newer ID that are called in each round."""
+TOLD_MAX: Final = 16
+"""The number of servers with an older ID that are called in each round, and of client agents."""
 
 
 async def spread_recoveries(
@@ -31,26 +34,32 @@ async def spread_recoveries(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run until cancelled, but first verify any recovery that gossip has already reported."""
-    await _call_all(connections, _choose(agents, tell=False), DIAL_SECONDS_MAX + ROUND_SECONDS)
+    random = Random(agents.me.name)
+    addresses = _choose(agents, random, tell=False)
+    await _call_all(connections, addresses, DIAL_SECONDS_MAX + ROUND_SECONDS)
     task_status.started()
     while True:
         # Servers also call those who are behind, because gossip ignores a recovered server at a
         # new address until the old address counts as failed.
-        if addresses := _choose(agents, tell=agents.me.server):
+        if addresses := _choose(agents, random, tell=agents.me.server):
             await _call_all(connections, addresses, ROUND_SECONDS)
             await trio.sleep(ROUND_SECONDS)
         else:
             await agents.wait_change()
 
 
-def _choose(agents: KnownAgents, *, tell: bool) -> list[Address]:
-    """Return some live agents with a newer ID and, with `tell`, an older one; servers first."""
+def _choose(agents: KnownAgents, random: Random, *, tell: bool) -> list[Address]:
+    """Return some live agents with a newer ID, preferably servers, and with `tell` an older one."""
     ours, present = agents.identity.id, agents.present.values()
     others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != ours]
-    others.sort(key=lambda agent: not agent.server)
-    newer = [agent.address for agent in others if succeeds(agent.metadata.cluster_id, ours)]
-    older = [agent.address for agent in others if succeeds(ours, agent.metadata.cluster_id)]
-    return newer[:ASKED_MAX] + (older[:TOLD_MAX] if tell else [])
+    random.shuffle(others)  # or agents that never answer would fill every round
+    newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, ours)]
+    older = [agent for agent in others if tell and succeeds(ours, agent.metadata.cluster_id)]
+    chosen = sorted(newer, key=lambda agent: not agent.server)[:ASKED_MAX]
+    # Old servers must stop soon, but they never publish the new ID, so they have their own quota.
+    chosen += [agent for agent in older if agent.server][:TOLD_MAX]
+    chosen += [agent for agent in older if not agent.server][:TOLD_MAX]
+    return [agent.address for agent in chosen]
 
 
 async def _call_all(connections: Connections, addresses: list[Address], seconds: float) -> None:
