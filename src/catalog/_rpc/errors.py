@@ -42,6 +42,8 @@ CODES: Final[dict[str, type[Exception]]] = {
 """The most specific classes come first. A code never changes its meaning."""
 REFUSED: Final = "refused:"
 """Begins the code of `Refused`; the code of the refusal follows."""
+NOT_UPGRADED: Final = "not upgraded: "
+"""Begins the message of `NotUpgraded`. With a new code, 0.9 would not raise `ProtocolError`."""
 
 
 def failure_of(number: int, error: Exception) -> Frame:
@@ -50,6 +52,8 @@ def failure_of(number: int, error: Exception) -> Frame:
         code, text = REFUSED + error.code, error.detail
     elif isinstance(error, NotLeader | StateDiverged | Superseded):
         code, text = "no-leader", error.reason
+    elif isinstance(error, errors.NotUpgraded):
+        code, text = "bad-request", NOT_UPGRADED + reason_of(error)
     elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
         text = reason_of(error)
     else:
@@ -62,4 +66,6 @@ def error_of(failure: Frame) -> Exception:
     text = failure.body.decode(errors="replace")
     if failure.label.startswith(REFUSED):
         return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
+    if failure.label == "bad-request" and text.startswith(NOT_UPGRADED):
+        return errors.NotUpgraded(text.removeprefix(NOT_UPGRADED))
     return CODES.get(failure.label, errors.CatalogError)(text)

@@ -13,6 +13,7 @@ from catalog.errors import (
     NoLeader,
     NoServers,
     NotRegistered,
+    NotUpgraded,
     Overloaded,
     ProtocolError,
     SessionLost,
@@ -32,6 +33,7 @@ from quorumkit._errors import reason_of
         (ConnectionLost("x"), Indeterminate),
         (NotRegistered("x"), NotRegistered),
         (ProtocolError("x"), ProtocolError),
+        (NotUpgraded("x"), NotUpgraded),
         (ValueError("x"), ValueError),
         (SessionLost("x"), CatalogError),
     ],
@@ -53,3 +55,7 @@ def test_an_unexpected_exception_has_no_code():
 def test_an_unknown_code_is_still_an_error():
     """A newer agent may know more of them."""
     assert CatalogError is type(error_of(Frame(FAILURE, 1, "from-the-future", b"x")))
+
+
+def test_not_upgraded_keeps_the_code_that_0_9_knows():
+    assert "bad-request" == failure_of(1, NotUpgraded("x")).label
