@@ -62,6 +62,15 @@ def decode_network(plain: Any) -> Any:
     return cbor2.loads(cbor2.dumps(plain)) if type(plain) is cbor2.CBORTag else plain
 
 
+def decode_networks(plain: Any) -> Any:
+    """Apply `decode_network` at every depth. No type's hook may convert the result further."""
+    if type(plain) is dict:
+        return dict(map(decode_networks, plain.items()))
+    if type(plain) in (list, tuple):
+        return type(plain)(map(decode_networks, plain))
+    return decode_network(plain)
+
+
 _VALUE_TAGS: Final = _ValueTags({2: _bignum, 3: lambda *arguments: ~_bignum(*arguments)})
 _VALUE_TAGS.update({tag: partial(_ip_value, tag) for tag in (52, 54)})
 
