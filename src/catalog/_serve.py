@@ -6,7 +6,8 @@ A single-server cluster for development, alone or with its application:
     python -m catalog serve fleet:Fleet --data-dir data -- uvicorn web:app
 
 The application starts when the server is ready, and its `connect(registry_type=Fleet)` needs no
-address. Signals and the exit status are the same as with `quorum serve`.
+address. Without --bind or --join, a random secret keeps other programs out. Signals and the exit
+status are the same as with `quorum serve`.
 
 Three machines share a secret; see `quorum secret`. Their commands differ only in --bind:
 
@@ -30,6 +31,7 @@ import tomllib
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import Thread
@@ -43,6 +45,7 @@ from catalog._agent import Agent, LeaderWork
 from catalog._cluster.data_directory import stored_name
 from catalog._config.agent import AgentConfig, is_loopback
 from catalog._facades import adapt_argument
+from catalog._log import log_event
 from catalog._registry.base import BaseRegistry
 from catalog._standard import open_catalog
 from catalog.aio import leader_facade as asyncio_leader
@@ -57,7 +60,7 @@ from quorumkit._settings import from_table
 from quorumkit._system import switch_threads_often
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._text_files import read_text_file
-from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
+from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE, new_secret
 from rumor import RumorError
 
 JOIN_SECONDS: Final = 365 * 86400.0
@@ -65,6 +68,9 @@ JOIN_SECONDS: Final = 365 * 86400.0
 
 TABLES: Final = ("acl", "autopilot", "raft", "gossip", "gossip_wan")
 """The settings that are tables in the file."""
+
+SHARING_SETTINGS: Final = frozenset({"bind", "bind_wan", "join", "tls_cert", "encrypt", "insecure"})
+"""With one of these, the user expects other callers besides the application."""
 
 
 @short_collections()
@@ -157,8 +163,22 @@ def _load_config(options: Namespace) -> AgentConfig:
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
             f"give this server another directory"
         )
+    if options.application and SHARING_SETTINGS.isdisjoint(settings) and not config.read_secret():
+        config = _with_random_secret(config)
     if "name" not in settings and (stored := stored_name(config.data_dir)):
         return evolve(config, name=stored)  # each new container has another host name
+    return config
+
+
+def _with_random_secret(config: AgentConfig) -> AgentConfig:
+    """Admit only the application. Unlike `quorum serve`'s password, a secret also covers gossip."""
+    if find_spec("cryptography") is not None:
+        return evolve(config, secret=new_secret())
+    reason = (
+        f"every account on this machine can read and change the data at {config.bind}. To admit "
+        f"only the application, run `pip install 'quorumkit[encryption]'`"
+    )
+    log_event(logging.WARNING, "unsafe_settings", "%(reason)s", reason=reason)
     return config
 
 

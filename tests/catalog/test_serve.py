@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import catalog
+from catalog._serve import _load_config, _parser
 from catalog.blocking import open_catalog
 from quorum import blocking
 from quorum.batteries import Table
@@ -149,3 +150,48 @@ def test_a_registry_that_is_a_dataclass_is_told_to_use_attrs():
         opening,
     ):
         pytest.fail("the agent has started")
+
+
+OTHER_ACCOUNT = """
+import catalog.blocking
+catalog.blocking.connect(hold=60).open()
+del os.environ["QUORUM_SECRET"]
+try:
+    catalog.blocking.connect(hold=1).open()
+except catalog.CatalogError:
+    print("refused")
+"""
+
+
+@pytest.mark.long
+@needs_signals
+def test_without_an_address_only_the_application_can_connect(start, tmp_path):
+    """Each start has a new secret. The default port is moved, because it may be in use."""
+    (tmp_path / "fleet.py").write_text(FLEET)
+    (tmp_path / "moved.py").write_text(
+        f"import catalog._config; catalog._config.PORT = {free_ports(1)[0]}\n"
+        "from catalog._serve import main; raise SystemExit(main())"
+    )
+    line = f"{SERVE.replace('-m catalog', '-m moved')} {client(OTHER_ACCOUNT)}"
+    for _ in range(2):
+        assert result(start(line)) == ("refused\n", 0)
+
+
+def config_of(line, directory):
+    arguments = ["serve", "fleet:Fleet", f"--data-dir={directory}", *line.split()]
+    return _load_config(_parser().parse_args(arguments))
+
+
+@pytest.mark.parametrize(
+    "line", ["", "--bind 127.0.0.1:8300 -- web", "--join 127.0.0.1:1 -- web", "--insecure -- web"]
+)
+def test_a_server_for_other_callers_gets_no_random_secret(tmp_path, line):
+    assert config_of(line, tmp_path).secret is None
+
+
+def test_an_application_runs_with_a_warning_without_the_encryption_extra(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    assert config_of("-- web", tmp_path).secret is None
+    assert "every account on this machine" in caplog.text
