@@ -1,14 +1,21 @@
-"""The memory that gossip streams take before they are authenticated."""
+"""The memory that streams take before they are authenticated."""
 
 from __future__ import annotations
 
-from contextlib import suppress
+import tracemalloc
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
+import pytest
 import trio
+from attrs import evolve
 from trio.testing import lockstep_stream_pair
 
-from rumor import Keyring, ProtocolError
+from catalog import AgentConfig, open_catalog
+from catalog._rpc import handshake
+from quorumkit._net.addresses import parse_address
+from quorumkit._tls.secret import new_secret
+from rumor import Config, Keyring, ProtocolError
 from rumor._core.messages import Push, Same
 from rumor._trio import streams
 from rumor._trio.datagrams import sealer_of
@@ -60,3 +67,25 @@ async def test_strangers_share_one_large_buffer_and_delay_no_member(nursery, aut
             port.dial(), port.wire, request, recipient=None, **port.options
         )
     assert Same() == reply
+
+
+@pytest.mark.parametrize("magic", [MAGIC + streams.SEALED, handshake.MAGIC], ids=["gossip", "rpc"])
+@pytest.mark.parametrize("port", ["address", "address_wan"])
+async def test_strangers_occupy_little_memory_at_an_agents_ports(port, magic):
+    """Each of them sends all but the last byte of the largest frame that gossip accepts."""
+    frame_bytes = Config().tuning.stream_bytes_max
+    data = magic + frame_bytes.to_bytes(4) + bytes(frame_bytes - 1)
+    config = evolve(
+        AgentConfig.dev(bind="127.0.0.1:0"), bind_wan="127.0.0.1:0", secret=new_secret()
+    )
+    async with open_catalog(config) as agent, AsyncExitStack() as stack:
+        await agent.wait_leader()
+        tracemalloc.start()
+        stack.callback(tracemalloc.stop)
+        for _ in range(5):
+            stream = await trio.open_tcp_stream(*parse_address(getattr(agent, port)))
+            stack.push_async_exit(stream)
+            with suppress(trio.BrokenResourceError):
+                await stream.send_all(data)
+        _, peak = tracemalloc.get_traced_memory()
+    assert peak < 2 * frame_bytes
