@@ -14,9 +14,10 @@ from catalog._agent import Agent, LeaderWork
 from catalog._registry.standard import Registry
 from catalog.errors import Indeterminate, RowLost, SessionLost, Unavailable
 from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster
+from quorum.lowlevel import Replicated
 from quorumkit._simulation.faults import describe_partition, inject_faults
 from quorumkit._simulation.run import Run, describe, run_check
-from quorumkit._simulation.seeds import require_valid, run_seeds
+from quorumkit._simulation.seeds import SimulationFailed, require_valid, run_seeds
 
 EXPECTED: Final = (Unavailable, Indeterminate, SessionLost, RowLost)
 """The errors that a correct call may raise because of a fault."""
@@ -69,16 +70,22 @@ def simulate(
         `crashes`, `restarts`, `partitions`, `losses` and `repairs` of the network.
 
     Raises:
-        SimulationFailed: a run failed, in which case the remaining seeds are skipped; or no
-            workload completed in any run.
+        SimulationFailed: a run failed, in which case the remaining seeds are skipped; no workload
+            completed; or the registry has commands of its own, and none of them succeeded.
 
     """
     require_valid(seconds=seconds, servers=servers)
     if clients < 0:
         raise ValueError(f"clients is {clients}, must not be negative")
+    succeeded: list[set[str]] = []
+
+    async def record_commands(node: Agent) -> None:
+        server = await node.node.wait_server()
+        succeeded.append(server.replica._session.machine.succeeded)  # noqa: SLF001
 
     async def play(run: Run) -> None:
         async def work(node: Agent) -> None:
+            node.nursery.start_soon(record_commands, node)
             await run.repeat(partial(workload, node), pause=PAUSE_SECONDS)
 
         async with open_cluster(
@@ -101,7 +108,14 @@ def simulate(
             if outcome and (error := await run_check(outcome, await cluster.leader())):
                 run.fail(f"Outcome: {describe(error)}", error)
 
-    return run_seeds(play, seeds, expected=EXPECTED)
+    counts = run_seeds(play, seeds, expected=EXPECTED)
+    own = Replicated(registry()).application_commands
+    if own and all(map(own.isdisjoint, succeeded)):
+        raise SimulationFailed(
+            f"none of the registry's own commands succeeded in any run, so they were not tested: "
+            f"let the workload call one, such as {min(own)!r}"
+        )
+    return counts
 
 
 @frozen

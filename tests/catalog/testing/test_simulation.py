@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -86,6 +87,16 @@ def test_a_negative_number_of_clients_is_refused():
     """None at all are allowed, because the servers run the workload too."""
     with pytest.raises(ValueError, match="clients is -1"):
         simulate(Counter, workload=lambda node: node.do(Counter.increment), clients=-1)
+
+
+def test_a_workload_without_a_successful_command_fails():
+    async def work(node):
+        await node.read(Counter.total)
+        with suppress(ZeroDivisionError):
+            await node.do(Counter.divide)
+
+    with pytest.raises(SimulationFailed, match="none of the registry's own commands succeeded"):
+        simulate(Counter, workload=work, seeds=[0], seconds=1, servers=1, clients=0)
 
 
 def test_the_outcome_is_checked():
