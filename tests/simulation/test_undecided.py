@@ -3,9 +3,14 @@
 from importlib import import_module
 
 import pytest
+import trio
 
 from tests.simulation.__main__ import main
+from tests.simulation.client.run import run as run_client
 from tests.simulation.raft.world import Report
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.watches.application import describe
+from tests.simulation.watches.world import Reader
 
 SEARCH_LIMIT = "quorum.testing._linearizability.STATES_MAX"
 
@@ -46,3 +51,31 @@ def test_a_simulator_needs_a_seed(name):
 
 def test_raft_runs_without_a_commit_are_undecided():
     assert "nothing was committed" in Report(seeds=1).why_undecided
+
+
+@pytest.mark.parametrize(
+    ("limit", "message"), [("STEPS", "nothing was checked"), ("TIMEOUT", "has ended at")]
+)
+def test_the_client_simulator_fails_at_its_limit(monkeypatch, limit, message):
+    monkeypatch.setattr(f"tests.simulation.client.run.{limit}", 0)
+    with pytest.raises(Violation, match=message):
+        run_client(1)
+
+
+@pytest.mark.parametrize("results", [[], [1]], ids=["silent", "stalled"])
+async def test_the_watch_simulator_fails_at_its_timeout(autojump_clock, nursery, results):
+    """The read is right, and the watch has yielded nothing wrong."""
+
+    class Handle:
+        async def read(self, _query):
+            return 2
+
+        async def watch(self, _query):
+            for result in results:
+                yield result
+            await trio.sleep_forever()
+
+    reader = Reader("client", Handle(), None)
+    nursery.start_soon(lambda: reader.watch(mutates=False))
+    with pytest.raises(AssertionError, match="client: watch has"):
+        await reader.check([describe(1), describe(2)])

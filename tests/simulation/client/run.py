@@ -51,6 +51,7 @@ def run(seed: int) -> Counter[str]:
             require(ended <= limit, "Timeout", f"a call of {began:g} s has ended at {ended:g} s")
             check_outcome(world, call)
             outcomes[type(call.error).__name__ if call.error else "success"] += 1
+    require(outcomes, "Progress", "no call has an outcome, so nothing was checked")
     _check_healthy_end(world)
     return outcomes
 
