@@ -6,8 +6,9 @@ from attrs import evolve
 
 from rumor._config import Config
 from rumor._core.coordinates import ORIGIN
-from rumor._core.effects import Completed, Effect, Left, Send, SendRequest
+from rumor._core.effects import Completed, Effect, Joined, Left, Send, SendRequest
 from rumor._core.events import ForceLeaveRequested, LeaveRequested, MetaChanged
+from rumor._core.members import update_of
 from rumor._core.messages import Ack, Dead, Gossip, Health, Leave, Ping, Suspect
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
@@ -172,3 +173,15 @@ def test_a_live_member_refutes_a_force_leave() -> None:
     bench.receive_gossip(alive("x", 1))
 
     assert bench.peer("x").health is Health.ALIVE
+
+
+def test_a_restarted_member_refutes_the_leave_of_its_previous_process() -> None:
+    """Its seed has restarted too, so nobody has told it to raise its incarnation."""
+    member, seed = Bench("seed", seed=2), Bench(name="seed")
+    seed.receive_gossip(update_of(member.peer("me")))
+    for bench in (seed, member):
+        bench.receive_gossip(Leave("me", 0, address_of("me")))
+    assert seed.peer("me").health is Health.LEFT
+
+    effects = seed.receive_gossip(update_of(member.peer("me")))
+    assert [type(event) for event in notifications(effects)] == [Joined]
