@@ -33,9 +33,6 @@ def server_settings(section: Mapping[str, Any]) -> Settings:
     found["raft"] = from_table(Config, raft, "quorum.raft", error=ConfigError)
     found["tls"] = tls_settings(section)
     found.setdefault("insecure", os.environ.get("QUORUM_INSECURE"))
-    if all(found.get(name) is None for name in ("secret", "secret_file", "tls")):
-        found["secret"] = os.environ.get("QUORUM_SECRET")
-        found["secret_file"] = os.environ.get("QUORUM_SECRET_FILE")
     settings: Settings = from_table(Settings, found, "the section quorum", error=ConfigError)
     settings.check_protection()
     return settings
