@@ -24,10 +24,10 @@ PASSWORD_VARIABLE: Final = "QUORUMKIT_PRIVATE_PORT"  # noqa: S105 - the name of 
 """Contains `password@host:port`."""
 
 
-def password_for(address: Address) -> bytes:
-    """Return what a client sends first to this address: nothing, unless it is the private port."""
-    password, _, private_address = os.environ.get(PASSWORD_VARIABLE, "").partition("@")
-    return password.encode() if private_address == format_address(address) else b""
+def inherited_passwords() -> dict[str, bytes]:
+    """Return the password of the private port by its `host:port`, if this process has one."""
+    password, _, address = os.environ.get(PASSWORD_VARIABLE, "").partition("@")
+    return {address: password.encode()} if address else {}
 
 
 async def open_private_port(clients: ClientPort, nursery: trio.Nursery) -> tuple[Address, str]:

@@ -21,7 +21,9 @@ Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
-    def __init__(self, servers: Servers, *, is_pinned: bool = True) -> None:
+    def __init__(
+        self, servers: Servers, *, is_pinned: bool = True, passwords: dict[str, bytes] | None = None
+    ) -> None:
         self._resolve_servers = servers if callable(servers) else None
         self.given: dict[Address, str] = (
             {} if callable(servers) else dict(map(_parse_server, servers))
@@ -31,6 +33,8 @@ class KnownCluster:
             raise ConfigError("a client needs the address of at least one server")
         self.names: dict[Address, str] = self.given
         """The name that each server's certificate must contain, by the server's address."""
+        self.passwords = passwords or {}
+        """The bytes to send first to a private port, by its `host:port`."""
         self.id: ClusterId = ""
         self.is_pinned = is_pinned
         """False if a cluster that was rebuilt from scratch may replace the known one."""
