@@ -34,6 +34,8 @@ def log_event(
     The fields and the event name become attributes of the log record. Programs rely on these names:
     docs/reference/monitoring.md lists them all.
     """
+    if not logger.isEnabledFor(level):
+        return
     for name, value in fields.items():
         if isinstance(value, str) and name != "stack":
             fields[name] = one_line(value)

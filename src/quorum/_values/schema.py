@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import cached_property
+from itertools import chain
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -128,6 +129,17 @@ class Schema:
     def encoded(self) -> bytes:
         """The result of `to_plain`, in CBOR."""
         return cbor2.dumps(self.to_plain())
+
+    @cached_property
+    def width(self) -> int:
+        """The most classes, fields and enum members with which one value may be compared."""
+        fields = [[field.type for field in node.fields.values()] for node in self.nodes]
+        sizes = [
+            1 + sum(map(len, (node.fields, node.values, node.names, node.former, *types)))
+            for node, types in zip(self.nodes, fields, strict=True)
+        ]
+        unions = chain([self.root], *fields, *(node.parts for node in self.nodes))
+        return max(sum(sizes[member] for member in union) for union in unions)
 
     @cached_property
     def shape(self) -> bytes:

@@ -16,7 +16,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, auto
-from itertools import chain
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import cbor2
@@ -465,20 +464,9 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     if len(sender) > SCHEMA_BYTES_MAX:
         return plain  # too large to translate, so any new fields will be refused
     theirs = Schema.from_plain(load_strict(sender))
-    if _width(theirs) > _width(own) + EXTRA_WIDTH_MAX:
+    if theirs.width > own.width + EXTRA_WIDTH_MAX:
         return plain
     return Translator(theirs, own).translate(plain)
-
-
-def _width(schema: Schema) -> int:
-    """Return the most classes, fields and enum members with which one value may be compared."""
-    fields = [[field.type for field in node.fields.values()] for node in schema.nodes]
-    sizes = [
-        1 + sum(map(len, (node.fields, node.values, node.names, node.former, *types)))
-        for node, types in zip(schema.nodes, fields, strict=True)
-    ]
-    unions = chain([schema.root], *fields, *(node.parts for node in schema.nodes))
-    return max(sum(sizes[member] for member in union) for union in unions)
 
 
 def _rows_type_if_dict_to_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
