@@ -8,9 +8,8 @@ from quorum._core import election, reads
 from quorum._core.extensions import offers, repair
 from quorum._core.log import Log
 from quorum._core.majority import won
-from quorum._core.raft import Raft
 from quorum._core.state import State
-from tests.mutation.framework import ExhaustiveSearch, NamedTest, Scenario, caught_by
+from tests.mutation.framework import ExhaustiveSearch, Scenario, caught_by
 
 ONE_WRITE = {"established": True, "timeouts": 0, "requests": 1}
 ONE_READ = {**ONE_WRITE, "reads": 1, "follower_reads": True, "instant_disks": True}
@@ -139,21 +138,9 @@ def offer_ignored_by_a_repair(patch):
     _mislead(patch, repair, "on_state_needed", _nothing_is_offered)
 
 
-@caught_by(
-    NamedTest(
-        "tests/quorum/replica/test_bug_fixes.py"
-        "::test_a_stopped_leader_does_not_run_edited_code_for_a_call_that_a_follower_has_answered"
-    )
-)
-def offer_ignored_by_a_clean_stop(patch):
-    """A stopping leader records that no caller has a result for its unapplied entries."""
-    statistics = Raft.statistics
-    patch.setattr(Raft, "statistics", lambda raft: evolve(statistics(raft), offered=0))
-
-
 @caught_by(LOST_ENTRIES)
 def offer_awaited_after_stepping_down(patch):
-    """A leader releases a read before its index is committed, so stepping down leaves it waiting."""
+    """A leader releases a read before its index is committed, so a step-down leaves it waiting."""
     _mislead(patch, reads, "confirm", lambda state: (state, "commit", state.commit_bound))
 
 

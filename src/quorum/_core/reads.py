@@ -164,7 +164,7 @@ def confirm(state: State) -> None:
     """Step 3, on the leader: release the reads whose round a majority has answered.
 
     A read also waits here for the commit of its index, so that `refuse_all` finds it if the
-    offered entries are lost.
+    offered entries are lost, or if no follower stores them within `Config.disk_grace`.
     """
     confirmed, reads = confirmed_round(state), state.reads
     while reads and reads[0].round <= confirmed and reads[0].index <= state.commit:
@@ -177,6 +177,9 @@ def confirm(state: State) -> None:
             state.waiting_reads.append((read.index, read.tags))
         else:
             _reply(state, read.requester, read.context, read.index, read.lease_for)
+    awaits_commit = reads and reads[0].index > state.commit
+    if awaits_commit and state.now - reads[0].started_at >= state.config.disk_grace:
+        refuse_all(state)
     answer(state)
 
 
@@ -204,7 +207,7 @@ def answer(state: State) -> None:
 
 
 def refuse_all(state: State) -> None:
-    """Refuse all unconfirmed reads after stepping down, because they could be stale."""
+    """Refuse all reads that `confirm` has not released, because they could be stale."""
     for read in state.reads:
         if read.requester is not None:
             state.send(read.requester, ReadIndexReply(state.term, read.context, None))

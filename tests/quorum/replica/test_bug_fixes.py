@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from random import Random
 from typing import Any
 
 import pytest
 import trio
 
-from quorum import Config
+from quorum import Config, QuorumError
 from quorum._trio.backup_file import open_backup
 from quorum._trio.server import loop_of
 from quorum.core import CommitOffer, Forward
@@ -20,8 +20,10 @@ from tests.quorum.replica.test_edited_code import (
     NAMES,
     OLD,
     SUFFIXED,
+    HandingOver,
     Servers,
     as_in_production,  # noqa: F401 - a fixture
+    written,
 )
 from tests.quorum.trio.test_snapshot_sender import BreakingLink
 from tests.simulation.stopwatches import without_stopwatches
@@ -161,10 +163,10 @@ async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_st
         assert [*NAMES, "dan"] == await servers.names("b")
 
 
-async def test_a_stopped_leader_does_not_run_edited_code_for_a_call_that_a_follower_has_answered(
-    autojump_clock,
+async def test_an_edit_of_a_call_whose_commit_the_leader_has_missed_is_reported(
+    autojump_clock, caplog
 ):
-    """The follower's acknowledgement is lost, so the leader does not know of the commit."""
+    """The follower has answered the call, but its acknowledgement is lost. See limits.md."""
     async with led_by_a() as servers:
         await servers.add("b", "dan")
         await servers.end("c", kill=False)
@@ -178,7 +180,48 @@ async def test_a_stopped_leader_does_not_run_edited_code_for_a_call_that_a_follo
 
         await servers.run(SUFFIXED)
 
-        assert [[*NAMES, "dan", "eve"]] * 3 == [await servers.names(name) for name in "abc"]
+        for name in "abc":
+            assert await servers.is_ready_soon(name)
+        assert 1 == len({tuple(await servers.names(name)) for name in "abc"})
+        assert "its state differs" in caplog.text
+
+
+@pytest.mark.parametrize("order", [["abc"], "abc", "cba"], ids=["together", "first", "last"])
+async def test_a_cluster_that_stops_under_writes_starts_with_an_edit(
+    autojump_clock, monkeypatch, order
+):
+    """The leader stops with the others, first or last. Answered calls keep their effect."""
+    persist, answered = MemoryStorage.persist, set()
+
+    async def persist_slowly(storage, batch):
+        await persist(storage, batch)
+        await trio.sleep(0.003)
+
+    async def write(name, writer):
+        await trio.sleep(writer / 1000)
+        with suppress(QuorumError):
+            while name in servers.servers:
+                await servers.add(name, user := f"{writer}-{len(answered)}")
+                answered.add(user)
+
+    monkeypatch.setattr(MemoryStorage, "persist", persist_slowly)
+    monkeypatch.setattr(MemoryStorage, "persist_nowait", lambda *_: False)
+    async with written("abc", kind=HandingOver) as servers:
+        await (await servers.leader()).transfer_leadership("a")
+        servers.network.delay = 0.002
+        async with trio.open_nursery() as writers:
+            for writer, name in enumerate("abcabc"):
+                writers.start_soon(write, name, writer)
+            await trio.sleep(0.05)
+            for names in order:
+                await servers.end(*names, kill=False)
+                await trio.sleep(0.05)
+
+        await servers.run(SUFFIXED)
+
+        for name in "abc":
+            assert await servers.is_ready_soon(name)
+            assert set() < answered <= set(await servers.names(name))
 
 
 async def test_an_interrupted_repair_resumes_under_writes(autojump_clock):

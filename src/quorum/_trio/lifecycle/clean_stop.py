@@ -41,8 +41,7 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
         loop.applier.matches_index and statistics.snapshot_index <= index <= statistics.durable
     ):
         return  # the stop has interrupted a command, or the installation of the leader's snapshot
-    has_all_results = index >= max(statistics.commit, statistics.offered)
-    if loop.last_led_term and (has_all_results or _is_only_serving_member(statistics)):
+    if loop.last_led_term and (index >= statistics.commit or _is_only_serving_member(statistics)):
         recorder.write(last_led_term=loop.last_led_term)
     if index == stored_mark.index:
         return

@@ -212,6 +212,19 @@ def test_a_read_does_not_wait_for_ever_for_offered_entries_that_are_lost():
         assert [Answer] == [type(outcome) for outcome in outcomes(group, reader, READ + 1)]
 
 
+def test_a_read_is_refused_if_the_followers_answer_but_store_nothing():
+    def only_heartbeats(_sender, _to, message):
+        return not (isinstance(message, AppendEntries) and message.entries)
+
+    group = led_by_a()
+    group.propose("a", b"x")
+    group.step("a", ReadRequested(READ))
+    group.advance_time(CONFIG.disk_grace + 2 * CONFIG.heartbeat, only_heartbeats)
+
+    assert "a" == group.leader()
+    assert [Refuse] == [type(outcome) for outcome in outcomes(group, "a")]
+
+
 def test_a_leader_forgets_the_offers_of_its_earlier_term():
     group = led_by_a()
     group.propose("a", *[b"lost"] * 10)
