@@ -49,6 +49,7 @@ LONG_TESTS = {
         "tests/examples/",
         "tests/systems/",
         "tests/project/test_deploy.py",
+        "tests/quorum/cli/test_advice.py",  # it follows the advice in errors, with real processes
         "tests/quorum/test_program.py::test_an_edit_takes_effect",  # it needs real web servers
     ),
     "benchmarks": ("tests/project/test_benchmarks.py", "tests/quorum/cli/test_bench.py"),
