@@ -1,7 +1,7 @@
 """Our server and our client for `python -m benchmarks failover --clients`, with default settings.
 
     quorum_probe.py serve NAME MEMBERS
-    quorum_probe.py probe LEADER OTHER...
+    quorum_probe.py probe SERVER...
 
 The client prints the time of each acknowledged write, and of each change that its watch reports.
 """
@@ -31,9 +31,9 @@ async def serve(name: str, members: str) -> None:
                 print(f"became leader at term {seen.term}")
 
 
-async def probe(leader: str) -> None:
-    """Write and watch. The client begins at the leader, and learns of the other servers there."""
-    async with aio.connect([leader], timeout=60) as counter:
+async def probe(servers: list[str]) -> None:
+    """Write and watch. Like etcd's client, ours is given the addresses of all servers."""
+    async with aio.connect(servers, timeout=60) as counter:
 
         async def watch() -> None:
             async for _ in counter.watch(Counter.get):
@@ -51,4 +51,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "serve":
         trio.run(serve, sys.argv[2], sys.argv[3])
     else:
-        asyncio.run(probe(sys.argv[2]))
+        asyncio.run(probe(sys.argv[2:]))

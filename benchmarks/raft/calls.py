@@ -12,11 +12,12 @@ compute its digest after a write. The peers still write all 1,000 keys in those 
 
 Each caller has one call in flight, and runs in the leader's process, a follower's process, or a
 client connected to the leader. In the `client processes` rows, each caller is a separate process,
-like a web worker, with two per server. `propose` is the layer below `do`: it sends bytes from trio
-to an empty state machine.
+like a web worker, with two per server. It is given only that server's address, and stays there in
+both systems. `propose` is the layer below `do`: it sends bytes from trio to an empty state machine.
 
 Two rows run three workers under `quorum serve`, one of which pauses between calls. Their throughput
-excludes the pauses. In `busy application`, the worker on the leader's machine is CPU-bound.
+excludes the pauses. That worker calls the follower on its machine, whereas etcd's client calls the
+leader. In `busy application`, the worker on the leader's machine is CPU-bound.
 
 Each round runs every row and every system once, so that changes in the machine's speed affect all
 of them alike. Each run starts a new cluster. Only one cluster runs at a time, because even an idle
