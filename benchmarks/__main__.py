@@ -13,6 +13,7 @@ from quorumkit._errors import first_error
 
 BENCHMARKS = {
     "calls": "`do` and `read` from asyncio, compared with etcd and PySyncObj (the default)",
+    "network": "latency across regions and zones, compared with etcd and the physical limit",
     "compare": "raw proposals and read barriers, compared with hashicorp/raft",
     "throughput": "durable write throughput by concurrency and command size",
     "latency": "latency of one caller, compared with a bare fsync and a bare round trip",
@@ -36,6 +37,7 @@ BENCHMARKS = {
     "publish": "copy the recorded results to the README, the performance page and their chart",
 }
 MODULES = {
+    "network": "network.overview",
     "sqlite": "sqlite.database",
     "gossip": "gossip.membership",
     "registry": "registry.overview",

@@ -7,7 +7,6 @@ are linearizable, and values are order records encoded as JSON.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import subprocess
 from contextlib import closing, suppress
@@ -18,27 +17,11 @@ from time import perf_counter, sleep
 
 import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 
-from benchmarks.peers.etcd_server import find_etcd
+from benchmarks.peers.etcd_server import etcd_command
 from benchmarks.raft.application import Application
 from benchmarks.raft.orders import ORDER, Order, from_json, to_json
-from quorum._bench.load import node_parser, orders, run_load, say
+from quorum._bench.load import node_parser, node_settings, orders, run_load, say
 from quorumkit import free_ports
-
-
-def command_line(options: argparse.Namespace, port: int) -> list[str]:
-    """Return the command that starts this member, with a port for clients."""
-    peers = [f"http://{address}" for address in options.peers.split(",")]
-    own, clients = peers[options.id], f"http://127.0.0.1:{port}"
-    return [
-        str(find_etcd()),
-        f"--name=n{options.id}",
-        f"--data-dir={options.dir}/etcd",
-        f"--initial-cluster={','.join(f'n{at}={url}' for at, url in enumerate(peers))}",
-        f"--listen-peer-urls={own}",
-        f"--initial-advertise-peer-urls={own}",
-        f"--listen-client-urls={clients}",
-        f"--advertise-client-urls={clients}",
-    ]
 
 
 def wait_healthy(port: int) -> None:
@@ -93,7 +76,8 @@ def main() -> None:
         asyncio.run(obey("", int(options.connect.rpartition(":")[2])))
         return
     (port,) = free_ports(1)
-    with subprocess.Popen(command_line(options, port), stdout=subprocess.DEVNULL) as etcd:
+    command = etcd_command(**node_settings(options), clients=f"127.0.0.1:{port}")
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as etcd:
         try:
             asyncio.run(obey(f"n{options.id}", port))
         finally:

@@ -1,15 +1,30 @@
-"""Finds the etcd server that the benchmarks compare with."""
+"""Finds and configures the etcd server that the benchmarks compare with."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 
 
 def find_etcd() -> str | None:
     """Prefer the release that `build etcd` compiles, because distributions package old ones."""
     return shutil.which(Path(__file__).parent / "bin" / "etcd-server") or shutil.which("etcd")
+
+
+def etcd_command(name: str, members: Mapping[str, str], directory: Path, clients: str) -> list[str]:
+    """Return the command for one member with default settings. All addresses are HOST:PORT."""
+    return [
+        str(find_etcd()),
+        f"--name={name}",
+        f"--data-dir={directory}/etcd",
+        f"--initial-cluster={','.join(f'{member}=http://{at}' for member, at in members.items())}",
+        f"--listen-peer-urls=http://{members[name]}",
+        f"--initial-advertise-peer-urls=http://{members[name]}",
+        f"--listen-client-urls=http://{clients}",
+        f"--advertise-client-urls=http://{clients}",
+    ]
 
 
 def describe_etcd() -> str:
