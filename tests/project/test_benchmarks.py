@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import json
 import re
 import shlex
@@ -22,6 +23,9 @@ from benchmarks import publish, report
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.agent import consul
 from benchmarks.hosts import obstacle
+from benchmarks.network import caller, delays
+from benchmarks.network import overview as network
+from benchmarks.network.workloads import WORKLOADS
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
 from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
@@ -76,6 +80,8 @@ def test_a_printed_command_works_on_a_fresh_clone(command, clone):
         pytest.skip("the load generator needs Go")
     if "--clients" in words and (problem := obstacle()):
         pytest.skip(problem)
+    if {"network", "report"} & set(words) and (problem := delays.obstacle()):
+        pytest.skip(problem)
     shortest = ["--callers=1", "--seconds=0.05"] if words[0] == "quorum" else ["--quick"]
 
     assert output_of([sys.executable, "-W", "error", "-m", *words, *shortest], clone).strip()
@@ -102,6 +108,44 @@ def test_the_pauses_of_a_client_are_measured(monkeypatch):
     (row,), _ = client_pauses.measure(trials=1)
 
     assert row.keys() == client_pauses.COLUMNS.keys()
+
+
+@pytest.mark.long
+def test_a_watch_is_measured_across_regions_for_each_installed_system(monkeypatch, capsys):
+    monkeypatch.chdir(ROOT)
+    if problem := delays.obstacle():
+        pytest.skip(problem)
+    network.main(["--rows=watch", "--quick", "--json"])
+    (row,) = json.loads(capsys.readouterr().out)["rows"]
+
+    measured = {key.removesuffix("_p50_ms") for key in row if key.endswith("_p50_ms")}
+    assert {"quorum", "etcd"} - calls.missing_peers() == measured
+
+
+def test_the_network_benchmark_says_what_it_needs(monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(Failed, match="root or unprivileged user namespaces"):
+        network.main([])
+
+
+def test_scheduled_calls_do_not_wait_for_earlier_calls():
+    all_started = asyncio.Barrier(3)
+    arrivals = caller.arrive(lambda _: all_started.wait(), count=3, rate=1000, seed=0)
+
+    assert 3 == len(asyncio.run(asyncio.wait_for(arrivals, 60))["ended"])
+
+
+def test_a_network_row_has_the_limit_and_only_percentiles_with_enough_samples():
+    (workload,) = network.matching("first write")
+    row = network.summary(workload, {"quorum": [list(range(150, 251))], "etcd": [[100.0]]})
+
+    assert (93, 200, 249) == (row["limit_ms"], row["quorum_p50_ms"], row["quorum_p99_ms"])
+    assert "0.50" == row["ratio_cell"]
+    assert "etcd_p99_ms" not in row
+
+
+def test_every_network_row_is_published():
+    assert {(row.call, row.machine, row.route) for row in WORKLOADS} == set(publish.ALL_LATENCIES)
 
 
 @pytest.mark.long
