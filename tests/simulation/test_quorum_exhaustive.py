@@ -24,8 +24,8 @@ def searched(nodes, depth, **budget):
 @pytest.mark.parametrize(
     ("budget", "depth"),
     [
-        ({"requests": 1, "heartbeats": 1}, 27),
-        ({"requests": 2, "repeats": 1}, 33),
+        ({"requests": 1, "heartbeats": 1}, 28),
+        ({"requests": 2, "repeats": 1}, 35),
         ({"reads": 1, "heartbeats": 1}, 27),
         ({"changes": 1, "heartbeats": 1, "crashes": 1}, 31),
         ({"protected": True, "heartbeats": 1, "crashes": 1}, 29),
