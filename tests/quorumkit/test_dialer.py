@@ -157,9 +157,9 @@ async def test_addresses_that_are_learned_later_do_not_delay_the_one_that_answer
 async def test_an_avoided_server_is_the_last_resort(world, autojump_clock):
     """It is still tried, because it may have recovered."""
     dialer = in_order(ANN, BOB)
-    dialer.avoid(ANN)
+    dialer.avoid(ANN, trio.current_time())
     assert await world.dial(dialer) == "10.0.0.2"
-    dialer.avoid(BOB)
+    dialer.avoid(BOB, trio.current_time())
     world.closed.add("10.0.0.1")
     assert await world.dial(dialer) == "10.0.0.2"
 

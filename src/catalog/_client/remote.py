@@ -5,8 +5,9 @@ answers. A service without an address is listed at that agent's address, so it p
 the first given host.
 
 Calls that any agent can answer go to the given addresses in a random order, to spread the load, and
-then to the servers. Commands and queries go to a server, directly or through an agent. The client
-stays with the cluster that it reaches first (`catalog._rpc.identity`).
+then to the servers. Commands and queries go to a server, directly or through an agent. If the only
+given agent is a server, they prefer it to the leader. The client stays with the cluster that it
+reaches first (`catalog._rpc.identity`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import quorum
 from catalog._cluster.membership import Membership
 from catalog._cluster.status import AgentStatus
 from catalog._log import log_event
+from catalog._members import Role
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.route import HomeRoute
@@ -94,6 +96,7 @@ class RemoteAgent:
         """True if the last lookup has shown that the agent in use reaches no leader."""
         self._has_waiting_subscriber = False
         self._discovered_servers: list[Address] = []
+        self._preferred_server: str | None = None
         self._no_servers_reason = ""
         """The agent's explanation, if its cluster has no servers."""
         self._route = Route(nursery, partial(self._connect_to, ""), partial(self._diagnose, ""))
@@ -104,6 +107,8 @@ class RemoteAgent:
         await self._find_reachable(self._configured_addresses, self._hold_timeout if wait else 0.0)
         with suppress(NoServers):
             await self._discover_servers(self._configured_addresses)
+        if len(self._configured_addresses) == 1:
+            await self._prefer_if_server(self._configured_addresses[0])
         self.nursery.start_soon(self._watch_agent)
 
     def default_token(self) -> str:
@@ -190,6 +195,12 @@ class RemoteAgent:
                 NoServers("this client has moved to its first agent")
             )
 
+    async def _prefer_if_server(self, agent: Address) -> None:
+        """A client agent is not preferred, because it would only relay to a random server."""
+        with suppress(CatalogError):
+            if (await self._connections.call(agent, AgentStatus.info)).agent is Role.SERVER:
+                self._preferred_server = format_address(agent)
+
     def _all_addresses(self) -> list[Address]:
         return list(dict.fromkeys([*self._configured_addresses, *self._discovered_servers]))
 
@@ -216,6 +227,7 @@ class RemoteAgent:
             self.random,
             is_remote_datacenter=bool(datacenter),
             idle_timeout=IDLE_SECONDS,
+            prefer=None if datacenter else self._preferred_server,
         )
 
     async def _diagnose(self, datacenter: str) -> None:

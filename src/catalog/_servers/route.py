@@ -156,6 +156,7 @@ async def open_client(
     *,
     is_remote_datacenter: bool = False,
     idle_timeout: float = inf,
+    prefer: str | None = None,
 ) -> AsyncIterator[quorum.Client[Any]]:
     """Open a client whose streams have passed the handshake of an agent's port.
 
@@ -174,6 +175,7 @@ async def open_client(
         registry_type,
         timeout=hold,
         idle_timeout=idle_timeout,
+        prefer=prefer,
         pin_cluster=not is_remote_datacenter,
         open_stream=open_or_fail,
         random=Random(random.getrandbits(64)),

@@ -232,10 +232,12 @@ async def accept_handshake(
     start = b""
     if isinstance(stream, trio.SocketStream):
         disable_nagle(stream)
-        start = await read_magic(stream, HELLO_BYTES_MAX) or await _receive_some(stream)
-        if start.startswith(TLS_HANDSHAKE):
-            await signal_refusal(stream)
-            raise ProtocolError(TLS_DISABLED_MESSAGE)
+        start = await read_magic(stream, HELLO_BYTES_MAX)
+    if not (start := start or await _receive_some(stream)):
+        raise ConnectionError(_CLOSED_EARLY)
+    if isinstance(stream, trio.SocketStream) and start.startswith(TLS_HANDSHAKE):
+        await signal_refusal(stream)
+        raise ProtocolError(TLS_DISABLED_MESSAGE)
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies = reader.feed(start) or await read_bodies(stream, reader)
     if check is not None:
@@ -254,9 +256,10 @@ async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
     """Read at most `limit` bytes, check the magic, and return the bytes after it."""
     start = b""
     while len(start) < len(MAGIC):
-        data = await stream.receive_some(limit - len(start))
+        if not (data := await stream.receive_some(limit - len(start))):
+            raise ConnectionError(_CLOSED_EARLY)
         start += data
-        if not data or not start.startswith(MAGIC[: len(start)]):
+        if not start.startswith(MAGIC[: len(start)]):
             raise ProtocolError("the caller does not speak our protocol")
     return start[len(MAGIC) :]
 

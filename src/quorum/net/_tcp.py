@@ -371,7 +371,8 @@ class TcpLinks(FindsCluster):
         except trio.TooSlowError:
             self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
-            self._log_closed(caller, host, str(error) or "it closed the connection")
+            if caller or isinstance(error, QuorumError):  # else its dial was merely abandoned
+                self._log_closed(caller, host, str(error) or "it closed the connection")
         finally:
             await trio.aclose_forcefully(raw)
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from math import inf
 from random import Random
 from typing import Final, Protocol
 
@@ -28,6 +29,17 @@ RESOLUTION_DELAY: Final = 0.05
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next attempt begins although the one before it has not ended."""
+
+HEAD_START: Final = 1.5
+"""Replaces `ATTEMPT_DELAY` before an avoided server, which would win every race if it is near. A
+handshake takes up to four round trips, and each may take 300 ms."""
+
+HEAD_START_INTERVAL: Final = 10.0
+"""An address that did not answer within its head start gets no other for this many seconds. Behind
+a load balancer, unreachable addresses would otherwise delay every race."""
+
+AVOID_SECONDS: Final = 60.0
+"""For how long after `Dialer.avoid` the other servers get a head start."""
 
 LOOKUP_SECONDS_MAX: Final = 60.0
 """Limit for a lookup. It is generous, because the system's resolver waits 5 s for each silent name
@@ -95,6 +107,7 @@ class _Server:
     """Why the last lookup failed; empty if it did not."""
     problems: dict[str, str] = field(factory=dict)
     """Why the last attempt at each IP address failed."""
+    avoided_until: float = -inf
 
     def collect_lookup(self, now: float) -> None:
         """Collect the lookup's result, if it has finished."""
@@ -106,8 +119,8 @@ class _Server:
             except OSError as error:
                 self.lookup_error = error.strerror or str(error)
             else:
-                answered_last = [host for host in self.hosts[:1] if host in found]
-                self.hosts, self.lookup_error = list(dict.fromkeys(answered_last + found)), ""
+                known = [host for host in self.hosts if host in found]
+                self.hosts, self.lookup_error = list(dict.fromkeys(known + found)), ""
                 self.problems = {
                     host: reason for host, reason in self.problems.items() if host in found
                 }
@@ -157,6 +170,8 @@ class Dialer:
         self.faults: tuple[type[Exception], ...] = (OSError, *faults)
         self._random = random or Random()
         self._servers: list[_Server] = []
+        self.missed_head_starts: dict[Attempt, float] = {}
+        """When each address last missed its head start; see `HEAD_START_INTERVAL`."""
         self._backoff = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         self.update(servers)
 
@@ -170,6 +185,11 @@ class Dialer:
         """The failures since the last connection, as text; available even during a race."""
         servers = sorted(self._servers, key=lambda server: server.address)
         return "; ".join(text for server in servers for text in server.describe())
+
+    def has_several_hosts(self, server: Address) -> bool:
+        """Return whether a server's name has resolved to several addresses of one IP version."""
+        hosts = [host for known in self._servers if known.address == server for host in known.hosts]
+        return len(hosts) > len({":" in host for host in hosts})
 
     def update(self, servers: Iterable[Address]) -> None:
         """Replace the servers. Remaining servers keep their order, and new ones come after them."""
@@ -187,7 +207,7 @@ class Dialer:
         """Try this server first."""
         self._servers.sort(key=lambda one: one.address != server)
 
-    def avoid(self, server: Address) -> None:
+    def avoid(self, server: Address, now: float) -> None:
         """Try this server last, and among its addresses try last the one that last answered.
 
         Call it for a server that has fallen silent, or cannot serve. After a connection that was
@@ -197,6 +217,7 @@ class Dialer:
         for one in self._servers:
             if one.address == server:
                 one.hosts = one.hosts[1:] + one.hosts[:1]
+                one.avoided_until = now + AVOID_SECONDS
 
     def pause(self) -> float:
         """Return the seconds to wait before the next race. They grow until `reset_backoff`."""
@@ -208,6 +229,11 @@ class Dialer:
 
     def race(self, now: float, wake: Callable[[], object]) -> Race:
         """Begin a race. `wake` is called after each lookup, in the thread that completes it."""
+        self.missed_head_starts = {
+            attempt: missed_at
+            for attempt, missed_at in self.missed_head_starts.items()
+            if now < missed_at + HEAD_START_INTERVAL
+        }
         return Race(self, list(self._servers), now, wake)
 
     def note_success(self, attempt: Attempt) -> None:
@@ -231,8 +257,9 @@ class Race:
     ) -> None:
         self._dialer, self._servers = dialer, servers
         self._running: dict[Attempt, float] = {}
-        """The attempts under way, each with its deadline."""
+        """The attempts under way, each with its start time."""
         self._errors: dict[Attempt, Exception] = {}
+        self._avoided = {server.address for server in servers if now < server.avoided_until}
         self._next_attempt_at = now
         self.deadline: float = now
         self.lookups: list[Lookup] = []
@@ -249,8 +276,10 @@ class Race:
         """Return the attempt to start now, if any; raise `DialError` if all have failed."""
         for server in self._servers:
             server.collect_lookup(now)
-        for attempt, deadline in list(self._running.items()):
-            if now >= deadline:
+        for attempt, started_at in list(self._running.items()):
+            if now >= started_at + HEAD_START:
+                self._dialer.missed_head_starts.setdefault(attempt, now)
+            if now >= started_at + self._dialer.seconds:
                 self.failed(attempt, TimeoutError(f"no answer within {self._dialer.seconds:g} s"))
         lookups = [
             server.lookup.started_at for server in self._servers if server.lookup is not None
@@ -260,12 +289,13 @@ class Race:
             return None
 
         untried, started = self._untried_attempts(), None
-        if untried and now >= self._next_attempt_at:
+        if untried and now >= self._start_time(untried[0]):
             started = untried.pop(0)
-            self._running[started] = now + self._dialer.seconds
+            self._running[started] = now
             self._record_failure(started, "no answer yet", replace=False)
             self._next_attempt_at = now + ATTEMPT_DELAY
-        deadlines = [*self._running.values(), *([self._next_attempt_at] if untried else [])]
+        deadlines = [started_at + self._dialer.seconds for started_at in self._running.values()]
+        deadlines += map(self._start_time, untried[:1])
         if not deadlines and not self._errors:
             # A slow lookup is awaited only if there is nothing else to try. Otherwise it would
             # delay the next attempt at a server that is just restarting.
@@ -283,6 +313,14 @@ class Race:
             self._errors[attempt] = error
             self._record_failure(attempt, _describe(error), replace=True)
             self._next_attempt_at = float("-inf")
+
+    def _start_time(self, attempt: Attempt) -> float:
+        head_starts = [
+            started_at + HEAD_START
+            for rival, started_at in self._running.items()
+            if attempt.server in self._avoided and rival not in self._dialer.missed_head_starts
+        ]
+        return max([self._next_attempt_at, *head_starts])
 
     def _untried_attempts(self) -> list[Attempt]:
         attempts = (

@@ -353,6 +353,11 @@ async def start_tls(
         cause = error.__cause__
         if not server_side and not stream.encryption.has_received:
             raise failure(NO_REPLY) from error
+        if server_side and not isinstance(cause, ssl.SSLError):
+            raise  # the caller gave up, for example because another server was faster
+        if not server_side:
+            with suppress(trio.BrokenResourceError):
+                await stream.send_all(b"")  # the alert, which sets a refusal apart from giving up
         if uses_secret(stream):
             # The end that finds another secret hangs up, so the other end can only guess.
             is_certain = isinstance(cause, ssl.SSLCertVerificationError)
@@ -361,8 +366,6 @@ async def start_tls(
         if isinstance(cause, ssl.SSLCertVerificationError):
             what = f"its certificate is not accepted: {cause.verify_message}"
         elif not isinstance(cause, ssl.SSLError):
-            if server_side:  # the caller gave up, and knows why
-                raise
             # Usually the other end is stopping. If it has no TLS, its own log says so.
             raise failure("it closed the connection; if it is running, see its log") from error
         else:

@@ -233,7 +233,6 @@ HANDSHAKES = {
     "a hello cut short": HELLO[:-3],
     "a message before the answer": HELLO + frame(encode(TimeoutNow(1))),
     "a message in place of the hello": MAGIC + frame(encode(TimeoutNow(1))),
-    "nothing": b"",
 }
 
 
@@ -244,8 +243,7 @@ async def test_an_invalid_handshake_ends_only_its_connection(nursery, attack, ca
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
     async with await call(bob) as stream:
-        if attack:
-            await stream.send_all(attack)
+        await stream.send_all(attack)
         await stream.send_eof()
         await wait_until(lambda: "closes" in caplog.text)
     ann.send([Send("bob", TimeoutNow(1))])
@@ -286,7 +284,7 @@ async def test_a_foreign_peer_that_keeps_connecting_is_logged_once_with_its_addr
     bob, _ = await open_links(nursery, "bob")
     for _ in range(3):
         async with await call(bob) as stream:
-            await stream.send_eof()
+            await stream.send_all(HANDSHAKES["another protocol"])
             async for _ in stream:
                 pass
     assert 1 == caplog.text.count("closes the connection from a stranger at 127.0.0.1")

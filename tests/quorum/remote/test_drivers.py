@@ -188,10 +188,10 @@ def test_a_signal_handler_can_make_a_call_during_another_one(address, monkeypatc
 
 @pytest.mark.long
 async def test_a_client_moves_to_the_leader(servers):
-    """It was given only the address of a follower."""
+    """It was given only the addresses of the followers."""
     await servers.start("abc")
     leader = await servers.replicas["a"].server.wait_leader()
-    async with quorum.connect(servers.at[min({*"abc"} - {leader})]) as client:
+    async with quorum.connect([servers.at[name] for name in {*"abc"} - {leader}]) as client:
         with trio.fail_after(60):
             while True:
                 await client.do(App.add, 1)

@@ -21,7 +21,9 @@ Servers: TypeAlias = Iterable[str] | Callable[[], Iterable[str]]
 class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
-    def __init__(self, servers: Servers, *, is_pinned: bool = True) -> None:
+    def __init__(
+        self, servers: Servers, *, is_pinned: bool = True, prefer: str | None = None
+    ) -> None:
         self._resolve_servers = servers if callable(servers) else None
         self.given: dict[Address, str] = (
             {} if callable(servers) else dict(map(_parse_server, servers))
@@ -31,6 +33,9 @@ class KnownCluster:
             raise ConfigError("a client needs the address of at least one server")
         self.names: dict[Address, str] = self.given
         """The name that each server's certificate must contain, by the server's address."""
+        only_server = next(iter(self.given)) if len(self.given) == 1 else None
+        self.home: Address | None = _parse_server(prefer)[0] if prefer else only_server
+        """The server that the client prefers to the leader, because it is probably near."""
         self.id: ClusterId = ""
         self.is_pinned = is_pinned
         """False if a cluster that was rebuilt from scratch may replace the known one."""
