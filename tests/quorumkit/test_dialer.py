@@ -14,7 +14,7 @@ import trio
 import trio.testing
 
 from quorumkit._dialer import Dialer, DialError, on_asyncio, on_threads, on_trio
-from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN, HEAD_START
 
 ANN, BOB = ("ann.shop", 7000), ("bob.shop", 7000)
 SECONDS = 2.0
@@ -162,6 +162,20 @@ async def test_an_avoided_server_is_the_last_resort(world, autojump_clock):
     dialer.avoid(BOB, trio.current_time())
     world.closed.add("10.0.0.1")
     assert await world.dial(dialer) == "10.0.0.2"
+
+
+def test_an_unreachable_address_does_not_get_a_head_start_in_every_race():
+    """A client behind a load balancer must try that address again to reach another server."""
+    balancer = ("10.0.0.1", 7000)
+    dialer = in_order(balancer, ("10.8.0.1", 7000))
+    dialer.avoid(balancer, 0.0)
+    delays = []
+    for now in (0.0, 2.0, 20.0, 100.0):
+        race = dialer.race(now, lambda: None)
+        race.advance(now)
+        delays.append(race.deadline - now)
+        race.advance(race.deadline)
+    assert delays == [HEAD_START, ATTEMPT_DELAY, HEAD_START, ATTEMPT_DELAY]
 
 
 async def test_the_error_says_for_each_server_whether_lookup_or_connection_failed(

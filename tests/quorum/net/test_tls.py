@@ -101,14 +101,14 @@ def issuer(tmp_path):
     return Issuer(tmp_path)
 
 
-async def refusal(nursery, tls_ann, tls_bob, caplog):
+async def refusal(nursery, tls_ann, tls_bob, caplog, *, bob_says="bob closes"):
     """Let ann dial bob; return what both ends logged. Nothing may arrive."""
     ann, _ = await open_links(nursery, "ann", tls=tls_ann)
     bob, mailbox = await open_links(nursery, "bob", tls=tls_bob)
     ann.learn("bob", bob.address)
     began = trio.current_time()
     ann.send([Send("bob", TimeoutNow(1))])
-    await wait_until(lambda: "ann cannot reach bob" in caplog.text and "bob closes" in caplog.text)
+    await wait_until(lambda: "ann cannot reach bob" in caplog.text and bob_says in caplog.text)
     assert trio.current_time() - began < 3, "nobody waited for a timeout"
     assert [] == mailbox.events
     assert [] == [peer for peer in bob._peers.values() if peer.connections]
@@ -202,8 +202,8 @@ async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
 
 
 async def test_a_server_with_the_wrong_certificate_name_is_refused(nursery, issuer, caplog):
-    """The dialer refuses before it sends any data."""
-    text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
+    """The dialer refuses before it sends any data, so the server sees an abandoned dial."""
+    text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog, bob_says="")
     assert re.search(
         r"cannot reach bob: \S+ the certificate there is for cem, .* not for bob", text
     )

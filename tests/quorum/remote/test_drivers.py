@@ -7,7 +7,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
@@ -226,3 +226,35 @@ async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, m
         nursery.start_soon(cut_off_and_write)
         with trio.fail_after(20):
             assert await anext(watch) == 1
+
+
+@pytest.mark.long
+async def test_idle_clients_of_all_drivers_return_to_their_only_address(servers, nursery):
+    await servers.start("abc")
+    home = min({*"abc"} - {await servers.replicas["a"].server.wait_leader()})
+    address, port, is_over = servers.at[home], servers.links[home].clients, threading.Event()
+
+    def stay_with_threads():
+        with blocking.connect(address) as client:
+            client.do(App.add, 1)
+            is_over.wait()
+
+    async def stay_with_asyncio():
+        async with aio.connect(address) as client:
+            await client.do(App.add, 1)
+            await asyncio.to_thread(is_over.wait)
+
+    def clients_elsewhere():
+        return sum(len(servers.links[name].clients._connections) for name in {*"abc"} - {home})
+
+    nursery.start_soon(trio.to_thread.run_sync, stay_with_threads)
+    nursery.start_soon(trio.to_thread.run_sync, asyncio.run, stay_with_asyncio())
+    try:
+        async with quorum.connect(address) as client:
+            await client.do(App.add, 1)
+            await until(lambda: len(port._connections) == 3)
+            with patch.object(port.serve.__self__, "_lag_reason", return_value="a fault"):
+                await until(lambda: clients_elsewhere() == 3 and not port._connections)
+            await until(lambda: len(port._connections) == 3 and not clients_elsewhere())
+    finally:
+        is_over.set()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from heapq import heappop, heappush
-from itertools import count
+from itertools import combinations, count
 from math import inf
 from random import Random
 from typing import Any
@@ -23,6 +23,9 @@ HERE: ContextVar[str] = ContextVar("host")
 
 TICK = 1 / 128
 """Delays are multiples of this many seconds, so that one turn of the loop serves many arrivals."""
+
+WAN_TICKS = 19
+"""A round trip of 297 ms, which is just within the limit of `Config.wan()`."""
 
 
 @frozen
@@ -129,7 +132,8 @@ class Network:
 
     def __init__(self, random: Random) -> None:
         self.ticks = random.choice((1, 2, 6))
-        """The delay of each message."""
+        """The delay of each message, unless its link is in `link_ticks`."""
+        self.link_ticks: dict[frozenset[str], int] = {}
         self.listeners: dict[str, Listener] = {}
         self.streams: dict[Stream, None] = {}
         """All open ends."""
@@ -142,6 +146,16 @@ class Network:
         self._arrivals: list[tuple[int, int, Stream]] = []
         self._numbers = count()
         self._alarm = trio.CancelScope()
+
+    def draw_delays(self, hosts: Sequence[str]) -> None:
+        """Give each link its own delay. In a third of the runs, some links cross an ocean."""
+        longest = self._random.choice((self.ticks, self.ticks, WAN_TICKS))
+        for link in combinations(hosts, 2):
+            self.link_ticks[frozenset(link)] = self._random.choice((1, self.ticks, longest))
+
+    def ticks_between(self, *hosts: str) -> int:
+        """Return the one-way delay between two machines."""
+        return self.link_ticks.get(frozenset(hosts), self.ticks)
 
     def cut(self, links: list[tuple[str, str]]) -> None:
         """Let nothing pass from the first machine of each pair to the second."""
@@ -177,7 +191,7 @@ class Network:
         """Stand in for `trio.open_tcp_stream`."""
         here = HERE.get()
         self.dialled.add((here, host))
-        await trio.sleep(2 * self.ticks * TICK)
+        await trio.sleep(2 * self.ticks_between(here, host) * TICK)
         while (here, host) in self._cuts or (host, here) in self._cuts:  # noqa: ASYNC110 - SYN again
             await trio.sleep(1.0)
         if host not in self.listeners:
@@ -189,8 +203,9 @@ class Network:
         return ours
 
     def carry(self, to: Stream, data: bytes) -> None:
-        """Send data to one end of a connection. A few messages are ten times as slow."""
-        due = _tick() + self.ticks * (10 if self._random.random() < 0.01 else 1)
+        """Send data to one end of a connection. A few messages are much slower."""
+        jitter = 9 * self.ticks if self._random.random() < 0.01 else 0
+        due = _tick() + self.ticks_between(to.host, to.other.host) + jitter
         to.on_the_way.append((due, data))
         heappush(self._arrivals, (due, next(self._numbers), to))
         if due * TICK < self._alarm.deadline:

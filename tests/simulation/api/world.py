@@ -49,6 +49,7 @@ class World:
         self.presence_ttl = draw_seconds(random, 15.0, least=4.0)
         """The TTL of the key in `presence`, which must outlast an election."""
         self.network = Network(random)
+        self.network.draw_delays(NAMES + CLIENTS)
         self.hosts = {
             name: Host(name, self.network, self.config, random, nursery) for name in NAMES
         }
@@ -89,13 +90,13 @@ class World:
         self.keys.unseen.clear()
 
     @asynccontextmanager
-    async def connect(self, name: str, first: Host | None = None) -> AsyncIterator[Client]:
-        """Connect from the machine of a client. It tries `first` before the other servers."""
-        names = self.random.sample(NAMES, len(NAMES))
-        names.sort(key=lambda each: self.hosts[each] is not first)
+    async def connect(self, name: str, home: Host | None = None) -> AsyncIterator[Client]:
+        """Connect from the machine of a client. With `home`, it prefers that server."""
+        addresses = [ADDRESSES[server] for server in self.random.sample(NAMES, len(NAMES))]
+        prefer = ADDRESSES[home.name] if home else None
         here = HERE.set(name)
         try:
-            async with connect([ADDRESSES[each] for each in names], timeout=TIMEOUT) as client:
+            async with connect(addresses, prefer=prefer, timeout=TIMEOUT) as client:
                 yield client
         finally:
             HERE.reset(here)

@@ -6,11 +6,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from quorum._remote.core.choice import AWAY_SECONDS_MAX
 from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum.errors import Indeterminate, Overloaded, Unavailable
 from tests.simulation.client.world import NAMES, TIMEOUT, World, check_outcome, require
 
 STEPS = 150
+LATENCIES = (0.0005, 0.002, 0.015, 0.1, 0.15)
+"""One-way delays, up to the limit of `Config.wan()`."""
 FAULTS = {
     "cut": 4,
     "crash": 2,
@@ -27,8 +30,10 @@ FAULTS = {
 
 def run(seed: int) -> Counter[str]:
     """Play one seed, and count the outcomes of its calls. Raise `Violation` if one is wrong."""
-    world = World(seed)
+    home = NAMES[0] if seed % 3 == 2 else None
+    world = World(seed, [home] if home else NAMES)
     random = world.random
+    world.latencies = {name: random.choice(LATENCIES) for name in NAMES}
     calls: dict[RemoteCall[Any], tuple[float, float]] = {}
     """For each call, its time and the seconds for which the loop had been blocked by then."""
     for _ in range(STEPS):
@@ -51,16 +56,41 @@ def run(seed: int) -> Counter[str]:
             require(ended <= limit, "Timeout", f"a call of {began:g} s has ended at {ended:g} s")
             check_outcome(world, call)
             outcomes[type(call.error).__name__ if call.error else "success"] += 1
-    _check_healthy_end(world)
+    world.cluster.id = "shop"  # without an ID, each reply waits for another `hello`
+    _check_failover(world)
+    _check_healthy_end(world, home)
     return outcomes
 
 
-def _check_healthy_end(world: World) -> None:
+def _check_failover(world: World) -> None:
+    """Break the client's server, and perhaps freeze another. The third one must be found."""
+    _require_answer(world, "Progress", "a healthy cluster does not answer")
+    broken, random = world.server, world.random
+    if random.random() < 0.5:
+        world.leaderless.add(broken)
+    else:
+        world.refusing[broken] = Unavailable("a fault")
+    world.frozen = {random.choice(NAMES)} - {broken}
+    _require_answer(world, "Failover", f"the client stays at {broken}: {world.latencies}")
+    world.frozen, world.leaderless, world.refusing = set(), set(), {}
+    world.run_for(AWAY_SECONDS_MAX)
+
+
+def _require_answer(world: World, promise: str, detail: str) -> None:
+    call = world.call()
+    world.run_for(TIMEOUT)
+    require(call.is_done and not call.error, promise, detail)
+
+
+def _check_healthy_end(world: World, home: str | None) -> None:
     for _ in range(30):
         call = world.call()
-        world.run_for(0.25)
+        world.run_for(0.5)
         require(call.is_done and not call.error, "Progress", "a healthy cluster does not answer")
-    require(world.server == world.cluster.leader, "Leader", "the client stays at a follower")
+    if home:
+        require(world.server == home, "Home", "the client has not returned to its only address")
+    else:
+        require(world.server == world.cluster.leader, "Leader", "the client stays at a follower")
     require(len(world.wires) == 1, "No leak", f"{len(world.wires)} connections are open")
     require(not world._core._requests, "No leak", "requests are left over")
 
