@@ -170,7 +170,7 @@ def test_an_unreachable_address_does_not_get_a_head_start_in_every_race():
     dialer = in_order(balancer, ("10.8.0.1", 7000))
     dialer.avoid(balancer, 0.0)
     delays = []
-    for now in (0.0, 2.0, 20.0, 100.0):
+    for now in (0.0, 2.0, 5.0, 100.0):
         race = dialer.race(now, lambda: None)
         race.advance(now)
         delays.append(race.deadline - now)

@@ -34,7 +34,7 @@ HEAD_START: Final = 1.5
 """Replaces `ATTEMPT_DELAY` before an avoided server, which would win every race if it is near. A
 handshake takes up to four round trips, and each may take 300 ms."""
 
-HEAD_START_INTERVAL: Final = 10.0
+HEAD_START_INTERVAL: Final = 3.0
 """An address that did not answer within its head start gets no other for this many seconds. Behind
 a load balancer, unreachable addresses would otherwise delay every race."""
 

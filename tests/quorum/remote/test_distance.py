@@ -56,7 +56,7 @@ class Regions(Network):
         self.raft, self.replicas = MemoryNetwork(delay=ticks * TICK), {}
         members = Members(names, addresses=[(name, f"{name}:7000") for name in names])
         self.disks = {name: Disk(members=members) for name in names}
-        self.dns = {"localhost": ["ann"], "all": names}
+        self.dns = {"localhost": ["ann"], "twice": ["ann", "unreachable"], "all": names}
         self.backends = cycle(names)
 
     async def look_up(self, host, port, **_):
@@ -159,6 +159,7 @@ async def test_a_transfer_reaches_a_distant_leader(autojump_clock, given):
         (LOCAL, None, "ann"),
         ("balancer:7000", None, "ann"),
         (ALL, "bob:7000", "bob"),
+        (["twice:7000", *ALL], "twice:7000", "ann"),
         (ALL, None, "cem"),
         ("all:7000", None, "cem"),
         (lambda: [LOCAL], None, "cem"),
@@ -218,3 +219,21 @@ async def test_one_address_for_all_servers_is_enough(autojump_clock, given):
         await regions.break_ann("hung disk")
         await trio.sleep(15)
         await client.do(Visits.add)
+
+
+async def test_the_preferred_server_must_be_listed():
+    with pytest.raises(quorum.ConfigError, match="prefer"):
+        async with quorum.connect(ALL, prefer=LOCAL):
+            pass
+
+
+async def test_a_call_that_is_too_new_asks_each_server_once(autojump_clock):
+    """The client does not return to its own server halfway."""
+    async with open_regions(LOCAL, names=(*NAMES, "dan", "eve")) as (_, client):
+        refusal = quorum.errors.MachineTooOld("no such command")
+        with (
+            patch("quorum._remote.service.Service._write", side_effect=refusal) as write,
+            pytest.raises(TypeError, match="no such command"),
+        ):
+            await client.do(Visits.add)
+        assert write.call_count == 5

@@ -88,9 +88,9 @@ class ServerChoice:
 
     @property
     def home(self) -> Address | None:
-        """The server that the client prefers to the leader. A name for many servers is none."""
-        home = self._cluster.home
-        return None if home is None or self._dialer.has_several_hosts(home) else home
+        """The server that the client prefers to the leader. One name for all servers is none."""
+        home, is_only_address = self._cluster.home, len(self._cluster.given) == 1
+        return None if home and is_only_address and self._dialer.has_several_hosts(home) else home
 
     @property
     def problems(self) -> str:
@@ -160,9 +160,7 @@ class ServerChoice:
 
     def avoid(self, connection: ClientConnection) -> None:
         """Make the next dial try this server last, under its advertised address too."""
-        assert connection.hello_reply is not None
-        advertised = connection.hello_reply.address_of(connection.hello_reply.server)
-        for server in filter(None, (advertised, connection.server)):
+        for server in connection.addresses:
             self._to_avoid = [*(other for other in self._to_avoid if other != server), server]
 
     def note_failure(self, server: Address | None, reason: str, now: float) -> None:

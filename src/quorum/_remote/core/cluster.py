@@ -22,7 +22,12 @@ class KnownCluster:
     """The ID of the cluster, and the addresses that were given or learned from its servers."""
 
     def __init__(
-        self, servers: Servers, *, is_pinned: bool = True, prefer: str | None = None
+        self,
+        servers: Servers,
+        *,
+        is_pinned: bool = True,
+        prefer: str | None = None,
+        passwords: dict[str, bytes] | None = None,
     ) -> None:
         self._resolve_servers = servers if callable(servers) else None
         self.given: dict[Address, str] = (
@@ -36,6 +41,10 @@ class KnownCluster:
         only_server = next(iter(self.given)) if len(self.given) == 1 else None
         self.home: Address | None = _parse_server(prefer)[0] if prefer else only_server
         """The server that the client prefers to the leader, because it is probably near."""
+        if prefer and self.given and self.home not in self.given:
+            raise ConfigError(f"prefer is {prefer!r}, must be one of the addresses in `servers`")
+        self.passwords = passwords or {}
+        """The bytes to send first to a private port, by its `host:port`."""
         self.id: ClusterId = ""
         self.is_pinned = is_pinned
         """False if a cluster that was rebuilt from scratch may replace the known one."""
