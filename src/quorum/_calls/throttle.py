@@ -54,6 +54,9 @@ OVERSHOOT_SECONDS: Final = 4.0
 CAUTION_SECONDS: Final = 30.0
 """After congestion, a window takes no such risk for this long."""
 
+RESERVE_DECAY: Final = 0.9
+"""One quick answer lowers the expected latency only this far, as a crowd's queue comes in waves."""
+
 BATCH_SECONDS: Final = 0.1
 """The work in one batch, during which a server sends no heartbeats. Also the most by which the
 deadlines of its calls may differ."""
@@ -77,7 +80,8 @@ class Throttle(Generic[T]):
         self._window_min = window_min
         self._allowance = min(ALLOWANCE_SECONDS, timeout / 6)
         self._base_latency = OVERSHOOT_SECONDS
-        self._answered_at, self._waiting_since, self._cautious_until = -inf, inf, -inf
+        self._latency = 0.0
+        self._answered_at = self._measured_since = self._cautious_until = -inf
         self._reserve = 0.0
         """The part of its timeout that a waiting call needs for its answer."""
         self._is_newest_first = False
@@ -95,7 +99,7 @@ class Throttle(Generic[T]):
     def add(self, call: T, now: float) -> None:
         """Let a call wait until `take_batch` or `take_overdue` returns it."""
         if not self.waiting:
-            self._waiting_since, self._reserve, self._is_newest_first = now, 0.0, False
+            self._reserve, self._is_newest_first = 0.0, False
         self.waiting[call] = now
 
     def withdraw(self, call: T) -> None:
@@ -159,7 +163,9 @@ class Throttle(Generic[T]):
         """Resize the window after an answer. `answers_before` was `answer_count` at `sent_at`."""
         self.in_flight -= count
         self.answer_count += count
-        self._answered_at, latency = now, now - sent_at + 1e-9  # a virtual clock may stand still
+        latency = now - sent_at + 1e-9  # a virtual clock may stand still
+        self._update_reserve(latency, sent_at, now)
+        self._answered_at, self._latency = now, latency
         answers = self.answer_count - answers_before
         is_lone = answers <= self._window_min and self.in_flight < self._window_min
         if is_lone or latency < self._base_latency:
@@ -180,10 +186,14 @@ class Throttle(Generic[T]):
         self.batch_calls_max = ceil(answers / latency * BATCH_SECONDS)
         if is_lone:
             self.batch_calls_max = max(self.batch_calls_max, WINDOW_INITIAL)
-        if sent_at > self._waiting_since:  # an earlier call may have waited through an outage
+
+    def _update_reserve(self, latency: float, sent_at: float, now: float) -> None:
+        if now - self._answered_at > 4 * self._latency + self._allowance:
+            self._measured_since = now  # a sudden silence is an outage, and predicts nothing
+        if sent_at >= self._measured_since:
             # The latency may double, but without congestion most of it is fixed.
-            fixed = 0 if now < self._cautious_until else 0.75 * self._base_latency
-            reserve = max(2 * latency - fixed, 2 * self._allowance)
+            fixed = 0 if now < self._cautious_until else 0.75 * min(self._base_latency, latency)
+            reserve = max(2 * latency - fixed, 2 * self._allowance, RESERVE_DECAY * self._reserve)
             self._reserve = min(reserve, max(latency, self.timeout / 2))
 
     @property
