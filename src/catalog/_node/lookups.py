@@ -262,7 +262,10 @@ class Lookups:
         with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
             if self._is_local(read):
                 await trio.sleep_forever()
-            raft = await self._query_and_cache(read, of_raft)
+            try:
+                raft = await self._query_and_cache(read, of_raft)
+            except Unavailable:  # the gossip instances are still current
+                raft = self._last_reply(read)
         raft = self._shared_raft_reply(read, raft) if changed.cancel_called else raft
         return _with_min_index(self._result(read, raft), after)
 
