@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import copy
+from itertools import islice
 
 import trio
 
@@ -30,8 +31,8 @@ class InterruptibleWaits:
         if scope.cancelled_caught and error is not None:
             raise copy(error)  # each task needs a traceback of its own
 
-    def interrupt_all(self, error: Exception) -> None:
-        """Raise the error in all tasks that wait now."""
-        for scope in self._waits:
+    def interrupt_all(self, error: Exception, count_max: int | None = None) -> None:
+        """Raise the error in all tasks that wait now, or in the `count_max` oldest ones."""
+        for scope in islice(self._waits, count_max):
             self._waits[scope] = error
             scope.cancel()

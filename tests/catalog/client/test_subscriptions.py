@@ -374,7 +374,9 @@ async def test_subscriptions_with_gossip_instances_do_not_poll_while_their_watch
         restarting.update(names)
         for number, name in enumerate(names):
             await agent.register(Service(names[-1], f"new-{number}", replication="gossip"))
-            await trio.sleep(2)
+            for _ in range(40):
+                await trio.sleep(0.05)
+                assert webs[-1].connected
             assert len(webs[-1].view.instances) == number + 2
             restarting.remove(name)
         await trio.sleep(2)

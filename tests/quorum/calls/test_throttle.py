@@ -81,6 +81,12 @@ def test_a_slow_disk_keeps_its_group_commit(sync):
     assert model.run().keys() == {"success"}
 
 
+def test_a_burst_waits_through_an_outage_in_its_middle():
+    model = Model(delay=lambda now: 9 - now if 0.15 < now < 8.9 else 0.1)
+    model.caller([0] * 3000)
+    assert model.run().keys() == {"success"}
+
+
 def test_latecomers_neither_starve_a_light_caller_nor_pile_up_their_queues():
     model = Model(cost=0.04)
     light = model.flood(1, 0, 100)
