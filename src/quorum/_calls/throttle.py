@@ -147,7 +147,7 @@ class Throttle(Generic[T]):
 
     def refusal(self, now: float) -> Overloaded | None:
         """Log and return the error for overdue calls. Return None if the cause is an outage."""
-        if now - self._answered_at > self.timeout / 2:
+        if now - self._answered_at > self.timeout / 2 + min(self._latency, self.timeout / 4):
             return None
         if self._overload.failed("", now):
             text = (
