@@ -163,10 +163,10 @@ def _load_config(options: Namespace) -> AgentConfig:
             f"{config.data_dir} has the data of `quorum serve`, which a registry cannot read: "
             f"give this server another directory"
         )
+    if "name" not in settings and (stored := stored_name(config.data_dir)):
+        config = evolve(config, name=stored)  # each new container has another host name
     if options.application and SHARING_SETTINGS.isdisjoint(settings) and not config.read_secret():
         config = _with_random_secret(config)
-    if "name" not in settings and (stored := stored_name(config.data_dir)):
-        return evolve(config, name=stored)  # each new container has another host name
     return config
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 import trio
@@ -48,7 +49,7 @@ async def open_callers(names, place, kind):
             storage, link = MemoryStorage(members=members), network.link(name)
             opening = open_replica(name, Counter(), storage=storage, links=link, config=config)
             replicas[name] = await stack.enter_async_context(opening)
-        caller = replicas[place]
+        caller: Any = replicas[place]
         assert LEADER == await caller.server.wait_leader()
         if kind == "client":
             connecting = quorum.connect(f"{place}:1", Counter, open_stream=open_stream)
