@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 
 from quorum._machine.running import NOW, Moment
 from quorum._objects.commands import command
-from quorumkit._tasks.leased import urgent
+from quorumkit._urgent import urgent
 
 
 class Expiring(ABC):

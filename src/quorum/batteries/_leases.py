@@ -23,7 +23,7 @@ from quorum import NOW, Moment, QuorumError, Unavailable, command
 from quorum._objects.topics import note_change, note_read, tracked
 from quorum.batteries._sizes import size_of
 from quorum.lowlevel import Expiring
-from quorumkit._tasks.leased import urgent
+from quorumkit._urgent import urgent
 
 V = TypeVar("V")
 

@@ -58,8 +58,9 @@ from quorum.errors import LockHeld
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
-from quorumkit._tasks.leased import Leased, LeaseHolder, urgent
+from quorumkit._tasks.leased import Leased, LeaseHolder
 from quorumkit._tasks.nursery import background_tasks
+from quorumkit._urgent import urgent
 
 T = TypeVar("T")
 

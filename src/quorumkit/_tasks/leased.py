@@ -7,20 +7,9 @@ import threading
 from collections.abc import Awaitable, Callable
 from math import inf
 from time import monotonic
-from typing import Final, TypeVar
 
 import trio
 from attrs import define, field
-
-F = TypeVar("F", bound=Callable[..., object])
-
-URGENT_ATTRIBUTE: Final = "_is_urgent"
-
-
-def urgent(method: F) -> F:
-    """Mark a command that renews or expires leases, so that it never waits at its caller."""
-    setattr(method, URGENT_ATTRIBUTE, True)
-    return method
 
 
 class Leased:

@@ -22,7 +22,7 @@ from catalog._registry.timers import Timers, expire_due_timers
 from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
-from quorumkit._tasks.leased import urgent
+from quorumkit._urgent import urgent
 
 GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal, as in Consul: the owner may rely on its
