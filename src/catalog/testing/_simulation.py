@@ -10,11 +10,11 @@ from typing import Final
 import trio
 from attrs import frozen
 
+import quorum
 from catalog._agent import Agent, LeaderWork
 from catalog._registry.standard import Registry
 from catalog.errors import Indeterminate, RowLost, SessionLost, Unavailable
 from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster
-from quorum.lowlevel import Replicated
 from quorumkit._simulation.faults import describe_partition, inject_faults
 from quorumkit._simulation.run import Run, describe, run_check
 from quorumkit._simulation.seeds import SimulationFailed, require_valid, run_seeds
@@ -109,7 +109,7 @@ def simulate(
                 run.fail(f"Outcome: {describe(error)}", error)
 
     counts = run_seeds(play, seeds, expected=EXPECTED)
-    own = Replicated(registry()).application_commands
+    own = quorum.lowlevel.Replicated(registry()).application_commands
     if own and all(map(own.isdisjoint, succeeded)):
         raise SimulationFailed(
             f"none of the registry's own commands succeeded in any run, so they were not tested: "

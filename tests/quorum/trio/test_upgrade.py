@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+import trio
 from attrs import evolve
 
 from quorum._config import tuned
@@ -130,6 +131,7 @@ async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     await leader.upgrade(2)
     await leader.propose_many([b"b"] * 10)
     await cluster.agree()
+    await trio.sleep(0.01)  # for the followers to save their snapshots
     name = cluster.followers(leader)[0].id
     await cluster.stop(name)
     links, storage = cluster.network.link(name), cluster.storages[name]
