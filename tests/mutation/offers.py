@@ -86,7 +86,7 @@ def offer_during_a_change(patch):
 def offer_accepted_for_any_entry(patch):
     """A follower accepts an offer although its log differs from the leader's."""
     _mislead(
-        patch, offers, "on_commit_offer", lambda state: (Log, "term_at", lambda *_: state.term)
+        patch, offers, "commit_if_durable", lambda state: (Log, "term_at", lambda *_: state.term)
     )
 
 

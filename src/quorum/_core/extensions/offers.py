@@ -23,8 +23,8 @@ and refuse a candidate without it (§5.4.1).
 - **Enabling leases** is such a change. It follows all offers in the log, and the leader commits it
   before it grants a lease.
 - **A transfer** needs no exception: the successor is elected like any other leader.
-- **An offer replaces the notice of the commit.** If it is lost, or overtakes its entries, the
-  follower learns of the commit from the next AppendEntries.
+- **An offer replaces the notice of the commit.** If it is lost, the follower learns of the commit
+  from the next AppendEntries.
 """
 
 from __future__ import annotations
@@ -66,16 +66,18 @@ def _is_worth_offering(state: State, peer: Progress) -> bool:
 
 
 def on_commit_offer(state: State, offer: CommitOffer) -> None:
-    """On a follower: keep an offer for this disk, if the logs match up to it (rules 2 and 3)."""
-    is_for_this_disk = offer.server_id == state.identity.server_id
-    if is_for_this_disk and state.log.term_at(offer.index) == offer.term:
+    """On a follower: keep an offer for this disk (rule 2). It may have overtaken its entries."""
+    if offer.server_id == state.identity.server_id:
         state.received_offer = max(state.received_offer, (offer.term, offer.index))
 
 
 def commit_if_durable(state: State) -> None:
-    """On a follower: commit the offered entries that are durable here (rule 3)."""
+    """On a follower: commit the offered entries that are durable here (rule 3).
+
+    If the last offered entry has the leader's term in our log, the logs match up to it (§5.3).
+    """
     term, offered = state.received_offer
     index = min(offered, state.gate.durable)
-    if term == state.term and index > state.commit:
+    if index > state.commit and term == state.term and state.log.term_at(offered) == term:
         state.commit = index
         state.leader_commit = max(state.leader_commit, index)  # `readiness` compares the two

@@ -281,3 +281,12 @@ def test_the_next_heartbeat_replaces_a_lost_offer():
     group.advance_time(CONFIG.heartbeat)
 
     assert [b"x"] == group.applied["b"] == group.applied["c"]
+
+
+def test_an_offer_that_overtakes_its_entries_needs_no_heartbeat():
+    group = led_by_a()
+    group.propose("a", b"x")
+    group.in_flight.reverse()
+    group.deliver()
+
+    assert [b"x"] == group.applied["b"] == group.applied["c"]
