@@ -12,7 +12,7 @@ import trio
 from quorum import Config, QuorumError
 from quorum._trio.backup_file import open_backup
 from quorum._trio.server import loop_of
-from quorum.core import CommitOffer, Forward
+from quorum.core import Forward
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import (
@@ -145,16 +145,13 @@ async def test_a_damaged_leader_does_not_win_once_the_rollout_is_over(autojump_c
         assert NAMES == await servers.names(leader)
 
 
-@pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.3, 0)], ids=["busy", "idle"])
+@pytest.mark.parametrize(("pause", "snapshots"), [(0, 1), (0.1, 0)], ids=["busy", "idle"])
+@pytest.mark.usefixtures("without_offers")
 async def test_a_follower_that_stops_with_an_unapplied_call_needs_the_leaders_state(
     autojump_clock, pause, snapshots
 ):
     """It has not heard of the commit, but the leader has already answered with the old code."""
     async with led_by_a() as servers:
-        send = servers.links["a"].send
-        servers.links["a"].send = lambda orders: send(
-            [order for order in orders if not isinstance(order.message, CommitOffer)]
-        )
         await servers.add("a", "dan")
         await trio.sleep(pause)
         await upgrade(servers, "b")

@@ -215,6 +215,7 @@ async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clo
 
 @pytest.mark.long
 @pytest.mark.parametrize("stays_local", [False, True])
+@pytest.mark.usefixtures("without_offers")
 async def test_a_new_leader_decides_by_the_whole_log(autojump_clock, monkeypatch, stays_local):
     """After a restart it leads before it has applied its log, so rows seem not to exist."""
     if stays_local:  # as when gossip has not yet found another server to ask
