@@ -43,7 +43,7 @@ class KnownCluster:
         """The server that the client prefers to the leader, because it is probably near."""
         if prefer and self.given and self.home not in self.given:
             raise ConfigError(f"prefer is {prefer!r}, must be one of the addresses in `servers`")
-        self.passwords = passwords or {}
+        self.passwords: dict[str, bytes] = passwords or {}
         """The bytes to send first to a private port, by its `host:port`."""
         self.id: ClusterId = ""
         self.is_pinned = is_pinned
