@@ -319,7 +319,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
     patch.setattr(
-        "quorumkit._tasks.interruptible_waits.InterruptibleWaits.interrupt_all", lambda *_: None
+        "quorumkit._tasks.interruptible_waits.InterruptibleWaits.interrupt", lambda *_: None
     )
     patch.setattr(Results, "connected", property(lambda _: True))
 

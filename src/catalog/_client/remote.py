@@ -191,7 +191,7 @@ class RemoteAgent:
         ]
         if self._pinned_agent is not None and self._pinned_agent not in self._pin_candidates:
             self._pinned_agent = None
-            self._pending_hold_calls.interrupt_all(
+            self._pending_hold_calls.interrupt(
                 NoServers("this client has moved to its first agent")
             )
 

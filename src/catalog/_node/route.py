@@ -92,7 +92,7 @@ class HomeRoute(Route):
             before = self._replica(stale=False)
             await trio.sleep(CHOICE_SECONDS)
             if self._replica(stale=False) is not before:
-                self.watches.interrupt_all(Unavailable("another server is a better choice now"))
+                self.watches.interrupt(Unavailable("another server is a better choice now"))
 
     @offered(to_anyone=True, any_datacenter=True)
     async def diagnose(self, _caller: Caller) -> None:

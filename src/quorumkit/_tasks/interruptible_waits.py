@@ -21,7 +21,7 @@ class InterruptibleWaits:
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Run a `with` block that `interrupt_all` can interrupt with an error."""
+        """Run a `with` block that `interrupt` can abort with an error."""
         with trio.CancelScope() as scope:
             self._waits[scope] = None
             try:
@@ -31,7 +31,7 @@ class InterruptibleWaits:
         if scope.cancelled_caught and error is not None:
             raise copy(error)  # each task needs a traceback of its own
 
-    def interrupt_all(self, error: Exception, count_max: int | None = None) -> None:
+    def interrupt(self, error: Exception, count_max: int | None = None) -> None:
         """Raise the error in all tasks that wait now, or in the `count_max` oldest ones."""
         for scope in islice(self._waits, count_max):
             self._waits[scope] = error
