@@ -23,7 +23,7 @@ import trio
 import catalog
 from benchmarks.registry.overview import COLUMNS, Rows, row
 from benchmarks.show import finish, parser_for
-from catalog._config.addresses import parse_address
+from catalog._cluster.config.addresses import parse_address
 from catalog_agent.demo.datacenter import Datacenter, start_datacenters
 from catalog_agent.demo.processes import Supervisor
 from catalog_agent.demo.relay import Link, Relay

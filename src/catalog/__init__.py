@@ -14,12 +14,12 @@
 The registry is one replicated class, `Registry`. Subclass it or `BaseRegistry` to add your own
 tables, commands and queries; see docs/tutorials/your-own-registry.md.
 
-The package has two layers. The *composition* (`_cluster`, `_rpc` and `_config`, about 7,000 lines)
-forms and repairs a Raft cluster by gossip, and is all that `open_replica` needs. The *registry*
-above it (about 18,000 lines) adds services, keys, sessions and policies.
+Four private packages build on each other. `_cluster` forms and repairs a Raft cluster by gossip,
+and is all that `open_replica` needs. `_registry` is the replicated class, `_node` is what runs in
+an agent, and `_client` is the API that programs call.
 """
 
-from catalog._callers import needs as needs
+from catalog._cluster.callers import needs as needs
 from quorumkit._lazy import lazy_names
 
 __getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

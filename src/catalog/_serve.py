@@ -41,13 +41,13 @@ import trio
 from attrs import asdict, evolve, fields
 
 import quorum
-from catalog._agent import Agent, LeaderWork
+from catalog._client.agent import Agent, LeaderWork
+from catalog._client.facades import adapt_argument
+from catalog._client.open_catalog import open_catalog
+from catalog._cluster.config.agent import AgentConfig, is_loopback
 from catalog._cluster.data_directory import stored_name
-from catalog._config.agent import AgentConfig, is_loopback
-from catalog._facades import adapt_argument
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._registry.base import BaseRegistry
-from catalog._standard import open_catalog
 from catalog.aio import leader_facade as asyncio_leader
 from catalog.blocking import leader_facade as thread_leader
 from catalog.errors import CatalogError, ConfigError

@@ -2,19 +2,27 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
-from catalog._callers import ANY_WRITE as ANY_WRITE
-from catalog._config.addresses import parse_address as parse_address
-from catalog._config.agent import DATACENTER as DATACENTER
-from catalog._config.agent import is_loopback as is_loopback
-from catalog._config.open_ports import if_reachable as if_reachable
-from catalog._config.tls import ROLE_NAME as ROLE_NAME
-from catalog._config.tls import role_name as role_name
+from catalog._cluster.callers import ANY_WRITE as ANY_WRITE
+from catalog._cluster.config.addresses import parse_address as parse_address
+from catalog._cluster.config.agent import DATACENTER as DATACENTER
+from catalog._cluster.config.agent import is_loopback as is_loopback
+from catalog._cluster.config.open_ports import if_reachable as if_reachable
+from catalog._cluster.config.tls import ROLE_NAME as ROLE_NAME
+from catalog._cluster.config.tls import role_name as role_name
+from catalog._cluster.rpc.offers import CALLER_ADDRESS as CALLER_ADDRESS
+from catalog._cluster.rpc.offers import AgentCall as AgentCall
+from catalog._cluster.rpc.offers import call_of as call_of
+from catalog._cluster.turns import take_turn as take_turn
+from catalog._cluster.unchecked import evolve_unchecked as evolve_unchecked
 from catalog._node.gossip_services.view import EVERYTHING as EVERYTHING
 from catalog._node.gossip_services.view import GossipView as GossipView
 from catalog._node.local.registrations import NODE_MAINTENANCE as NODE_MAINTENANCE
 from catalog._node.local.registrations import SERVICE_MAINTENANCE as SERVICE_MAINTENANCE
 from catalog._node.running import RunningNode as RunningNode
 from catalog._node.server import RunningServer as RunningServer
+from catalog._node.servers.no_ops import is_no_op as is_no_op
+from catalog._node.servers.servers import Servers as Servers
+from catalog._node.statistics import Gauge as Gauge
 from catalog._registry.access.authorizer import permissions_of as permissions_of
 from catalog._registry.access.part import keep_protection as keep_protection
 from catalog._registry.access.rules import NAMED as NAMED
@@ -34,11 +42,3 @@ from catalog._registry.services.tables import NodeRow as NodeRow
 from catalog._registry.services.tables import service_topic as service_topic
 from catalog._registry.sessions.part import require_session as require_session
 from catalog._registry.timers import Timers as Timers
-from catalog._rpc.offers import CALLER_ADDRESS as CALLER_ADDRESS
-from catalog._rpc.offers import AgentCall as AgentCall
-from catalog._rpc.offers import call_of as call_of
-from catalog._servers.no_ops import is_no_op as is_no_op
-from catalog._servers.servers import Servers as Servers
-from catalog._statistics import Gauge as Gauge
-from catalog._turns import take_turn as take_turn
-from catalog._unchecked import evolve_unchecked as evolve_unchecked

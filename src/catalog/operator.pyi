@@ -2,6 +2,12 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from catalog._cluster.agent_info import AgentDetails as AgentDetails
+from catalog._cluster.agent_info import AgentInfo as AgentInfo
+from catalog._cluster.agent_info import KeyAction as KeyAction
+from catalog._cluster.agent_info import KeysReport as KeysReport
+from catalog._cluster.agent_info import MemberHealth as MemberHealth
+from catalog._cluster.agent_info import Role as Role
 from catalog._cluster.membership import Membership as Membership
 from catalog._cluster.operator import Operator as Operator
 from catalog._cluster.reports import HealthReport as HealthReport
@@ -9,16 +15,10 @@ from catalog._cluster.reports import Peer as Peer
 from catalog._cluster.reports import PeersReport as PeersReport
 from catalog._cluster.reports import ServerHealth as ServerHealth
 from catalog._cluster.status import AgentStatus as AgentStatus
-from catalog._members import AgentDetails as AgentDetails
-from catalog._members import AgentInfo as AgentInfo
-from catalog._members import KeyAction as KeyAction
-from catalog._members import KeysReport as KeysReport
-from catalog._members import MemberHealth as MemberHealth
-from catalog._members import Role as Role
 from catalog._node.access.replication import ReplicationStatus as ReplicationStatus
 from catalog._node.access.server import AccessServer as AccessServer
 from catalog._node.control import AgentControl as AgentControl
+from catalog._node.wan.route import Wan as Wan
+from catalog._node.wan.view import Datacenter as Datacenter
+from catalog._node.wan.view import WanServer as WanServer
 from catalog._registry.settings import Settings as Settings
-from catalog._wan.route import Wan as Wan
-from catalog._wan.view import Datacenter as Datacenter
-from catalog._wan.view import WanServer as WanServer

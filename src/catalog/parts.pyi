@@ -2,8 +2,8 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
-from catalog._callers import HIDDEN as HIDDEN
-from catalog._callers import Access as Access
+from catalog._cluster.callers import HIDDEN as HIDDEN
+from catalog._cluster.callers import Access as Access
 from catalog._node.access.agent_tokens import AgentToken as AgentToken
 from catalog._node.access.agent_tokens import AgentTokens as AgentTokens
 from catalog._node.local.registrar import Registrar as Registrar

@@ -216,7 +216,7 @@ async def _open_agents(
     make: Callable[[], Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[_ClusterAdapter]:
     from catalog import aio, blocking, testing  # noqa: PLC0415 - other classes need none of it
-    from catalog._facades import ended  # noqa: PLC0415 - as above
+    from catalog._client.facades import ended  # noqa: PLC0415 - as above
 
     options = {"clients": 0, **options}
     async with testing.open_cluster(make, servers=count, **options) as cluster:

@@ -9,8 +9,8 @@ import pytest
 import trustme
 from cryptography import x509
 
-from catalog._config.access import AccessConfig
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.access import AccessConfig
+from catalog._cluster.config.agent import AgentConfig
 from quorumkit._tls.certificates import CertificateExpiry, Certificates
 
 

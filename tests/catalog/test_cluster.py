@@ -20,7 +20,7 @@ from catalog import (
     connect,
 )
 from catalog._node.lookups import Lookups
-from catalog._servers.options import ReadOptions
+from catalog._node.servers.options import ReadOptions
 
 TEST_TIMEOUT = 40.0
 

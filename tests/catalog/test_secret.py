@@ -6,8 +6,8 @@ import pytest
 
 import catalog
 import quorum
+from catalog._cluster.config.open_ports import agent_warnings, check_protection
 from catalog._cluster.keyring import load_keyring
-from catalog._config.open_ports import agent_warnings, check_protection
 from catalog.operator import KeyAction, Membership
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret

@@ -169,7 +169,7 @@ def test_without_an_address_only_the_application_can_connect(start, tmp_path):
     """Each start has a new secret. The default port is moved, because it may be in use."""
     (tmp_path / "fleet.py").write_text(FLEET)
     (tmp_path / "moved.py").write_text(
-        f"import catalog._config; catalog._config.PORT = {free_ports(1)[0]}\n"
+        f"import catalog._cluster.config; catalog._cluster.config.PORT = {free_ports(1)[0]}\n"
         "from catalog._serve import main; raise SystemExit(main())"
     )
     line = f"{SERVE.replace('-m catalog', '-m moved')} {client(OTHER_ACCOUNT)}"

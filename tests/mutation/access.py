@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from catalog._callers import UNRESTRICTED, needs_of
+from catalog._cluster.callers import UNRESTRICTED, needs_of
+from catalog._cluster.rpc import handshake
 from catalog._node.access import server
 from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens
@@ -15,7 +16,6 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import Enforcement
 from catalog._registry.keys.values import KeyValue
-from catalog._rpc import handshake
 from quorum._objects.replicated_object import Replicated
 from quorum._remote.gate import Authorizer
 from tests.mutation.framework import NamedTest, caught_by
@@ -79,7 +79,9 @@ def reused_lookup_outlives_its_token(patch):
 
 
 @caught_by(
-    NamedTest("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre")
+    NamedTest(
+        "tests/catalog/cluster/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"
+    )
 )
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""
@@ -195,12 +197,12 @@ def anybody_may_log_a_no_op(patch):
 @caught_by(NamedTest(f"{CUSTOM}report_only_mode_protects_tables_and_built_in_methods"))
 def report_only_opens_built_in_methods(patch):
     """Report-only mode takes a built-in method for one of the application's."""
-    patch.setattr("catalog._callers._is_built_in", lambda *_: False)
+    patch.setattr("catalog._cluster.callers._is_built_in", lambda *_: False)
 
 
 @caught_by(
     NamedTest(
-        "tests/catalog/test_replicated.py::test_only_operators_of_a_guarded_class_manage_its_servers"
+        "tests/catalog/cluster/test_open_replica.py::test_only_operators_of_a_guarded_class_manage_its_servers"
     )
 )
 def everybody_operates_a_self_forming_cluster(patch):

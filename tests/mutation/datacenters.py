@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from catalog import AgentConfig, Indeterminate
+from catalog._node.servers.servers import Servers
+from catalog._node.wan.pool import Pool
 from catalog._registry.keys.part import Keys
-from catalog._servers.servers import Servers
-from catalog._wan.pool import Pool
 from catalog.errors import NoServers
 from catalog.lowlevel import RunningNode
 from tests.mutation.framework import NamedTest, caught_by

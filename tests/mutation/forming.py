@@ -7,12 +7,12 @@ from attrs import evolve
 from catalog._cluster import autopilot, bootstrap_task
 from catalog._cluster.autopilot_task import Autopilot
 from catalog._cluster.bootstrap import advance
+from catalog._cluster.config.tls import check_role
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.membership import Membership
+from catalog._cluster.rpc import handshake
+from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.status import AgentStatus
-from catalog._config.tls import check_role
-from catalog._rpc import handshake
-from catalog._rpc.identity import ClusterIdentity
 from rumor.wire._codec import Wire
 from tests.mutation.framework import NamedTest, caught_by
 

@@ -611,7 +611,7 @@ def crash_test(name: str) -> NamedTest:
 
 
 EARLY_FORK = (
-    "tests/catalog/rpc/test_forks.py"
+    "tests/catalog/cluster/rpc/test_forks.py"
     "::test_a_worker_does_not_inherit_a_connection_that_has_sent_nothing_yet"
 )
 HELD_STREAMS = NamedTest(

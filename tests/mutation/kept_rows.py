@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from catalog._client import keep
+from catalog._node.servers.copies import QueryCache
 from catalog._registry.kept import KeptTable
-from catalog._servers.copies import QueryCache
 from tests.mutation.framework import NamedTest, caught_by
 
 KEEP = "tests/catalog/client/test_keep.py::test_"

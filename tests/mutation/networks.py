@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog._rpc.serving import _Calls
+from catalog._cluster.rpc.serving import _Calls
 from quorum import settings
 from quorumkit._dialer import policy
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
@@ -11,9 +11,9 @@ from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.replicas import COMPARISON
 
 DIALER = "tests/quorumkit/test_dialer.py::test_"
-BEHIND = "tests/catalog/servers/test_lagging_server.py::test_"
+BEHIND = "tests/catalog/node/servers/test_lagging_server.py::test_"
 CONFLICTS = "tests/rumor/core/test_conflicts.py::test_"
-SLOW = "tests/catalog/rpc/test_unresponsive.py::test_a_slow_"
+SLOW = "tests/catalog/cluster/rpc/test_unresponsive.py::test_a_slow_"
 LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"
 
 

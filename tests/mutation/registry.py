@@ -25,6 +25,9 @@ from catalog._node.local import anti_entropy
 from catalog._node.local.anti_entropy import AntiEntropy
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.reconciler import Reconciler
+from catalog._node.servers.copies import CacheEntry
+from catalog._node.servers.options import Consistency
+from catalog._node.servers.servers import Results, Servers, nothing
 from catalog._registry import calls
 from catalog._registry.keys.part import Keys
 from catalog._registry.services import tables
@@ -33,9 +36,6 @@ from catalog._registry.services.part import Services
 from catalog._registry.sessions import part as sessions
 from catalog._registry.timers import Timers
 from catalog._registry.transactions import Transactions, _Attempt
-from catalog._servers.copies import CacheEntry
-from catalog._servers.options import Consistency
-from catalog._servers.servers import Results, Servers, nothing
 from quorum._machine.running import RUNNING_COMMAND
 from quorum._objects import replicated_object
 from tests.mutation import api, datacenters
@@ -68,7 +68,7 @@ def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
 def long_session_ends_with_its_node(patch: pytest.MonkeyPatch) -> None:
     """Gossip ends a session whose holder relies on it for longer than the lock delay."""
     patch.setattr(
-        "catalog._api.LiveSession",
+        "catalog._client.api.LiveSession",
         lambda catalog, one: LiveSession(catalog, evolve(one, node_checks=[GOSSIP_CHECK])),
     )
 
@@ -294,13 +294,13 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
 @caught_by(named("servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog._turns.TURNS_PER_ROUND", sys.maxsize)
+    patch.setattr("catalog._cluster.turns.TURNS_PER_ROUND", sys.maxsize)
 
 
 @caught_by(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog._rpc.codec.load_message", cbor2.loads)
+    patch.setattr("catalog._cluster.rpc.codec.load_message", cbor2.loads)
 
 
 # --- copies and subscriptions -----------------------------------------------------------------

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from catalog._rpc.errors import error_of, failure_of
+from catalog._cluster.rpc.errors import error_of, failure_of
 from catalog.errors import NoLeader
 from quorum import errors
 from quorum._calls.retry import indeterminate, unavailable

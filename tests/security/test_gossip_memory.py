@@ -12,7 +12,7 @@ from attrs import evolve
 from trio.testing import lockstep_stream_pair
 
 from catalog import AgentConfig, open_catalog
-from catalog._rpc import handshake
+from catalog._cluster.rpc import handshake
 from quorumkit._net.addresses import parse_address
 from quorumkit._tls.secret import new_secret
 from rumor import Config, Keyring, ProtocolError

@@ -55,7 +55,7 @@ QUICK: Final = (
     "apps/agent/tests/dns/test_dns.py",
     "apps/agent/tests/http/test_connection.py",
     "apps/agent/tests/http/test_kv.py",
-    "tests/catalog/rpc/test_codec.py",
+    "tests/catalog/cluster/rpc/test_codec.py",
     "apps/agent/tests/test_patterns.py",
     "tests/docs/test_excerpts.py",
     "tests/docs/test_readme.py",

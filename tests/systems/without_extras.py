@@ -43,7 +43,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.metrics")),
     ("metrics", lambda: import_module("quorum.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
-    ("metrics", lambda: import_module("catalog._metrics")),
+    ("metrics", lambda: import_module("catalog._node.metrics")),
     ("plot", lambda: import_module("quorum._bench.show").plot_file("rates.png")),
 ]
 

@@ -15,7 +15,7 @@ import trio
 from attrs import define, field
 
 from catalog import connect
-from catalog._api import Catalog
+from catalog._client.api import Catalog
 from catalog._registry.keys.values import KeyValue
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog_agent.demo.processes import Child, Supervisor

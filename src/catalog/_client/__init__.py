@@ -1,1 +1,1 @@
-"""Client-side code: subscriptions, locks and service registrations."""
+"""The API that programs call, in or outside an agent. Start reading at `api.py`."""

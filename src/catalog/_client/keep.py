@@ -27,9 +27,9 @@ from catalog._client.renewal import (
     new_lease_holder,
     release_soon,
 )
-from catalog._log import log_event
+from catalog._cluster.log import log_event
+from catalog._node.servers.servers import Servers
 from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
-from catalog._servers.servers import Servers
 from catalog.errors import (
     CatalogError,
     Indeterminate,

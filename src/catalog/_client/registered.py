@@ -18,7 +18,7 @@ from uuid import uuid4
 import trio
 
 from catalog._client.base import BaseCatalog
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._registry.services.values import Service
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable

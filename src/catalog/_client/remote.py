@@ -7,7 +7,7 @@ the first given host.
 Calls that any agent can answer go to the given addresses in a random order, to spread the load, and
 then to the servers. Commands and queries go to a server, directly or through an agent. If the only
 given agent is a server, they prefer it to the leader. The client stays with the cluster that it
-reaches first (`catalog._rpc.identity`).
+reaches first (`catalog._cluster.rpc.identity`).
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from typing import Any, Final
 import trio
 
 import quorum
+from catalog._cluster.agent_info import Role
+from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.identity import OtherCluster
+from catalog._cluster.rpc.network import REGISTRY
+from catalog._cluster.rpc.offers import AgentCall, call_of
 from catalog._cluster.status import AgentStatus
-from catalog._log import log_event
-from catalog._members import Role
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.route import HomeRoute
+from catalog._node.servers.copies import QueryCache
+from catalog._node.servers.options import ReadOptions
+from catalog._node.servers.route import LAN_ONLY_MESSAGE, RemoteRoutes, Route, open_client
+from catalog._node.servers.servers import Servers
 from catalog._node.subscribers import Subscribers
 from catalog._registry.calls import Reply
-from catalog._rpc.connections import Connections
-from catalog._rpc.identity import OtherCluster
-from catalog._rpc.network import REGISTRY
-from catalog._rpc.offers import AgentCall, call_of
-from catalog._servers.copies import QueryCache
-from catalog._servers.options import ReadOptions
-from catalog._servers.route import LAN_ONLY_MESSAGE, RemoteRoutes, Route, open_client
-from catalog._servers.servers import Servers
 from catalog.errors import (
     CatalogError,
     NoLeader,

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog.errors import CatalogError
 from quorumkit._tasks.leased import LeaseHolder
 

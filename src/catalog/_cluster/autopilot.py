@@ -28,7 +28,7 @@ from enum import Enum
 from attrs import define, evolve, field, frozen
 
 import quorum
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog.limits import SERVERS_MAX
 
 

@@ -15,6 +15,7 @@ import trio
 from attrs import Factory, define, evolve
 
 import quorum
+from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.autopilot import (
     GossipStatus,
     HealthTracker,
@@ -22,16 +23,15 @@ from catalog._cluster.autopilot import (
     decide,
     without,
 )
+from catalog._cluster.config.autopilot import ActiveAutopilotConfig
 from catalog._cluster.leader_task import check_leader, repeat_while_leading
+from catalog._cluster.log import log_event
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.metadata import KnownAgent
 from catalog._cluster.reports import HealthReport, Peer, PeersReport, ServerHealth
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.offers import Method
 from catalog._cluster.status import ADDRESS_TAKEN, AgentStatus
-from catalog._config.autopilot import ActiveAutopilotConfig
-from catalog._log import log_event
-from catalog._members import MemberHealth
-from catalog._rpc.connections import Connections
-from catalog._rpc.offers import Method
 from catalog.errors import CatalogError, Unavailable
 from catalog.limits import SERVERS_MAX
 from quorumkit._errors import reason_of

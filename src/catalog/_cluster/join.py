@@ -10,12 +10,12 @@ from typing import Final
 import trio
 
 import rumor
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.log import log_event
 from catalog._cluster.members import KnownAgents
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.identity import OtherCluster
 from catalog._cluster.status import AgentStatus
-from catalog._config.agent import AgentConfig
-from catalog._log import log_event
-from catalog._rpc.connections import Connections
-from catalog._rpc.identity import OtherCluster
 from catalog.errors import CatalogError, StartError
 from quorumkit._tasks.outage import Outage
 from rumor import ResolveError, resolve, seed_text

@@ -24,11 +24,11 @@ from attrs import field, frozen
 from attrs.validators import min_len
 
 import rumor
-from catalog._callers import READ, WRITE, Need
-from catalog._config.agent import AgentConfig
-from catalog._config.saved_files import SavedFile
-from catalog._log import log_event
-from catalog._members import KeyAction, KeysReport
+from catalog._cluster.agent_info import KeyAction, KeysReport
+from catalog._cluster.callers import READ, WRITE, Need
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.config.saved_files import SavedFile
+from catalog._cluster.log import log_event
 from catalog.errors import Indeterminate, StartError, Unavailable
 
 FILE: Final = "keyring.json"

@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 import quorum
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from quorum import ProposalError, QuorumError, Stopped
 from quorum.errors import NotLeader
 from quorumkit._tasks.nursery import background_tasks

@@ -12,10 +12,10 @@ from logging import WARNING
 import trio
 
 import rumor
+from catalog._cluster.agent_info import MemberHealth
+from catalog._cluster.log import log_event
 from catalog._cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
-from catalog._log import log_event
-from catalog._members import MemberHealth
-from catalog._rpc.identity import ClusterIdentity
+from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog.errors import ProtocolError
 from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import split_id

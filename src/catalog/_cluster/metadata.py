@@ -14,7 +14,7 @@ from typing import Final, Self
 from attrs import field, frozen
 
 import rumor
-from catalog._members import Member, MemberHealth, Role
+from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
 from quorumkit._net.addresses import Address, format_address
 

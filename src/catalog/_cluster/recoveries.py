@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 from catalog._cluster.members import KnownAgents
+from catalog._cluster.rpc.connections import DIAL_SECONDS_MAX, Connections
 from catalog._cluster.status import AgentStatus
-from catalog._rpc.connections import DIAL_SECONDS_MAX, Connections
 from catalog.errors import CatalogError
 from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import succeeds

@@ -9,12 +9,12 @@ import trio
 from attrs import Factory, define, evolve
 
 import quorum
-from catalog._callers import READ, Caller, Need, needs
+from catalog._cluster.agent_info import AgentDetails, AgentInfo, Role
+from catalog._cluster.callers import READ, Caller, Need, needs
+from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.members import KnownAgents
-from catalog._config.agent import AgentConfig
-from catalog._members import AgentDetails, AgentInfo, Role
-from catalog._rpc.offers import offered
+from catalog._cluster.rpc.offers import offered
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._library_status import library_release
 from quorumkit._net.addresses import format_address

@@ -14,8 +14,8 @@ import trio
 from attrs import frozen
 
 import rumor
+from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.status import AgentStatus
-from catalog._rpc.connections import Connections
 from catalog.errors import AgentFailed, CatalogError, StartError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import succeeds

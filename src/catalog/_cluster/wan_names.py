@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog._config.agent import DATACENTER
-from catalog._config.tls import server_role
+from catalog._cluster.config.agent import DATACENTER
+from catalog._cluster.config.tls import server_role
 from catalog.errors import ProtocolError
 
 

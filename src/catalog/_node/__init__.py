@@ -1,1 +1,1 @@
-"""A registry node: its components, its startup, and the methods that it offers."""
+"""What runs in an agent: its components and their startup. Start reading at `running.py`."""

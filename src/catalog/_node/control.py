@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
 
-from catalog._callers import READ, WRITE, Caller, Need, needs
-from catalog._rpc.offers import offered
+from catalog._cluster.callers import READ, WRITE, Caller, Need, needs
+from catalog._cluster.rpc.offers import offered
 from catalog.errors import ConfigError
 
 if TYPE_CHECKING:  # a client names these methods, and should not load a whole agent for that
@@ -58,7 +58,7 @@ class AgentControl:
     async def metrics(self, _caller: Caller) -> str:
         """Return the agent's metrics in Prometheus' text format."""
         try:
-            from catalog._metrics import exposition  # noqa: PLC0415 - an extra
+            from catalog._node.metrics import exposition  # noqa: PLC0415 - an extra
         except ModuleNotFoundError as error:
             raise ValueError(
                 f"metrics need an extra on the agent {self._node.name}: "

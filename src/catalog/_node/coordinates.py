@@ -16,9 +16,9 @@ from typing import Final
 import trio
 
 import rumor
-from catalog._log import log_event
+from catalog._cluster.log import log_event
+from catalog._node.servers.servers import Servers
 from catalog._registry.coordinates import Coordinate, Coordinates
-from catalog._servers.servers import Servers
 from catalog.errors import CatalogError
 
 UPDATE_SECONDS: Final = 15.0

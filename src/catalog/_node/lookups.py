@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
-from catalog._callers import Caller, needs
+from catalog._cluster.callers import Caller, needs
+from catalog._cluster.rpc.offers import offered
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.gossip_services.results import GOSSIP_QUERIES, union
 from catalog._node.gossip_services.view import (
     EVERYTHING,
@@ -25,15 +27,13 @@ from catalog._node.gossip_services.view import (
     GossipView,
     Topic,
 )
+from catalog._node.servers.options import CURRENT, STALE, Consistency, Following, ReadOptions
+from catalog._node.servers.servers import FAILOVER_SECONDS, Servers
 from catalog._registry.access.authorizer import may_discover
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, readable
 from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
-from catalog._rpc.offers import offered
-from catalog._servers.options import CURRENT, STALE, Consistency, Following, ReadOptions
-from catalog._servers.servers import FAILOVER_SECONDS, Servers
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, NoServers, Unavailable
 from catalog.limits import NAME_CHARS_MAX
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from attrs import frozen
 
-from catalog._members import MemberHealth, Role
+from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import ALIVE, FAILED, Node, NodeView, Service
 

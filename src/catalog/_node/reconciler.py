@@ -14,9 +14,10 @@ import trio
 
 import quorum
 import rumor
+from catalog._cluster.agent_info import MemberHealth
+from catalog._cluster.log import log_event
 from catalog._cluster.members import KnownAgents
-from catalog._log import log_event
-from catalog._members import MemberHealth
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.reconcile import (
     RESTORED_RECORD_KEY,
     SERVERS,
@@ -25,11 +26,10 @@ from catalog._node.reconcile import (
     node_of,
     reconcile,
 )
+from catalog._node.servers.servers import Servers
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import NodeView
 from catalog._registry.sessions.part import Sessions
-from catalog._servers.servers import Servers
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import CatalogError, Refused
 from quorumkit._net.cluster_ids import split_id
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any, Final
 
+from catalog._cluster.rpc.offers import AgentCall, Offers
 from catalog._node.access.control import AccessControl
 from catalog._node.gossip_services.view import GossipView, Topic
 from catalog._node.lookups import Lookups
+from catalog._node.servers.options import CURRENT
+from catalog._node.servers.servers import Servers
 from catalog._registry.indexes import Indexes
-from catalog._rpc.offers import AgentCall, Offers
-from catalog._servers.options import CURRENT
-from catalog._servers.servers import Servers
 
 REPLIES_MAX: Final = 1024
 """The number of cached replies. The cache is emptied when it is full."""

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 import quorum
-from catalog._callers import UNRESTRICTED, Caller
+from catalog._cluster.callers import UNRESTRICTED, Caller
 from catalog._cluster.membership import Membership
-from catalog._rpc.connections import NO_SERVER
-from catalog._rpc.errors import Unreachable
-from catalog._rpc.network import REGISTRY, join_streams
-from catalog._rpc.offers import call_of, offered
-from catalog._rpc.serving import Accept
-from catalog._servers.route import Handle, Route, open_client
+from catalog._cluster.rpc.connections import NO_SERVER
+from catalog._cluster.rpc.errors import Unreachable
+from catalog._cluster.rpc.network import REGISTRY, join_streams
+from catalog._cluster.rpc.offers import call_of, offered
+from catalog._cluster.rpc.serving import Accept
+from catalog._node.servers.route import Handle, Route, open_client
 from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
 from quorumkit._net.addresses import Address, format_address, parse_address
 

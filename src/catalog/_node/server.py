@@ -14,12 +14,12 @@ import trio
 import quorum
 from catalog._cluster.autopilot_task import Autopilot
 from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
+from catalog._cluster.log import log_event
 from catalog._cluster.membership import FormedServer, Membership
-from catalog._log import log_event
-from catalog._rpc.slots import Slots
-from catalog._servers.copies import QueryCache
-from catalog._servers.route import Handle, Route
-from catalog._servers.servers import Servers, nothing
+from catalog._cluster.rpc.slots import Slots
+from catalog._node.servers.copies import QueryCache
+from catalog._node.servers.route import Handle, Route
+from catalog._node.servers.servers import Servers, nothing
 from catalog.errors import CatalogError, NoLeader, Unavailable
 
 CLIENTS_MAX: Final = 2048

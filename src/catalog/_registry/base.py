@@ -7,13 +7,13 @@ from functools import reduce
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import MANAGE, Need, needs_of
+from catalog._cluster.callers import MANAGE, Need, needs_of
+from catalog._cluster.unchecked import validate
 from catalog._registry.access.part import Tokens
 from catalog._registry.indexes import Indexes
 from catalog._registry.kept import Holders, KeptTable
 from catalog._registry.listing import TableListing
 from catalog._registry.settings import Settings
-from catalog._unchecked import validate
 from catalog.errors import PermissionDenied
 from quorum.batteries import Table
 

@@ -10,8 +10,8 @@ import attrs
 from attrs import frozen
 
 import quorum
-from catalog._callers import Caller
-from catalog._unchecked import evolve_unchecked
+from catalog._cluster.callers import Caller
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog.errors import ConfigError, Refusal, Refused
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from attrs import Factory, define, field, frozen
 
 import quorum
 import rumor
-from catalog._callers import ANY_WRITE, READ, WRITE, Caller, Need, needs
+from catalog._cluster.callers import ANY_WRITE, READ, WRITE, Caller, Need, needs
 from catalog._registry.calls import Reply, now, registry, reply
 from catalog._registry.indexes import index_of, note_change
 from catalog._registry.services.values import Instance, NodeCheck, NodeView

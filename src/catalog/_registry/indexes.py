@@ -16,7 +16,7 @@ from zlib import crc32
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import needs
+from catalog._cluster.callers import needs
 from catalog._registry.calls import now, registry
 from quorum.batteries import Table
 

@@ -15,7 +15,7 @@ import cbor2
 from attrs import define, frozen
 
 import quorum
-from catalog._callers import MANAGE, needs
+from catalog._cluster.callers import MANAGE, needs
 from catalog._registry.calls import caller, registry
 from catalog._registry.kept import KeptTable
 from catalog.errors import Refused

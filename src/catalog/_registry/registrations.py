@@ -14,11 +14,11 @@ from collections.abc import Iterator, Sequence
 from attrs import define
 
 import quorum
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import registry
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState, Instance, NodeCheck, NodeView
 from catalog._registry.steps import RegisterCheck, RegisterService, Step, Value
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refused
 
 

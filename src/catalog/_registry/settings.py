@@ -5,8 +5,8 @@ from __future__ import annotations
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import READ, WRITE, Need, needs
-from catalog._config.autopilot import ActiveAutopilotConfig, AutopilotConfig
+from catalog._cluster.callers import READ, WRITE, Need, needs
+from catalog._cluster.config.autopilot import ActiveAutopilotConfig, AutopilotConfig
 from catalog._registry.calls import check_cas, written
 from quorum.batteries import Table
 

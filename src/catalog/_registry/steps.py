@@ -12,7 +12,8 @@ import attrs
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog._callers import ANY_WRITE, READ, Need, needs_of
+from catalog._cluster.callers import ANY_WRITE, READ, Need, needs_of
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import check_cas, registry
 from catalog._registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
@@ -27,7 +28,6 @@ from catalog._registry.services.values import (
     Service,
 )
 from catalog._registry.sessions.values import SessionRecord
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 from catalog.limits import check_index, check_name, check_optional_name
 

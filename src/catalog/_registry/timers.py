@@ -16,7 +16,7 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._registry.calls import now
 from quorum.batteries import Table
 

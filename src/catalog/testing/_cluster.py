@@ -23,19 +23,19 @@ from attrs import define, evolve, field
 import quorum
 import quorum.storage
 import rumor
-from catalog._agent import Agent, LeaderWork, for_node
-from catalog._api import Client
+from catalog._client.agent import Agent, LeaderWork, for_node
+from catalog._client.api import Client
 from catalog._client.remote import HOLD_SECONDS, RemoteAgent
 from catalog._cluster.bootstrap import BootstrapState
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._cluster.data_directory import DataDirectory
-from catalog._config.agent import AgentConfig
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.rpc.handshake import Handshake
 from catalog._node.compose import compose
 from catalog._node.running import NodeOptions
 from catalog._node.server import RunningServer
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
-from catalog._rpc.handshake import Handshake
 from catalog.testing._network import Network, Transports
 from quorum.testing import simulate_crash
 from quorumkit._net.addresses import Address, format_address

@@ -12,9 +12,9 @@ from attrs import evolve
 
 import quorum
 from catalog import AccessConfig, ChangeKind, Node, Service, Unavailable, View
-from catalog._lookup_codec import deltas
+from catalog._cluster.rpc import channel
+from catalog._node.lookup_codec import deltas
 from catalog._registry.keys.values import KeyChange
-from catalog._rpc import channel
 from catalog.errors import Indeterminate
 from catalog.parts import Keys, Policy, Services, Tokens
 from catalog.testing import open_cluster

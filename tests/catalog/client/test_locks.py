@@ -11,7 +11,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import _api as api
+from catalog._client import api
 from catalog._registry.services.checks import Status
 from catalog._registry.services.values import CheckState, Node
 from catalog._registry.sessions.part import Sessions

@@ -13,11 +13,11 @@ from trio.testing import wait_all_tasks_blocked
 
 from catalog._client import subscriptions
 from catalog._client.subscriptions import Subscribing, Subscription
+from catalog._node.servers.servers import Results, Servers
 from catalog._registry.calls import Reply
 from catalog._registry.keys.values import KeyChange
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Change, ChangeKind, Instance, Node, Service, View
-from catalog._servers.servers import Results, Servers
 from catalog.errors import NoPath, NoServers
 from catalog.testing import open_cluster
 from quorumkit._tasks.nursery import background_task

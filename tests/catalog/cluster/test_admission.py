@@ -135,26 +135,30 @@ async def test_servers_with_and_without_access_control_do_not_bootstrap_together
     assert "s2 has no access control, unlike s1" in caplog.text
 
 
-RUN_A_REPLICA = """
-import sys, catalog, trio
+RUN_REPLICAS = """
+import asyncio, sys, catalog, trio
 from quorum.batteries import Counter
 
-async def main():
-    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
-    async with catalog.open_replica(config, Counter()) as counter:
+config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+
+async def count(open_replica):
+    async with open_replica(config, Counter()) as counter:
         await counter.do(Counter.add, 1)
 
-trio.run(main)
+trio.run(count, catalog.open_replica)
+asyncio.run(count(catalog.aio.open_replica))
+with catalog.blocking.open_replica(config, Counter()) as counter:
+    counter.do(Counter.add, 1)
 print(*sys.modules)
 """
 
 
 @pytest.mark.long
 def test_a_running_replica_loads_nothing_of_the_registry():
-    line = [sys.executable, "-c", RUN_A_REPLICA]
+    line = [sys.executable, "-c", RUN_REPLICAS]
     loaded = subprocess.check_output(line, text=True, timeout=60).split()
 
-    assert [] == [one for one in loaded if one.startswith(("catalog._registry", "catalog._node"))]
+    assert {"_cluster"} == {name.split(".")[1] for name in loaded if name.startswith("catalog._")}
 
 
 @pytest.mark.long
@@ -167,7 +171,7 @@ def test_a_client_agent_does_not_load_raft():
         "quorum._calls.retry",
         "quorum._calls.session",
     }
-    code = "import sys, catalog._standard; print(*sys.modules)"
+    code = "import sys, catalog._client.open_catalog; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert needed >= {one for one in loaded if one.startswith(("quorum._core", "quorum._trio"))}

@@ -14,7 +14,7 @@ from catalog._cluster.autopilot import (
     decide,
     without,
 )
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog.limits import SERVERS_MAX
 from quorum.lowlevel import Members
 

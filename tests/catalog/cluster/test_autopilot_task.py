@@ -7,7 +7,7 @@ import trio
 
 from catalog import Agent, NoLeader
 from catalog._cluster.autopilot_task import Autopilot
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog.operator import Membership, Operator
 from catalog.testing import open_cluster
 from quorum.lowlevel import Members

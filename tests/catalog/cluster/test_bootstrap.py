@@ -7,9 +7,9 @@ from attrs import evolve
 from hypothesis import event, given
 from hypothesis import strategies as st
 
+from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._cluster.bootstrap import BootstrapState, advance
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
-from catalog._members import MemberHealth, Role
 
 
 def known(state: BootstrapState, expect: int = 3, kind: str = "registry") -> KnownAgent:

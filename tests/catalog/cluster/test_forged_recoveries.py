@@ -11,13 +11,13 @@ from attrs import evolve
 
 import rumor
 from catalog import Unavailable
-from catalog._rpc.connections import Connections
-from catalog._rpc.handshake import Handshake
-from catalog._rpc.identity import ClusterIdentity
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.handshake import Handshake
+from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog.operator import AgentStatus
 from quorumkit._net.addresses import parse_address
+from tests.catalog.cluster.config.test_tls import CLIENT, ENCRYPT, ROLE, RULES, USER, trust_of
 from tests.catalog.cluster.test_restored import is_superseded
-from tests.catalog.config.test_tls import CLIENT, ENCRYPT, ROLE, RULES, USER, trust_of
 from tests.catalog.test_quorum_command import QUICK, succeeds
 
 pytestmark = pytest.mark.long

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import AgentConfig, open_catalog
-from catalog._config.addresses import parse_address
+from catalog._cluster.config.addresses import parse_address
 from tests.catalog.conftest import TEST_TIMEOUT
 from tests.rumor.trio.test_seeds import Names
 

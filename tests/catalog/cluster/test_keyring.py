@@ -10,8 +10,8 @@ import pytest
 from attrs import evolve
 
 import rumor
+from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.keyring import load_keyring
-from catalog._config.agent import AgentConfig
 from catalog.errors import StartError
 
 OLD, NEW = bytes(range(32)), bytes(32)
@@ -80,7 +80,7 @@ def test_an_unsaved_key_change_is_refused(config, monkeypatch):
     def fail(*_, **__):
         raise OSError(28, "full")
 
-    monkeypatch.setattr("catalog._config.saved_files.write_durably", fail)
+    monkeypatch.setattr("catalog._cluster.config.saved_files.write_durably", fail)
     with pytest.raises(rumor.ConfigError, match="the keys are the same as before"):
         ring.install(NEW)
     assert (OLD,) == ring.keys

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
-from catalog._members import Member, MemberHealth, Role
 from catalog._node.reconcile import node_of
 from catalog._registry.services.values import Node
 from catalog.errors import ProtocolError

@@ -7,9 +7,9 @@ from typing import Any
 
 import trio
 
+from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._cluster.recoveries import ASKED_MAX, ROUND_SECONDS, TOLD_MAX, spread_recoveries
-from catalog._members import MemberHealth, Role
 
 OLDER, OURS, NEWER = "abc", "abc-1", "abc-2"
 

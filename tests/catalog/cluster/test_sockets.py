@@ -9,7 +9,7 @@ import quorum
 from catalog import AgentConfig
 from catalog._cluster.sockets import open_network
 from quorum.net._tcp import MAGIC
-from tests.catalog.test_replicated import free_address
+from tests.catalog.cluster.test_open_replica import free_address
 
 
 @pytest.mark.parametrize(("has_disk", "has_port"), [(False, True), (True, False)])

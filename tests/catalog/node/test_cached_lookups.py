@@ -7,11 +7,11 @@ import trio
 
 from catalog import Service, Status, TtlCheck, Unavailable
 from catalog._node.lookups import Lookups
+from catalog._node.servers import copies
+from catalog._node.servers import servers as servers_module
+from catalog._node.servers.options import ReadOptions
+from catalog._node.servers.servers import Servers
 from catalog._registry.services.part import Services
-from catalog._servers import copies
-from catalog._servers import servers as servers_module
-from catalog._servers.options import ReadOptions
-from catalog._servers.servers import Servers
 from catalog.testing import open_cluster
 
 CACHED = ReadOptions(max_age=60.0)

@@ -7,7 +7,7 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog._members import MemberHealth, Role
+from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._node.reconcile import MemberView, Operation, reconcile
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services

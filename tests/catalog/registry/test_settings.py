@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import quorum
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog.errors import Refusal, Refused
 from catalog.operator import Operator, Settings
 from catalog.testing import open_cluster

@@ -8,7 +8,7 @@ import trio
 
 import catalog
 import quorum
-from catalog._rpc.handshake import MAGIC as AGENT_MAGIC
+from catalog._cluster.rpc.handshake import MAGIC as AGENT_MAGIC
 from quorum.batteries import Counter
 from quorum.net._framing import MAGIC, PREFIX
 from quorum.net._tls import SecretTls

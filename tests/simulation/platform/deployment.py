@@ -17,7 +17,7 @@ from attrs import evolve, frozen
 
 import rumor
 from catalog import AgentConfig, Unavailable, connect
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from quorum._config import Config, tuned
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE

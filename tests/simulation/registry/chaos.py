@@ -34,7 +34,7 @@ from attrs import define, evolve, field
 import quorum
 import rumor
 from catalog import AgentConfig, Subscription
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._node.local.difference import catalog_state_of, difference
 from catalog._registry.services.checks import Status
 from quorum._config import Tuning

@@ -24,7 +24,7 @@ from attrs import evolve, fields, frozen
 import catalog
 import quorum
 from catalog import AgentConfig, CatalogError, ReadOptions, Refused, Registry
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from quorum._objects.commands import command_or_none
 from tests.simulation.registry.extremes import Extremes
 

@@ -34,12 +34,12 @@ from typing import Any
 from attrs import define, field, frozen
 
 import quorum
+from catalog._node.servers.servers import OUTAGE_SECONDS
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyValue
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Instance, NodeView, Service, View
 from catalog._registry.sessions.values import SessionRecord
-from catalog._servers.servers import OUTAGE_SECONDS
 from tests.catalog.stores import Store
 from tests.simulation.registry.replicas import APPLY_SECONDS_MAX, DRIFT, Replicas, Violation
 

@@ -19,14 +19,14 @@ from attrs import define, field
 
 from catalog import Subscription
 from catalog._client.key_subscription import KeySubscription
+from catalog._node.servers.options import CURRENT, Consistency, ReadOptions
+from catalog._node.servers.servers import OUTAGE_SECONDS
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyValue
 from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.values import ChangeKind, Instance, Service, View
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
-from catalog._servers.options import CURRENT, Consistency, ReadOptions
-from catalog._servers.servers import OUTAGE_SECONDS
 from catalog.errors import CatalogError, Refused, Unavailable
 from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation

@@ -19,7 +19,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.agent import AgentConfig
 from quorum._trio.server import simulate_crash
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way

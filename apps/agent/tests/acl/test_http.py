@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 

@@ -10,7 +10,7 @@ import pytest
 
 from apps.agent.tests.acl.test_http import put, root, web
 from catalog import Service, Status, TtlCheck
-from catalog._callers import MANAGE, needs_of
+from catalog._cluster.callers import MANAGE, needs_of
 from catalog_agent.registry import AgentRegistry
 from quorum.batteries import Table
 from tests.catalog.node.access.conftest import ROOT

@@ -14,7 +14,7 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog import PermissionDenied, Status
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
 from catalog_agent.cli import main

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog._config.open_ports import agent_warnings
+from catalog._cluster.config.open_ports import agent_warnings
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.interfaces import interface_warnings
 from quorumkit._tls.secret import new_secret

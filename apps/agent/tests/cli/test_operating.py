@@ -13,7 +13,7 @@ import trio
 import trustme
 
 from catalog import Agent, AgentConfig
-from catalog._config.autopilot import AutopilotConfig
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog_agent.cli import main
 from catalog_agent.features.events import UserEvents
 from catalog_agent.registry import open_agent

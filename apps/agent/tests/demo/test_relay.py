@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 
-from catalog._config.addresses import parse_address
+from catalog._cluster.config.addresses import parse_address
 from catalog_agent.demo.relay import Link, Relay
 from quorumkit._net.addresses import Address, format_address
 from rumor._trio.ports import SocketPort, open_sockets

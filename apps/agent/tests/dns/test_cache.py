@@ -17,7 +17,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from catalog import Refused, Service, Status, TtlCheck
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Identity, Token
 from catalog._registry.services.part import Services

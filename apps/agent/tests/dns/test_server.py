@@ -16,7 +16,7 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 import catalog_agent.dns.server
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.agent import AgentConfig
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Node, Service, Weights

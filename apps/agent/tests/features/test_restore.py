@@ -12,7 +12,7 @@ from attrs import Factory, define, evolve, frozen
 import quorum
 from apps.agent.tests.backups import add, backup_of, chunks_of, restore
 from catalog import Holder, KeptTable, Node, PermissionDenied, Refused, Service, TtlCheck
-from catalog._callers import Access
+from catalog._cluster.callers import Access
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Mode
 from catalog._registry.calls import now, written

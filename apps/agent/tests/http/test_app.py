@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from catalog import AgentConfig, Catalog
-from catalog._members import MemberHealth
+from catalog._cluster.agent_info import MemberHealth
 from catalog.errors import ConfigError
 from catalog_agent.http.app import ROUTES, build_app
 from catalog_agent.http.endpoint import Site

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from apps.agent.tests.cli.parsing import parse
-from catalog._rpc.offers import CALLER_ADDRESS
+from catalog._cluster.rpc.offers import CALLER_ADDRESS
 from catalog.errors import ConfigError, StartError
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.http.guard import Guard

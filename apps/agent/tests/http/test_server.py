@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import catalog_agent.http.connection
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site

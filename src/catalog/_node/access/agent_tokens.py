@@ -14,11 +14,11 @@ from typing import Final
 
 import trio
 
-from catalog._callers import WRITE, Caller, Need, needs
-from catalog._config.access import AccessConfig
-from catalog._config.saved_files import SavedFile
-from catalog._log import log_event
-from catalog._rpc.offers import offered
+from catalog._cluster.callers import WRITE, Caller, Need, needs
+from catalog._cluster.config.access import AccessConfig
+from catalog._cluster.config.saved_files import SavedFile
+from catalog._cluster.log import log_event
+from catalog._cluster.rpc.offers import offered
 from catalog.errors import DISABLED, AccessDisabled, CatalogError
 
 FILE: Final = "tokens.json"

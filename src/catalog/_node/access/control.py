@@ -20,19 +20,19 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from catalog._callers import READ, WRITE, Caller, Need
+from catalog._cluster.callers import READ, WRITE, Caller, Need
 from catalog._cluster.membership import Membership
+from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens, SavedTokens
+from catalog._node.servers.servers import Servers
 from catalog._registry.access.audit import Request
 from catalog._registry.access.authorizer import Authorizer, CheckedCaller, permissions_of
 from catalog._registry.access.rules import Rule
 from catalog._registry.access.values import MANAGEMENT, Bearer
 from catalog._registry.base import BaseRegistry
-from catalog._rpc.offers import CALLER_ADDRESS, AgentCall
-from catalog._servers.servers import Servers
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import NO_TOKEN, AccessDisabled, CatalogError, TokenNotFound
 
 T = TypeVar("T")

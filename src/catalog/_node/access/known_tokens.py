@@ -18,10 +18,10 @@ import trio
 from attrs import Factory, define
 
 import quorum
-from catalog._config.saved_files import SavedFile
+from catalog._cluster.config.saved_files import SavedFile
+from catalog._node.servers.servers import Servers
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Bearer
-from catalog._servers.servers import Servers
 from catalog.errors import CatalogError, StartError, TokenNotFound, Unavailable
 
 FILE: Final = "permissions.json"

@@ -9,13 +9,13 @@ from typing import Final
 import trio
 
 import rumor
-from catalog._log import log_event
+from catalog._cluster.log import log_event
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.gossip_services.records import PREFIX, Published
 from catalog._node.gossip_services.review import MayRegister, TokenReview
 from catalog._node.gossip_services.view import GossipView
 from catalog._node.local.registrations import NODE, LocalState, Registration
 from catalog._registry.services.values import GOSSIP, RAFT, CheckState, Service
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import ProtocolError
 
 TEXT_CHARS_MAX: Final = 128

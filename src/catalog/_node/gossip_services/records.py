@@ -9,9 +9,9 @@ import cbor2
 from attrs import frozen
 
 import quorum
+from catalog._cluster.unchecked import validate
 from catalog._registry.services.checks import Status
 from catalog._registry.services.values import CheckState, Service
-from catalog._unchecked import validate
 from quorumkit._net.strict_cbor import load_message
 
 PREFIX: Final = "s/"

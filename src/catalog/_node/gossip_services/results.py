@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.gossip_services.view import GossipView
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, has_meta, tags_of
 from catalog._registry.services.values import Instance, NodeCheck, NodeView, View
-from catalog._unchecked import evolve_unchecked
 
 
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._node.local.registrations import Claim, LocalState, Registration
 from catalog._registry.services.values import GOSSIP
 from catalog.errors import CatalogError

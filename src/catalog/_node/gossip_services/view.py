@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import trio
 
 import rumor
-from catalog._config.agent import AgentConfig
-from catalog._log import log_event
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.log import log_event
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.gossip_services.records import PREFIX, Published
 from catalog._node.reconcile import SERVERS, node_of
 from catalog._registry.services.values import ALIVE, GOSSIP, Instance, Node, NodeView
-from catalog._unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog._cluster.members import KnownAgents

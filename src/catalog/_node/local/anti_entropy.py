@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 import quorum
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._node.local.difference import catalog_state_of, difference
 from catalog._node.local.group_commit import GroupCommit
 from catalog._node.local.owners import REREGISTER_SECONDS

@@ -19,10 +19,10 @@ import trio
 from catalog._node.local import probes
 from catalog._node.local.probes import PROBES, Result
 from catalog._node.local.registrations import LocalState
+from catalog._node.servers.options import ReadOptions
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog._registry.services.values import NodeView
-from catalog._servers.options import ReadOptions
 from catalog.errors import CatalogError, NotRegistered
 
 ALIAS_SECONDS: Final = 60.0

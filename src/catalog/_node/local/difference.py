@@ -14,11 +14,11 @@ from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
-from catalog._members import Role
+from catalog._cluster.agent_info import Role
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.local.registrations import NODE, LocalState, Registration
 from catalog._node.reconcile import SERVERS
 from catalog._registry.services.values import CheckState, NodeView, Service
-from catalog._unchecked import evolve_unchecked
 
 
 @frozen

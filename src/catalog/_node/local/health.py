@@ -13,9 +13,9 @@ from math import inf
 
 from attrs import define, field
 
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.services.checks import Check, Probe, Status, TtlCheck
 from catalog._registry.services.values import CheckState
-from catalog._unchecked import evolve_unchecked
 from catalog.limits import clip
 
 REMINDER_SECONDS = 30.0

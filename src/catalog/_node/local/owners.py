@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._node.local.registrations import Claim, LocalState, Registration
 from catalog._node.local.writer import NodeWriter
 from catalog._registry.services.values import Service

@@ -28,9 +28,9 @@ import cbor2
 from attrs import field, frozen
 
 import quorum
-from catalog._config.agent import AgentConfig
-from catalog._config.saved_files import read_saved
-from catalog._log import log_event
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.config.saved_files import read_saved
+from catalog._cluster.log import log_event
 from catalog._registry.services.checks import Check, Status
 from catalog._registry.services.values import Service
 from catalog.errors import ProtocolError, StartError

@@ -20,9 +20,10 @@ from math import inf
 
 from attrs import Factory, define, evolve, field, frozen
 
-from catalog._callers import WRITE, Caller, Need
-from catalog._log import log_event
-from catalog._members import Role
+from catalog._cluster.agent_info import Role
+from catalog._cluster.callers import WRITE, Caller, Need
+from catalog._cluster.log import log_event
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.local.deadlines import Deadlines
 from catalog._node.local.health import CheckRun
 from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
@@ -30,7 +31,6 @@ from catalog._node.reconcile import SERVERS
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck, worst
 from catalog._registry.services.credentials import public_check
 from catalog._registry.services.values import GOSSIP, CheckState, Node, Service
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import NotRegistered
 
 NODE = ""

@@ -16,13 +16,13 @@ from contextlib import contextmanager, suppress
 from logging import INFO
 from typing import Final
 
-from catalog._log import log_event
+from catalog._cluster.log import log_event
 from catalog._node.local.registrations import LocalState
+from catalog._node.servers.servers import Servers
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import UNKNOWN_NODE, Services
 from catalog._registry.services.values import NodeView
-from catalog._servers.servers import Servers
 from catalog.errors import PermissionDenied, Refused, TokenNotFound
 
 AGENT: Final = ""

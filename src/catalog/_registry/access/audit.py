@@ -22,8 +22,8 @@ from typing import Final
 
 from attrs import field, frozen
 
-from catalog._config.access import AccessConfig
-from catalog._log import log_event
+from catalog._cluster.config.access import AccessConfig
+from catalog._cluster.log import log_event
 from catalog.errors import StartError
 from quorumkit._event_log import one_line
 

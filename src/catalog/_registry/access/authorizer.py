@@ -1,6 +1,6 @@
 """The only place that allows or denies calls, whether to the replicated class or to an agent.
 
-It knows nothing about individual methods or results; see `catalog._callers`.
+It knows nothing about individual methods or results; see `catalog._cluster.callers`.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 
-from catalog._callers import ANY_WRITE, READ, Access, Caller, Need
-from catalog._log import log_event
+from catalog._cluster.callers import ANY_WRITE, READ, Access, Caller, Need
+from catalog._cluster.log import log_event
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.access.audit import Audit, Request
 from catalog._registry.access.filtering import visible
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import ANONYMOUS, Bearer
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import PermissionDenied
 from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._event_log import one_line

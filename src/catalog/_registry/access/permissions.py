@@ -17,7 +17,7 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog._callers import ANY_WRITE, Access, Need
+from catalog._cluster.callers import ANY_WRITE, Access, Need
 from catalog._registry.access.rules import NAMED, UNNAMED, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)

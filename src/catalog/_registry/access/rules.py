@@ -17,7 +17,7 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog._callers import Access
+from catalog._cluster.callers import Access
 from catalog._registry.access.hcl import Setting, read_settings
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")

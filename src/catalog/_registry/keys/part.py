@@ -21,14 +21,14 @@ from typing import Final
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog._callers import READ, WRITE, Need, needs
+from catalog._cluster.callers import READ, WRITE, Need, needs
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import Reply, announce, check_cas, now, reply
 from catalog._registry.indexes import index_of, note_change
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
 from catalog._registry.sessions.part import require_session
 from catalog._registry.sessions.values import Behaviour, SessionRecord
 from catalog._registry.timers import Timers
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refused
 from quorum.batteries import Table
 

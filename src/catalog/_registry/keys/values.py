@@ -8,7 +8,7 @@ from __future__ import annotations
 from attrs import frozen
 
 import quorum
-from catalog._callers import Caller
+from catalog._cluster.callers import Caller
 from catalog.limits import VALUE_BYTES_MAX
 
 KEY_CHARS_MAX = 1024

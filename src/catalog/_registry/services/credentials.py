@@ -10,8 +10,8 @@ from typing import Final
 
 from attrs import evolve
 
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.services.checks import Check, HttpCheck, ScriptCheck
-from catalog._unchecked import evolve_unchecked
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
 

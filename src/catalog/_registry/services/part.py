@@ -13,7 +13,8 @@ from typing import Final, TypeAlias
 from attrs import define
 
 import quorum
-from catalog._callers import ANY_WRITE, WRITE, Caller, Need, needs
+from catalog._cluster.callers import ANY_WRITE, WRITE, Caller, Need, needs
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import Reply, caller, check_cas, now, reply
 from catalog._registry.coordinates import nearest_first
 from catalog._registry.indexes import index_of
@@ -40,7 +41,6 @@ from catalog._registry.services.values import (
     Service,
     View,
 )
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 
 UNKNOWN_NODE: Final = "unknown node"

@@ -1,7 +1,7 @@
 """Nodes, services, the states of their checks, and views of them. All are immutable.
 
 Constructors reject invalid arguments with an error that names the field. Values that were accepted
-before are read without validation, see `catalog._unchecked`.
+before are read without validation, see `catalog._cluster.unchecked`.
 
 Durations are in seconds, and indexes are log indexes. An instance is a service together with its
 node and the results of their checks: everything that a consumer needs to choose one.
@@ -18,8 +18,9 @@ from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
 import quorum
-from catalog._callers import WRITE, Caller, Need
-from catalog._members import Role
+from catalog._cluster.agent_info import Role
+from catalog._cluster.callers import WRITE, Caller, Need
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog._registry.services.credentials import public_check
 from catalog._registry.services.limits import (
@@ -31,7 +32,6 @@ from catalog._registry.services.limits import (
     check_tags,
     check_weight,
 )
-from catalog._unchecked import evolve_unchecked
 from catalog.limits import (
     OUTPUT_CHARS_MAX,
     check_name,

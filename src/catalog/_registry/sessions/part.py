@@ -12,14 +12,14 @@ from typing import Final
 from attrs import Factory, define
 
 import quorum
-from catalog._callers import ANY_WRITE, WRITE, Need, needs
+from catalog._cluster.callers import ANY_WRITE, WRITE, Need, needs
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import Reply, announce, now, registry, reply, written
 from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services, unknown_check
 from catalog._registry.sessions.values import SessionRecord
 from catalog._registry.timers import Timers, expire_due_timers
-from catalog._unchecked import evolve_unchecked
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
 from quorumkit._urgent import urgent

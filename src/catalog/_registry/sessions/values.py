@@ -12,7 +12,7 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog._callers import Caller
+from catalog._cluster.callers import Caller
 from catalog._registry.services.checks import GOSSIP_CHECK
 from catalog.limits import (
     INTERVAL_SECONDS_MIN,

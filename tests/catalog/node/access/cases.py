@@ -16,19 +16,21 @@ from typing import Any
 from attrs import asdict, frozen
 
 from catalog import Node, Service, Status, TtlCheck
-from catalog._callers import Access
+from catalog._cluster.agent_info import KeyAction
+from catalog._cluster.callers import Access
+from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._cluster.membership import Membership
 from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
-from catalog._config.autopilot import AutopilotConfig
-from catalog._members import KeyAction
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog._node.access.server import AccessServer
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.route import HomeRoute
+from catalog._node.servers.options import ReadOptions
 from catalog._node.subscribers import Subscribers
+from catalog._node.wan.route import Wan
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import AccessRole, AccessRows, Enforcement, Mode, Policy, Token
 from catalog._registry.base import BaseRegistry
@@ -66,8 +68,6 @@ from catalog._registry.steps import (
     Release,
 )
 from catalog._registry.transactions import Transactions
-from catalog._servers.options import ReadOptions
-from catalog._wan.route import Wan
 from quorum._objects.commands import command_or_none
 
 

@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from catalog import Catalog
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from quorum import Config

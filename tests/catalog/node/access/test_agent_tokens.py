@@ -2,8 +2,8 @@
 
 import trio
 
-from catalog._callers import UNRESTRICTED
-from catalog._config.access import AccessConfig
+from catalog._cluster.callers import UNRESTRICTED
+from catalog._cluster.config.access import AccessConfig
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 
 PURPOSES = AgentToken.DEFAULT, AgentToken.AGENT, AgentToken.DNS

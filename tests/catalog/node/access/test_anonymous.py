@@ -18,7 +18,7 @@ import attrs
 
 import quorum
 from catalog import connect
-from catalog._config.tls import Trust
+from catalog._cluster.config.tls import Trust
 from catalog._registry.services.part import Services
 from catalog._registry.standard import Registry
 from catalog._registry.transactions import Transactions

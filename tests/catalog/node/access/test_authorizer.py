@@ -9,13 +9,14 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog._callers import READ
+from catalog._cluster.callers import READ
+from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.membership import Membership
-from catalog._config.access import AccessConfig
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog._node.access.server import AccessServer
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
+from catalog._node.servers.options import ReadOptions
 from catalog._registry.access.authorizer import permissions_of
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Token
@@ -25,7 +26,6 @@ from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
 from catalog._registry.steps import PutKey, ReadKey
 from catalog._registry.transactions import Aborted, Transactions
-from catalog._servers.options import ReadOptions
 from catalog.errors import AccessDisabled, PermissionDenied, Refusal, TokenNotFound
 from tests.catalog.node.access.conftest import ROOT, create
 

@@ -14,14 +14,14 @@ from attrs import Factory, define, evolve, frozen
 
 import quorum
 from catalog import AccessConfig, PermissionDenied
-from catalog._callers import MANAGE, READ, WRITE, Caller, Need, needs
+from catalog._cluster.callers import MANAGE, READ, WRITE, Caller, Need, needs
+from catalog._cluster.rpc.offers import offered
+from catalog._node.servers.options import ReadOptions
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply, reply
 from catalog._registry.indexes import index_of, note_change
-from catalog._rpc.offers import offered
-from catalog._servers.options import ReadOptions
 from catalog.testing import open_cluster
 from quorum.batteries import Table
 

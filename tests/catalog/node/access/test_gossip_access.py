@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from catalog import PermissionDenied, Service, connect
-from catalog._config.access import AccessConfig
+from catalog._cluster.config.access import AccessConfig
 from catalog._node.lookups import Lookups
 from catalog.errors import TokenNotFound
 

@@ -11,10 +11,10 @@ from attrs import evolve
 
 from catalog import AccessConfig, ChangeKind, Node, PermissionDenied, Service
 from catalog._node.lookups import Lookups
+from catalog._node.servers.options import CURRENT, ReadOptions
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog._registry.keys.part import Keys
-from catalog._servers.options import CURRENT, ReadOptions
 from catalog.parts import RegisterNode, RegisterService, Services
 from catalog.testing import open_cluster
 

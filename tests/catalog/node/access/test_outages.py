@@ -17,9 +17,9 @@ from catalog._node.access.agent_tokens import AgentToken, AgentTokens
 from catalog._node.access.server import AccessServer
 from catalog._node.local.registrar import Registrar
 from catalog._node.local.registrations import LocalState
+from catalog._node.servers.servers import Servers
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Token
-from catalog._servers.servers import Servers
 from catalog.errors import TokenNotFound, Unavailable
 from catalog.testing import open_cluster
 from quorum import Stopped

@@ -9,8 +9,8 @@ import trio.testing
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
+from catalog._node.wan.route import Wan
 from catalog._registry.services.part import Services
-from catalog._wan.route import Wan
 from tests.catalog.conftest import TEST_TIMEOUT
 
 

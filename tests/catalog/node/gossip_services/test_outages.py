@@ -8,7 +8,7 @@ from attrs import evolve
 
 from catalog import Service, Status, TtlCheck, Unavailable
 from catalog._node.lookups import Lookups
-from catalog._servers.options import ReadOptions
+from catalog._node.servers.options import ReadOptions
 from catalog.testing import open_cluster
 from tests.catalog.conftest import TEST_TIMEOUT
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog._callers import UNRESTRICTED as ANYONE
-from catalog._config.agent import AgentConfig
+from catalog._cluster.callers import UNRESTRICTED as ANYONE
+from catalog._cluster.config.agent import AgentConfig
 from catalog._node.local.persistence import RegistrationFiles, open_registration_files
 from catalog._node.local.registrar import Registrar
 from catalog._registry.services.checks import Status, TcpCheck, TtlCheck

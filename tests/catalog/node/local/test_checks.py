@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 
 from catalog import HttpCheck, Service, Status, TcpCheck
-from catalog._callers import UNRESTRICTED as ANYONE
+from catalog._cluster.callers import UNRESTRICTED as ANYONE
 from catalog._node.local.checks import CheckRunner
 from catalog.errors import NoLeader
 from tests.catalog.node.local.unreliable import Catalog, registrar_for

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog._members import Role
+from catalog._cluster.agent_info import Role
 from catalog._node.local.registrations import NODE, LocalState
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.agent import AgentConfig
 from catalog._node.local.persistence import (
     SavedCheck,
     SavedRegistrations,

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog._members import Role
+from catalog._cluster.agent_info import Role
 from catalog._node.local.registrations import LocalState
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from catalog import Service
-from catalog._unchecked import evolve_unchecked
+from catalog._cluster.unchecked import evolve_unchecked
 from catalog.testing import open_cluster
 
 

@@ -11,14 +11,14 @@ from typing import Any
 import trio
 
 from catalog import AgentConfig
+from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
-from catalog._members import MemberHealth, Role
+from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._node.local.difference import catalog_state_of, difference
 from catalog._node.local.registrar import Registrar
 from catalog._node.local.registrations import LocalState
 from catalog._node.local.writer import NodeWriter
 from catalog._registry.services.part import Services
-from catalog._rpc.identity import ClusterIdentity
 from catalog.errors import Indeterminate, NoLeader
 from tests.catalog.stores import Store
 

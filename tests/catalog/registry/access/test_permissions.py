@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
 
-from catalog._callers import Access
+from catalog._cluster.callers import Access
 from catalog._registry.access.permissions import PRECEDENCE, Permissions
 from catalog._registry.access.rules import Rule
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from catalog._callers import Access
+from catalog._cluster.callers import Access
 from catalog._registry.access.rules import RULES_BYTES_MAX, Rule, RulesError, parse_rules
 
 HCL = """

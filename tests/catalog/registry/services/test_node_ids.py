@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog._callers import needs_of
+from catalog._cluster.callers import needs_of
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Node, Service

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog._callers import needs_of
+from catalog._cluster.callers import needs_of
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import (
     CHECK_TAKEN,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog._members import MemberHealth
+from catalog._cluster.agent_info import MemberHealth
 from catalog._node.reconcile import MemberView, reconcile
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services

@@ -23,7 +23,7 @@ from attrs import define, evolve
 import rumor
 from catalog import AgentConfig, CatalogError
 from catalog._cluster.membership import Membership
-from catalog._wan.route import Wan
+from catalog._node.wan.route import Wan
 from quorumkit._net.addresses import format_address
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation

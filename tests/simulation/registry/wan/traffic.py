@@ -15,7 +15,7 @@ from attrs import frozen
 
 import quorum
 import rumor
-from catalog._config.agent import AgentConfig
+from catalog._cluster.config.agent import AgentConfig
 from quorumkit._net.addresses import format_address
 from tests.simulation.registry.chaos import quiet
 from tests.simulation.registry.invariants import Invariants

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 import rumor
-from catalog._callers import UNRESTRICTED
+from catalog._cluster.callers import UNRESTRICTED
 from catalog.errors import Unavailable
 from catalog_agent.features.events.user_events import UserEvents
 from rumor._trio.memory import MemoryNetwork

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck
-from catalog._members import MemberHealth
+from catalog._cluster.agent_info import MemberHealth
 from catalog.testing import open_cluster
 from catalog_agent.cli.monitoring import screen
 from catalog_agent.features.history import Overviews, poll_overview

@@ -1,0 +1,278 @@
+"""The registry's facades for asyncio, which `catalog.aio` exports."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
+
+import trio
+
+import quorum
+from catalog._client import agent, api, facades, locks, subscriptions
+from catalog._client.facades import R_co
+from catalog._client.keep import KeepCommand
+from catalog._client.open_catalog import open_catalog as open_trio_catalog
+from catalog._cluster.rpc.offers import Method
+from catalog._node.servers.options import ReadOptions
+from catalog._registry.calls import Reply
+from catalog._registry.services.values import Change, View
+from quorumkit._bridge.callers import Facade, as_async, immediate, no_facade
+from quorumkit._bridge.from_asyncio import (
+    AsyncioCallers,
+    AsyncioWatch,
+    awaited,
+    context,
+    opener,
+    opener_with_functions,
+)
+from quorumkit._bridge.portal import Portal
+
+C = TypeVar("C")
+P = ParamSpec("P")
+T = TypeVar("T")
+V = TypeVar("V")
+
+
+class Held(facades.HeldFacade[AsyncioCallers]):
+    """A held lock; see `catalog.Held`."""
+
+    write: Final = awaited(locks.Held.write)
+
+
+class LiveSession(facades.SessionFacade[AsyncioCallers]):
+    """An automatically renewed session; see `catalog.LiveSession`."""
+
+    lock: Final = context(locks.LiveSession.lock, Held)
+    slot: Final = context(locks.LiveSession.slot, Held)
+
+
+class KeptRow(facades.KeptRowFacade[AsyncioCallers, T]):
+    """An ephemeral row held by this program; see `catalog.KeptRow`."""
+
+    async def put(self, row: T) -> None:
+        """Replace the row using the block's command. Raises the same errors as `do`.
+
+        Raises:
+            RowLost: the row is currently `lost` and was not changed.
+            ValueError: the new row has a different key.
+
+        """
+        await self.callers.run(lambda: self.inner.put(row))
+
+    async def wait_lost(self) -> None:
+        """Wait until the row is permanently lost. Use this to keep an idle `keep` block open."""
+        await self.callers.run(self.inner.wait_lost, writes=False)
+
+
+class Subscription(AsyncioWatch[V | C], facades.SubscriptionFacade[V, C], Generic[V, C]):
+    """An iterator over the updates of a subscription; see `catalog.Subscription`."""
+
+    def __init__(
+        self, callers: AsyncioCallers, inner: subscriptions.BaseSubscription[Any, V, C]
+    ) -> None:
+        super().__init__(callers, inner)
+        self._subscription = inner
+
+    @property
+    def view(self) -> Coroutine[Any, Any, V]:
+        """The last known state (`await web.view`), which is updated in the background."""
+        return self._callers.wait(immediate(lambda: self._subscription.view))
+
+    @property
+    def age(self) -> Coroutine[Any, Any, float]:
+        """Seconds since `view` was last known to be current; `inf` before the first response."""
+        return self._callers.wait(immediate(lambda: self._subscription.age))
+
+    async def lookup(
+        self: Subscription[View, Change], *, healthy: bool = True, tag: str | None = None
+    ) -> View:
+        """Return `view` filtered by health or tag. The result is cached."""
+        service = cast("subscriptions.Subscription", self._subscription)
+        return await self._callers.wait(immediate(lambda: service.lookup(healthy=healthy, tag=tag)))
+
+
+class Catalog(Facade[AsyncioCallers, R_co]):
+    """A connection with the methods of `catalog.Catalog`, created by `connect`.
+
+    The methods raise the same errors, plus `NoServers` once the connection is closed.
+    """
+
+    def at(self, datacenter: str) -> Catalog:
+        """Return a handle with the same methods for another data centre's registry.
+
+        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
+        raise `NoPath` if no server there is known or can be reached.
+        """
+        return Catalog(self.callers, self.inner.at(datacenter))
+
+    def with_token(self, secret: str) -> Catalog:
+        """Return a handle for the same registry that makes its calls with this access token.
+
+        See docs/registries/access-control.md.
+        """
+        return Catalog(self.callers, self.inner.with_token(secret))
+
+    # The generic methods are spelled out, because a wrapper would hide their types from editors.
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Apply a command of the registry, or of one of its parts, exactly once; return its result.
+
+        If the caller is cancelled, the command is applied at most once, possibly later. Raises the
+        same errors as `quorum.Client.do`.
+        """
+        return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run a query and return its result. The read is linearizable."""
+        return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+
+    async def read_stale(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run a query as a stale read: any server answers immediately, even without a leader."""
+        return await self.callers.run(
+            lambda: self.inner.read_stale(query, *args, **kwargs), writes=False
+        )
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> quorum.Watch[T]:
+        """Iterate over a query's results: the current result, then each one that differs.
+
+        Rapid changes may be coalesced. While no server responds, the iterator waits and its
+        `connected` attribute is false.
+        """
+        return AsyncioWatch(self.callers, self.inner.watch(query, *args, **kwargs))
+
+    async def query(
+        self,
+        options: ReadOptions,
+        query: Callable[Concatenate[Any, P], Reply[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Reply[T]:
+        """Run a query with Consul's read options: stale, cached or blocking."""
+        return await self.callers.run(
+            lambda: self.inner.query(options, query, *args, **kwargs), writes=False
+        )
+
+    async def call(self, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method that the agent itself offers, such as those in `catalog.operator`."""
+        return await self.callers.run(lambda: self.inner.call(method, *args, **kwargs))
+
+    def keep(
+        self, command: KeepCommand[T], row: T, *, exclusive: bool = False
+    ) -> AbstractAsyncContextManager[KeptRow[T]]:
+        """Hold an ephemeral row in a `KeptTable` for the duration of the block.
+
+        async with catalog.keep(Gpus.offer, Worker("w1", "h100")) as kept:
+            await serve()
+
+        `command` receives the row and a `Holder`, and must pass both to `KeptTable.hold`. Entering
+        the block waits until it has done so, and logs the reason for any delay. The row is renewed
+        while the block runs, and removed on exit.
+
+        The block survives any outage, and rewrites the row if it has disappeared. `kept.lost` says
+        whether the row may be missing. Blocks with the same key, such as a web server's workers,
+        share the row: each writes it on entry, and the last to exit removes it.
+
+        With `exclusive`, the block waits until no other block holds the key, and is cancelled if
+        the row is lost. A thread cannot be cancelled, so it must call `kept.check()` instead.
+
+        Raises:
+            Refused: the command refused the row.
+            RowLost: an exclusive block was cancelled, because its row may be gone.
+
+        """
+        return _keep(self, command, row, exclusive=exclusive)
+
+    backup: Final = awaited(api.Catalog.backup, writes=False)
+    members: Final = awaited(api.Catalog.members, writes=False)
+    info: Final = awaited(api.Catalog.info, writes=False)
+    register: Final = awaited(api.Catalog.register)
+    deregister: Final = awaited(api.Catalog.deregister)
+    drain: Final = awaited(api.Catalog.drain)
+    maintain: Final = awaited(api.Catalog.maintain)
+    register_check: Final = awaited(api.Catalog.register_check)
+    deregister_check: Final = awaited(api.Catalog.deregister_check)
+    heartbeat: Final = awaited(api.Catalog.heartbeat)
+    lookup: Final = awaited(api.Catalog.lookup, writes=False)
+    wait_change: Final = awaited(api.Catalog.wait_change, writes=False)
+    services: Final = awaited(api.Catalog.services, writes=False)
+    nodes: Final = awaited(api.Catalog.nodes, writes=False)
+    get: Final = awaited(api.Catalog.get, writes=False)
+    keys: Final = awaited(api.Catalog.keys, writes=False)
+    items: Final = awaited(api.Catalog.items, writes=False)
+    put: Final = awaited(api.Catalog.put)
+    delete: Final = awaited(api.Catalog.delete)
+    transact: Final = awaited(api.Catalog.transact)
+    create_session: Final = awaited(api.Catalog.create_session)
+    renew_session: Final = awaited(api.Catalog.renew_session)
+    destroy_session: Final = awaited(api.Catalog.destroy_session)
+    sessions: Final = awaited(api.Catalog.sessions, writes=False)
+    acquire: Final = awaited(api.Catalog.acquire)
+    release: Final = awaited(api.Catalog.release)
+    leader: Final = awaited(api.Catalog.leader, writes=False)
+
+    registered: Final = context(api.Catalog.registered, no_facade)
+    session: Final = context(api.Catalog.session, LiveSession)
+    lock: Final = context(api.Catalog.lock, Held)
+    semaphore: Final = context(api.Catalog.semaphore, Held)
+    elected: Final = context(api.Catalog.elected, Held)
+    subscribe: Final = context(api.Catalog.subscribe, Subscription)
+    subscribe_keys: Final = context(api.Catalog.subscribe_keys, Subscription)
+
+
+class Event(Facade[AsyncioCallers, trio.Event]):
+    """An event of an agent, such as `Agent.left`."""
+
+    def is_set(self) -> bool:
+        """Return whether the event is set."""
+        return self.inner.is_set()
+
+    wait: Final = awaited(trio.Event.wait, writes=False)
+
+
+class Agent(facades.AgentFacade, Catalog[agent.Agent]):
+    """An in-process agent, created by `open_catalog`; see `catalog.Agent`."""
+
+    inner: agent.Agent
+
+    @property
+    def left(self) -> Event:
+        """Set once the agent has left its cluster; the program should then close it."""
+        return Event(self.callers, self.inner.left)
+
+    @property
+    def server(self) -> quorum.aio.Server | None:
+        """This agent's Raft server, or `None` if it is not running one."""
+        server = self.inner.server
+        return None if server is None else quorum.aio.Server(self.callers, server)
+
+    raft = server
+    is_ready: Final = awaited(agent.Agent.is_ready, writes=False)
+    wait_leader: Final = awaited(agent.Agent.wait_leader, writes=False)
+    hand_over: Final = awaited(agent.Agent.hand_over)
+    leave: Final = awaited(agent.Agent.leave)
+    renew_certificates: Final = awaited(as_async(agent.Agent.renew_certificates))
+    statistics: Final = awaited(as_async(agent.Agent.statistics), writes=False)
+
+
+def leader_facade(portal: Portal, inner: agent.Agent) -> Agent:
+    """Return the agent that is passed to `on_leader` callbacks."""
+    return Agent(AsyncioCallers(portal, facades.ended), inner)
+
+
+_keep: Callable[..., AbstractAsyncContextManager[KeptRow[Any]]] = context(api.Catalog.keep, KeptRow)
+
+connect: Final = opener(api.connect, Catalog, facades.ended)
+open_catalog: Final = opener_with_functions(
+    open_trio_catalog, Agent, facades.ended, partial(facades.adapt_argument, leader_facade)
+)

@@ -1,0 +1,654 @@
+"""The catalog API, shared by in-process agents and remote clients.
+
+    async with open_catalog(config) as catalog: ...     # an agent in this process
+    async with connect("127.0.0.1:8300") as catalog: ...  # an agent in another
+
+Outside trio, use `catalog.aio` or `catalog.blocking`.
+
+Each method is shorthand for a call to the replicated class, or to a method that the agent offers.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from math import inf
+from pathlib import Path
+from typing import Any, TypedDict, TypeVar, Unpack
+from uuid import uuid4
+
+import trio
+from attrs import asdict
+
+from catalog._client.base import BaseCatalog
+from catalog._client.key_subscription import KeySubscription
+from catalog._client.locks import Held, LiveSession
+from catalog._client.registered import Listing, open_registration
+from catalog._client.remote import HOLD_SECONDS, RemoteAgent
+from catalog._client.subscriptions import Subscribing, Subscription, answer_of
+from catalog._cluster.agent_info import Member
+from catalog._cluster.config.addresses import parse_address
+from catalog._cluster.config.tls import SecretTrust, Trust
+from catalog._cluster.membership import Membership
+from catalog._cluster.rpc.connections import SILENCE_SECONDS_MAX, Connections
+from catalog._cluster.rpc.handshake import Handshake
+from catalog._cluster.status import AgentStatus
+from catalog._node.local.registrar import Registrar
+from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
+from catalog._node.lookups import Lookups
+from catalog._node.servers.options import Consistency, ReadOptions
+from catalog._node.subscribers import Subscribers
+from catalog._registry.base import BaseRegistry
+from catalog._registry.calls import Reply
+from catalog._registry.keys.part import Keys
+from catalog._registry.keys.values import (
+    FencingToken,
+    KeyValue,
+    check_deletion,
+    check_key,
+    check_write,
+)
+from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status
+from catalog._registry.services.values import Answer, NodeView, Service, View
+from catalog._registry.sessions.part import Sessions
+from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.standard import Registry
+from catalog._registry.steps import RegisterService, Step
+from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
+from catalog.errors import ConfigError, PermissionDenied, ProtocolError, TokenNotFound
+from catalog.limits import WAIT_SECONDS_MAX
+from quorumkit._error_codes import ErrorCode, code_of
+from quorumkit._net.addresses import address_list
+from quorumkit._system import require_trio
+from quorumkit._tasks.nursery import shielded_tasks
+from quorumkit._tls.secret import read_secret
+
+T = TypeVar("T")
+
+SESSION_SECONDS = 15.0
+"""The default of a session's TTL and lock-delay."""
+
+
+class SessionSettings(TypedDict, total=False):
+    """The settings of a lock's session; see `Catalog.session`."""
+
+    ttl: float
+    lock_delay: float
+    behaviour: Behaviour
+    service_checks: Sequence[str]
+
+
+class Catalog(BaseCatalog):
+    """A service registry and key-value store.
+
+    Methods raise `Unavailable`, or a subclass of it, when nothing was done and a retry is safe, and
+    `Indeterminate` when a write may or may not have happened; see `catalog.errors`. Indexes refer
+    to the Raft log. Reads are linearizable unless you ask for `STALE`.
+
+    A registration or lock is released within a few seconds of its block exiting, even on
+    cancellation. If a session or lock is lost before then, its block is cancelled and raises
+    `SessionLost`.
+    """
+
+    async def members(self) -> tuple[Member, ...]:
+        """Return all known members of the gossip pool, including the agent, sorted by name."""
+        return await self.call(Membership.members)
+
+    async def info(self) -> dict[str, Any]:
+        """Return a summary of the agent: the fields of `AgentInfo`, as JSON values."""
+        info = await self.call(AgentStatus.info)
+        return {**asdict(info, recurse=False), "agent": info.agent.value, "peers": dict(info.peers)}
+
+    # Services.
+
+    async def register(self, service: Service, *, keep: bool | None = None) -> int:
+        """Register a service on the agent's node, and return the log index of the registration.
+
+        The agent stores the service locally first, and then keeps the catalog in sync. Even after
+        `Unavailable` or `Indeterminate`, the service is therefore registered with the agent and
+        will reach the catalog as soon as possible, unless you call `deregister`. The exception is
+        `Overloaded` for a new service: the agent drops it, unless the message says otherwise.
+
+        Args:
+            service: the service definition.
+            keep: whether the registration survives an agent restart, which requires a `data_dir`.
+                Defaults to true if the agent runs in another process.
+
+        """
+        keep = self.is_remote if keep is None else keep
+        return await self.call(Registrar.register, service, keep=keep)
+
+    async def deregister(self, service_id: str) -> int:
+        """Deregister a service. If the catalog is unavailable, the agent updates it later.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.call(Registrar.deregister, service_id)
+
+    async def drain(self, service_id: str, *, terminating: bool = True) -> int:
+        """Start or stop draining a service, so that it keeps its clients but gets no new ones.
+
+        Consumers see `Service.terminating`, and the instance is not healthy.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.call(Registrar.drain, service_id, terminating=terminating)
+
+    async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
+        """Enable or disable maintenance mode for a service, or for the node if the ID is empty.
+
+        Consumers see a critical check with `reason` in its notes.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.call(Registrar.maintain, service_id, enable=enable, reason=reason)
+
+    async def register_check(self, check: Check, service_id: str = "") -> int:
+        """Register a check for one of the agent's services, or for its node if the ID is empty.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.call(Registrar.register_check, check, service_id)
+
+    async def deregister_check(self, check_id: str) -> int:
+        """Remove a check.
+
+        Raises:
+            NotRegistered: the agent has no such check.
+
+        """
+        return await self.call(Registrar.deregister_check, check_id)
+
+    async def heartbeat(
+        self, service_id: str, status: Status = Status.PASSING, output: str = ""
+    ) -> None:
+        """Report a status to all TTL checks of a service.
+
+        Raises:
+            NotRegistered: the agent has no such service, or it has no TTL check.
+
+        """
+        await self.call(Registrar.heartbeat, service_id, status, output)
+
+    def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
+        """Keep a service registered for the duration of the block.
+
+        The block's value is the log index of the registration. Its `connected` attribute is false
+        whenever the agent may have lost the service. The service is registered again after an agent
+        restart, and is deregistered on exit even if the token has expired.
+
+        Several processes may register the same ID, such as a web server's workers, or an old and a
+        new release. The service stays registered until the last block exits, and uses the
+        definition from the newest remaining block. A killed process counts as having exited.
+
+        Exiting takes at most two seconds. If the agent is unreachable at that point, or if the last
+        process is killed, the service stays registered but becomes critical immediately. To have it
+        removed, add a TTL check with `deregister_critical_after`.
+        """
+        return open_registration(self, service)
+
+    async def lookup(
+        self,
+        name: str,
+        *,
+        healthy: bool = True,
+        tag: str | None = None,
+        near: str = "",
+        consistency: Consistency = Consistency.DEFAULT,
+        max_age: float | None = None,
+    ) -> Answer:
+        """Return the instances of a service; an unknown service has none.
+
+        Args:
+            name: the name of the service.
+            healthy: return only healthy instances.
+            tag: return only instances with this tag.
+            near: sort the instances by distance from this node, nearest first.
+            consistency: the required consistency.
+            max_age: accept a result from the agent's cache that is at most this many seconds old.
+                If no server responds, the result may be older; see `Answer.age`.
+
+        Raises:
+            PermissionDenied: the token may not read the service, or no rule lets it read a node.
+            Unavailable: the agent cannot determine whether any instances exist.
+
+        """
+        options = ReadOptions(consistency, max_age=max_age)
+        reply = await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag, near=near)
+        await self._check_access(reply)
+        return answer_of(reply)
+
+    async def wait_change(
+        self,
+        name: str,
+        after: int,
+        timeout: float = 300.0,  # noqa: ASYNC109 - the server's, as Consul's `wait`
+        *,
+        healthy: bool = True,
+        tag: str | None = None,
+    ) -> Answer:
+        """Wait until the service's index exceeds `after`, and return its instances.
+
+        This is a blocking query. If nothing changes within `timeout` seconds, it returns the
+        current instances. It may also wake for instances that `healthy` or `tag` filter out.
+        """
+        options = ReadOptions(Consistency.STALE, after=after, wait=min(timeout, WAIT_SECONDS_MAX))
+        reply = await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag)
+        await self._check_access(reply)
+        return answer_of(reply)
+
+    async def _check_access(self, reply: Reply[View]) -> None:
+        """Raise `PermissionDenied` if a lookup is empty because the token can never see more."""
+        view = reply.value
+        if view.instances or not reply.filtered:
+            return
+        if await self.call(Lookups.may_discover, view.name):
+            return
+        raise PermissionDenied(
+            f"Permission denied: the token may not read the instances of {view.name!r}; it needs "
+            f"'service:read' on this name, and 'node:read' on their nodes"
+        )
+
+    async def services(
+        self, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> dict[str, tuple[str, ...]]:
+        """Return a mapping from each service name to the tags of its instances."""
+        return (await self.call(Lookups.services, ReadOptions(consistency))).value
+
+    async def nodes(
+        self, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[NodeView, ...]:
+        """Return all nodes with their health and their instances, sorted by name."""
+        return (await self.call(Lookups.nodes, ReadOptions(consistency))).value
+
+    # Keys.
+
+    async def get(
+        self, key: str, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> KeyValue | None:
+        """Return a key with its value, or `None` if there is no such key."""
+        check_key(key)
+        return (await self.query(ReadOptions(consistency), Keys.get, key)).value
+
+    async def keys(
+        self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[str, ...]:
+        """Return the keys that start with `prefix`, sorted."""
+        return (await self.query(ReadOptions(consistency), Keys.names, prefix)).value
+
+    async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> int:
+        """Write a key, and return the log index of the write.
+
+        Args:
+            key: the key to write.
+            value: at most 512 KiB.
+            flags: a number for the application's own use.
+            cas: write only if the key's `modify_index` equals this value. With 0, write only if the
+                key does not exist.
+
+        Raises:
+            Refused: the comparison failed; the key is unchanged.
+
+        """
+        check_write(key, value, flags, cas)
+        return await self.do(Keys.put, key, value, flags, cas)
+
+    async def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> int:
+        """Delete a key, or with `recurse` every key with that prefix. Return the log index.
+
+        Raises:
+            Refused: the comparison with `cas` failed; nothing was deleted.
+
+        """
+        check_deletion(key, cas, recurse=recurse)
+        return await self.do(Keys.delete, key, cas, recurse=recurse)
+
+    async def items(
+        self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[KeyValue, ...]:
+        """Return the keys that start with `prefix`, with their values, sorted by key."""
+        return (await self.query(ReadOptions(consistency), Keys.items, prefix)).value
+
+    async def transact(self, steps: Iterable[Step]) -> Outcome:
+        """Run these steps in order, as one atomic transaction.
+
+        The result's `parts` has one item per step, with the values that it read or wrote. A
+        read-only transaction needs no log entry.
+
+        Raises:
+            Aborted: a step failed or was denied, and nothing changed. It is a `Refused`, whose
+                `outcome.parts` contains the result of each step.
+
+        """
+        check_steps(steps := tuple(steps))
+        try:
+            if all(step.reads_only for step in steps):
+                outcome = await self.read(Transactions.read, steps)
+            else:
+                outcome = await self._apply(steps)
+        except TokenNotFound:
+            raise
+        except PermissionDenied:
+            if (outcome := await self.read(Transactions.denials, steps)).ok:
+                raise
+        if not outcome.ok:
+            raise Aborted(outcome)
+        return outcome
+
+    async def _apply(self, steps: tuple[Step, ...]) -> Outcome:
+        if any(isinstance(step, RegisterService) for step in steps):
+            try:
+                outcome = await self.do(Transactions.apply, steps, compact=True)
+            except (ProtocolError, TypeError) as error:
+                # A subclass may override the command without `compact`. Nothing was logged.
+                if code_of(error) not in (ErrorCode.BAD_ARGUMENTS, ErrorCode.NOT_UPGRADED):
+                    raise
+            else:
+                return expanded(outcome, steps) if outcome.ok else outcome
+        return await self.do(Transactions.apply, steps)
+
+    # Sessions and locks.
+
+    async def create_session(
+        self,
+        node: str,
+        *,
+        name: str = "",
+        ttl: float | None = None,
+        behaviour: Behaviour = Behaviour.RELEASE,
+        lock_delay: float = 15.0,
+        checks: Iterable[str] = (GOSSIP_CHECK,),
+    ) -> str:
+        """Create a session on a node; return its ID.
+
+        Args:
+            node: the node that the session is tied to.
+            name: a human-readable label.
+            ttl: the TTL in seconds, or `None` if the session needs no renewal.
+            behaviour: what happens to the session's keys when it is invalidated.
+            lock_delay: how long its keys cannot be acquired after the session is invalidated, in
+                seconds.
+            checks: IDs of node or service checks. The session is invalidated if any becomes
+                critical.
+
+        Raises:
+            Refused: the node or a check is unknown, or a check is critical.
+
+        """
+        session = SessionRecord(
+            str(uuid4()),
+            node,
+            name=name,
+            ttl=ttl,
+            behaviour=behaviour,
+            lock_delay=lock_delay,
+            node_checks=tuple(checks),
+        )
+        await self.do(Sessions.create, session)
+        return session.id
+
+    async def renew_session(self, session: str) -> bool:
+        """Renew a session for another TTL. Return false if the session and its locks are gone."""
+        return await self.do(Sessions.renew, session) is not None
+
+    async def destroy_session(self, session: str) -> int:
+        """Destroy a session and release its keys; an unknown session is not an error."""
+        return await self.do(Sessions.destroy, session)
+
+    async def sessions(
+        self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[SessionRecord, ...]:
+        """Return all sessions, or one node's sessions, sorted by ID."""
+        return (await self.query(ReadOptions(consistency), Sessions.all, node)).value
+
+    async def acquire(
+        self, key: str, session: str, value: bytes = b"", *, flags: int = 0
+    ) -> FencingToken:
+        """Lock a key for a session, write its value, and return the fencing token.
+
+        A lock alone cannot stop a holder that was paused. The protected resource must therefore
+        reject any `lock_index` lower than the highest it has seen.
+
+        Raises:
+            Refused: another session holds the key (`LOCKED`), the previous holder's lock delay is
+                still in effect (`LOCK_DELAYED`), or this session was invalidated
+                (`UNKNOWN_SESSION`).
+
+        """
+        check_write(key, value, flags)
+        return (await self.do(Keys.acquire, key, value, session, flags)).token
+
+    async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> int:
+        """Write and unlock a key that the session holds. Return the log index.
+
+        Raises:
+            Refused: the session does not hold the key.
+
+        """
+        check_write(key, value, flags)
+        return await self.do(Keys.release, key, value, session, flags)
+
+    @asynccontextmanager
+    async def session(
+        self,
+        name: str = "",
+        *,
+        ttl: float = SESSION_SECONDS,
+        lock_delay: float = SESSION_SECONDS,
+        behaviour: Behaviour = Behaviour.RELEASE,
+        service_checks: Sequence[str] = (),
+    ) -> AsyncIterator[LiveSession]:
+        """Create a session and keep it alive for the duration of the block.
+
+        Args:
+            name: a human-readable label.
+            ttl: the TTL in seconds. Without renewal, the session expires after two TTLs, but its
+                owner can rely on only one.
+            lock_delay: how long a lost session's keys cannot be acquired, in seconds. If this is at
+                least `ttl`, the session also ends as soon as its node fails.
+            behaviour: what happens to the session's keys when it is invalidated.
+            service_checks: IDs of checks on the agent's node. The session is invalidated if any
+                becomes critical, which detects a killed process sooner than the TTL does. A holder
+                that is cut off then stops in time only if `lock_delay` is at least `ttl`.
+
+        Raises:
+            SessionLost: the session was lost, so the block was cancelled.
+            Refused: one of the checks is unknown or critical.
+
+        """
+        node = (await self.call(AgentStatus.info)).name
+        # A partitioned holder runs for up to a TTL after gossip has reported its node as failed.
+        node_checks = (GOSSIP_CHECK,) if ttl <= lock_delay else ()
+        wanted = SessionRecord(
+            str(uuid4()), node, name, behaviour, ttl, lock_delay, node_checks, service_checks
+        )
+        async with LiveSession(self, wanted).block() as live:
+            yield live
+
+    @asynccontextmanager
+    async def lock(
+        self,
+        key: str,
+        value: bytes = b"",
+        *,
+        wait: bool = True,
+        **session: Unpack[SessionSettings],
+    ) -> AsyncIterator[Held]:
+        """Wait for a lock on `key`, and hold it in a new session until the block exits.
+
+        async with catalog.lock("jobs/nightly") as held:
+            await storage.write(data, fence=held.token.lock_index)
+
+        There is no built-in timeout; wrap the call in one, or pass `wait=False` to take the lock
+        only if it is free. To hold several keys at once, open a `session` and use its `lock`. Other
+        arguments are passed to `session`.
+
+        Raises:
+            LockHeld: with `wait=False`, the key is held, or its lock delay has not passed.
+            Unavailable: with `wait=False`, the servers cannot tell whether the key is free.
+            SessionLost: the lock was lost. The block was cancelled if it was still running.
+
+        """
+        async with (
+            self.session(f"lock {key}", **session) as live,
+            live.lock(key, value, wait=wait) as held,
+        ):
+            yield held
+
+    @asynccontextmanager
+    async def semaphore(
+        self,
+        prefix: str,
+        limit: int,
+        value: bytes = b"",
+        **session: Unpack[SessionSettings],
+    ) -> AsyncIterator[Held]:
+        """Hold one of `limit` semaphore slots for the duration of the block.
+
+        The slots are the keys `prefix/0` to `prefix/limit-1`, each with its own fencing token. All
+        users of a prefix must pass the same limit. In other respects this works like `lock`.
+        """
+        async with (
+            self.session(f"semaphore {prefix}", **session) as live,
+            live.slot(prefix, limit, value) as held,
+        ):
+            yield held
+
+    @asynccontextmanager
+    async def elected(
+        self,
+        name: str,
+        value: bytes | None = None,
+        **session: Unpack[SessionSettings],
+    ) -> AsyncIterator[Held]:
+        """Wait to win the election on the key `name`, and lead until the block exits.
+
+        `value` identifies the leader to others (see `leader`); by default it is the agent's name.
+        In other respects this works like `lock`; `SessionLost` means that leadership was lost.
+        """
+        async with self.session(f"election {name}", **session) as live:
+            who = live.session.node.encode() if value is None else value
+            async with live.lock(name, who) as held:
+                yield held
+
+    async def leader(
+        self, name: str, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> bytes | None:
+        """Return the value of an election's leader, or `None` if there is none."""
+        found = await self.get(name, consistency=consistency)
+        return found.value if found is not None and found.session else None
+
+    # Subscriptions.
+
+    def subscribe(self, name: str) -> Subscribing[Subscription]:
+        """Subscribe to a service: receive all of its instances, then each change.
+
+        async with catalog.subscribe("web") as web:
+            async for news in web:  # a View, then Changes
+                print(web.view.select(healthy=True))
+
+        If the connection is lost, the subscription resumes on another server. Meanwhile `web.view`
+        remains readable, and `web.age` reports how stale it is. Rapid changes to one instance may
+        be coalesced. If you need only the changes, you can omit the block:
+        `async for news in catalog.subscribe("web")`.
+        """
+
+        async def lookup(*args: Any, **kwargs: Any) -> Reply[View]:
+            return await self.call(Lookups.lookup, *args, **kwargs)
+
+        async def follow(name: str, index: int, checksum: int) -> Reply[View]:
+            return await self.call(Subscribers.follow, name, index, checksum)
+
+        def last_contact() -> float:
+            agent_contact = (
+                self._access.last_contact() if isinstance(self._access, RemoteAgent) else inf
+            )
+            # Of a more distant hop we only know that it has not timed out yet.
+            remote_contact = trio.current_time() - SILENCE_SECONDS_MAX if self._datacenter else inf
+            return min(agent_contact, remote_contact)
+
+        subscription = Subscription(
+            name, lookup, self.random, follow, last_contact, check_access=self._check_access
+        )
+        return Subscribing(subscription, self.nursery)
+
+    def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
+        """Subscribe to a key prefix: receive all of its keys, then each change.
+
+        async with catalog.subscribe_keys("config/") as config:
+            async for news in config:  # a tuple of KeyValues, then KeyChanges
+                print(config.view)
+
+        If the connection is lost, the subscription resumes without a gap. If a key changes several
+        times between responses, only the last change is reported.
+        """
+        return Subscribing(KeySubscription(prefix, self), self.nursery)
+
+
+class Client(Catalog):
+    """A connection to an agent in another process, created by `connect`."""
+
+
+@asynccontextmanager
+async def connect(
+    address: str | Iterable[str] | None = None,
+    registry_type: type[BaseRegistry] = Registry,
+    *,
+    cluster: str | None = None,
+    hold: float = HOLD_SECONDS,
+    secret: str | None = None,
+    secret_file: str | Path | None = None,
+    trust: Trust | None = None,
+    token: str = "",
+    wait: bool = False,
+) -> AsyncIterator[Client]:
+    """Connect to an agent for the duration of the block, without joining its cluster.
+
+    Args:
+        address: the `host:port` of any agent, or several as a list or comma-separated string.
+            Clients spread across them. Services and sessions belong to the node of the first agent
+            that responds, and fail with it; `registered` fails over to the next within 7 s. List
+            the local agent first: a service without an `address` inherits its agent's, so once you
+            register one, the client makes these calls only to the first host. Defaults to
+            `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
+        registry_type: the class that the servers replicate, or one with the parts that you call.
+        cluster: the expected cluster name, or `None` to accept any. Either way, the client stays
+            with the first cluster it reaches.
+        hold: how long to retry a call while no agent is reachable, in seconds.
+        secret, secret_file: the cluster's secret, or a file containing it; by default
+            `QUORUM_SECRET` or `QUORUM_SECRET_FILE`.
+        trust: the TLS certificate files, if the agents use them instead of a secret.
+        token: the secret of an access token, if the agents use them; see
+            docs/registries/access-control.md.
+        wait: also retry the first connection for `hold` seconds, in case the agent is still
+            starting. By default it fails immediately.
+
+    Raises:
+        ConfigError: `address` is not `host:port`.
+        NoServers: no agent of `cluster` answers at this address.
+
+    """
+    require_trio("catalog")
+    address = os.environ.get("QUORUM_SERVERS", "") if address is None else address
+    addresses = [parse_address(one) for one in address_list(address)]
+    if not addresses:
+        raise ConfigError(
+            "there is no address to connect to: give host:port of an agent, or start this program "
+            "with `python -m catalog serve MODULE:CLASS --data-dir data -- COMMAND`"
+        )
+    secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
+    handshake = Handshake(cluster or "", "", trust=trust if secret is None else SecretTrust(secret))
+    async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up
+        connections = Connections(nursery, handshake, deltas=LOOKUP_DELTAS)
+        agent = RemoteAgent(connections, addresses, nursery, registry_type, hold=hold, token=token)
+        await agent.start(wait=wait)
+        yield Client(agent)

@@ -1,0 +1,168 @@
+"""The parts of `catalog.aio` and `catalog.blocking` that need no call into trio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from catalog._client.agent import Agent, LeaderWork
+from catalog._client.api import Catalog
+from catalog._client.keep import KeptRow
+from catalog._client.locks import SESSION_LOST_MESSAGE, Held, Lease, LiveSession
+from catalog._client.subscriptions import BaseSubscription
+from catalog._registry.base import BaseRegistry
+from catalog._registry.keys.values import FencingToken
+from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from quorumkit._bridge.callers import C, Facade
+from quorumkit._bridge.portal import Ended, Portal, with_portal
+from quorumkit._bridge.user_functions import Adapt, adapted
+
+L = TypeVar("L", bound=Lease)
+T = TypeVar("T")
+V = TypeVar("V")
+if TYPE_CHECKING:  # with the default, users can write `Catalog` without an argument
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", bound=Catalog, default=Catalog, covariant=True)
+else:
+    R_co = TypeVar("R_co", bound=Catalog, covariant=True)
+
+
+class LeaseFacade(Facade[C, L]):
+    """A lock or session that the servers can revoke before its `with` block ends."""
+
+    @property
+    def lost(self) -> str:
+        """Why the lock or session was lost, or an empty string if it was not."""
+        return self.inner.lost or (SESSION_LOST_MESSAGE if self.inner.has_lapsed else "")
+
+    def check(self) -> None:
+        """Raise `SessionLost` unless the lock is still held. Call it before each step.
+
+        Always raises after the block has exited, and in a forked process.
+        """
+        if self.lost or not self.inner.seconds_left():
+            raise SessionLost(self.lost or "its block has ended: others may hold its keys")
+
+
+class HeldFacade(LeaseFacade[C, Held]):
+    """The state of a `catalog.Held`."""
+
+    @property
+    def key(self) -> str:
+        """The name of the key."""
+        return self.inner.key
+
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token to pass to the protected resource. It increases with each holder."""
+        return self.inner.token
+
+
+class SessionFacade(LeaseFacade[C, LiveSession]):
+    """The state of a `catalog.LiveSession`."""
+
+    @property
+    def id(self) -> str:
+        """The session's ID, for `acquire` and `release`."""
+        return self.inner.id
+
+
+class KeptRowFacade(Facade[C, KeptRow[T]]):
+    """The state of a `catalog.KeptRow`."""
+
+    @property
+    def key(self) -> str:
+        """The key of the row in its table."""
+        return self.inner.key
+
+    @property
+    def lost(self) -> str:
+        """Why the row may currently be missing, or an empty string while it is held."""
+        return self.inner.lost
+
+    def check(self) -> None:
+        """Raise `RowLost` if the row is `lost`. Threads must poll this in an exclusive block."""
+        self.inner.check()
+
+    def seconds_left(self) -> float:
+        """Return how many seconds the row will last without another renewal."""
+        return self.inner.seconds_left()
+
+
+class SubscriptionFacade(Generic[V, T]):
+    """The state of a `catalog.Subscription`."""
+
+    _subscription: BaseSubscription[Any, V, T]
+
+    @property
+    def known(self) -> bool:
+        """True once the first state has been received."""
+        return self._subscription.known
+
+    @property
+    def index(self) -> int:
+        """The log index up to which `view` is complete, or 0 before the first response."""
+        return self._subscription.index
+
+
+class AgentFacade:
+    """The name and the addresses of a `catalog.Agent`."""
+
+    inner: Agent
+
+    @property
+    def name(self) -> str:
+        """The name of the agent and of its node."""
+        return self.inner.name
+
+    @property
+    def address(self) -> str:
+        """The `host:port` that this agent advertises to other agents and clients."""
+        return self.inner.address
+
+    @property
+    def address_wan(self) -> str | None:
+        """The `host:port` advertised to servers in other data centres, or `None`."""
+        return self.inner.address_wan
+
+    @property
+    def knows_all_members(self) -> bool:
+        """True once a server has run for a minute. Until then, `members` may omit live members."""
+        return self.inner.knows_all_members
+
+
+def adapt_argument(facade: Callable[[Portal, Agent], object], argument: Any, adapt: Adapt) -> Any:
+    """Return an argument of `open_catalog` whose functions run where the user's code runs."""
+    if isinstance(argument, BaseRegistry | type):
+        return argument
+    if isinstance(argument, Iterable):
+        return [_adapt_work(work, facade, adapt) for work in argument]
+    return adapted(argument, adapt)
+
+
+def _adapt_work(
+    work: LeaderWork, facade: Callable[[Portal, Agent], object], adapt: Adapt
+) -> LeaderWork:
+    if adapt(work) is work:  # trio runs it, so it needs no facade
+        return work
+
+    @wraps(work)
+    async def run(agent: Agent) -> Any:
+        # The portal ends with this run. So a thread, which cannot be cancelled, can do nothing more
+        # through its facade once the leadership has ended.
+        async with with_portal(nullcontext()) as (portal, _):
+            try:
+                return await adapt(lambda: work(facade(portal, agent)))()
+            except Exception as error:  # noqa: BLE001 - the portal would wrap it in a group
+                failure = error
+        raise failure
+
+    return run
+
+
+def ended(error: Ended) -> CatalogError:
+    """Return the error for a call that was in flight when the connection closed, or came later."""
+    return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)

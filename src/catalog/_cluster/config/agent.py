@@ -1,0 +1,363 @@
+"""Agent settings.
+
+Durations are in seconds. The constructor validates every setting, and names any invalid one in its
+error.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Iterable, Mapping
+from math import inf
+from pathlib import Path
+from typing import Any, Self, TypeGuard, cast
+from uuid import UUID
+
+from attrs import Attribute, evolve, field, frozen
+from attrs.validators import instance_of
+
+import quorum
+import rumor
+from catalog._cluster.config import PORT
+from catalog._cluster.config.access import AccessConfig, optional_path
+from catalog._cluster.config.addresses import parse_address
+from catalog._cluster.config.autopilot import AutopilotConfig
+from catalog._cluster.config.tls import AnyTrust, SecretTrust, Trust, role_name
+from catalog.errors import ConfigError
+from catalog.limits import SERVERS_MAX, check_meta, check_name, frozen_mapping
+from quorumkit._net.addresses import WILDCARDS, address_list, is_srv_name
+from quorumkit._tls.secret import read_secret
+from rumor.wire import KEY_BYTES
+
+RAFT = evolve(quorum.Config.lan(), commit_delay=0.0, campaign_at_start=True)
+"""Followers learn of each commit at once, because many clients wait there for changes.
+
+A cluster that starts elects its leader without waiting for an election timeout.
+"""
+
+RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
+"""The least `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
+
+DEFAULT_CLUSTER = "default"
+"""Unrelated clusters may have this name, so it does not prove that two agents belong together."""
+
+DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
+"""Matches a valid data centre name, which is also used as a DNS label."""
+
+POOL_BYTES_MAX = 60
+"""Length of the names of cluster and data centre together; each gossip packet contains them."""
+
+META_BYTES_MAX = 256
+"""Length of all keys and values in `meta` together: they travel in one datagram."""
+
+GOSSIP_SERVICES_BYTES_CEILING = 1024 * 1024
+"""Half of what gossip carries for one member; the rest is for the results of checks."""
+
+
+def is_loopback(host: str) -> bool:
+    """Return true if only this machine can reach an address."""
+    return host in ("localhost", "::1") or host.startswith("127.")
+
+
+def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
+    if value is not None:
+        parse_address(value, what=attribute.name)
+
+
+def _check_join(_self: AgentConfig, attribute: Attribute[Any], value: tuple[str, ...]) -> None:
+    for seed in value:
+        if not is_srv_name(seed):
+            parse_address(seed, what=attribute.name)
+
+
+def _check_name(self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    try:
+        check_name(self, attribute, value)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    if len(str(value).encode()) > 64:
+        raise ConfigError(f"{attribute.name} has at most 64 bytes; {value!r} is longer")
+
+
+def _check_datacenter(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str) or not DATACENTER.fullmatch(value):
+        raise ConfigError(
+            f"datacenter must be 1 to 63 letters, digits, '-' and '_', not {value!r}: it is a part "
+            f"of names"
+        )
+
+
+def _check_duration(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if not _is_number(value) or not 0 < value < 86400 * 366:
+        raise ConfigError(f"{attribute.name} must be a number of seconds above 0, not {value!r}")
+
+
+def _check_retry_join(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not _is_number(value) or not 0 <= value < inf:
+        raise ConfigError(
+            f"retry_join must be a number of seconds, not {value!r}; addresses belong in join"
+        )
+
+
+def _check_flag(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, bool):
+        raise ConfigError(f"{attribute.name} must be True or False, not {value!r}")
+
+
+def _check_maintenance(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
+    if not isinstance(value, str | None):
+        raise ConfigError(f"maintenance must be a text with the reason, not {value!r}")
+
+
+def _check_gossip_bytes(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
+    if type(value) is not int or not 0 <= value <= GOSSIP_SERVICES_BYTES_CEILING:
+        raise ConfigError(
+            f"{attribute.name} must be 0 to {GOSSIP_SERVICES_BYTES_CEILING} bytes, not {value!r}"
+        )
+
+
+def _is_number(value: object) -> TypeGuard[float]:
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def _check_meta(self: AgentConfig, attribute: Attribute[Any], value: Mapping[str, str]) -> None:
+    try:
+        check_meta(self, attribute, cast("Mapping[object, object]", value))
+    except (TypeError, ValueError) as error:
+        raise ConfigError(str(error)) from None
+    size = sum(len(key.encode()) + len(text.encode()) for key, text in value.items())
+    if size > META_BYTES_MAX:
+        raise ConfigError(f"meta takes {size} bytes, at most {META_BYTES_MAX} travel by gossip")
+
+
+def _check_node_id(_self: AgentConfig, _attribute: Attribute[Any], value: str) -> None:
+    try:
+        valid = value == "" or value == str(UUID(value))
+    except (TypeError, ValueError, AttributeError):
+        valid = False
+    if not valid:
+        raise ConfigError(f"node_id must be a UUID in lower case, not {value!r}")
+
+
+def _check_key(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
+    if value is None:
+        return
+    try:
+        size = len(base64.b64decode(value, validate=True))
+    except (TypeError, ValueError):
+        size = 0
+    if size not in KEY_BYTES:
+        raise ConfigError(f"{attribute.name} must be 32 random bytes as base64 (or 16, or 24)")
+
+
+def _strings(value: Iterable[str]) -> tuple[str, ...]:
+    return address_list(value)
+
+
+@frozen
+class AgentConfig:
+    """Settings of one agent; see `open_catalog`."""
+
+    name: str = field(validator=_check_name)
+    """The name of the agent and its node, unique in the cluster."""
+    server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """Take part in Raft. Other agents only gossip, and run the checks of their node."""
+    serverless: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """Run a cluster without servers: all services use gossip replication, and there are no keys,
+    sessions or locks. Set it on all agents."""
+    bind: str = field(default=f"127.0.0.1:{PORT}", kw_only=True, validator=_check_bind)
+    """The `host:port` to listen on for all protocols, over TCP and UDP. Port 0 picks a free
+    port."""
+    advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """The `host:port` at which others reach this agent. Set it behind NAT, or if `bind` is a
+    wildcard address. If the host is a name, the agent tracks changes to its address."""
+    data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The directory for a server's log, and for every agent's registrations and gossip encryption
+    keys. If unset, they are kept in memory and lost when the agent stops."""
+    join: tuple[str, ...] = field(
+        default=(), kw_only=True, converter=_strings, validator=_check_join
+    )
+    """The agents to join, as `host:port` or SRV record names. They are resolved on every attempt,
+    and only one needs to respond; see docs/registries/discovery.md."""
+    retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
+    """How long to retry joining before startup fails, in seconds; 0 means a single attempt. Unlike
+    in Consul, the addresses belong in `join`."""
+    bootstrap_expect: int = field(default=0, kw_only=True)
+    """The number of servers that bootstrap the cluster together: 1, or preferably 3 or 5. It must
+    be the same on all of them. Servers that have data ignore it. A server that finds an existing
+    cluster always joins it. With 0, the server waits for an existing cluster."""
+    datacenter: str = field(default="dc1", kw_only=True, validator=_check_datacenter)
+    """The agent's data centre. Other data centres are reachable only through the servers' WAN
+    gossip pool."""
+    cluster: str = field(default=DEFAULT_CLUSTER, kw_only=True, validator=_check_name)
+    """The cluster name. Agents from other clusters are rejected."""
+    meta: Mapping[str, str] = field(
+        factory=dict, kw_only=True, converter=frozen_mapping, validator=_check_meta, hash=False
+    )
+    """Metadata of the node, which other agents and clients can read."""
+    node_id: str = field(default="", kw_only=True, validator=_check_node_id)
+    """The node's UUID. If empty, the agent generates one on first start and saves it in
+    `data_dir`."""
+    hold: float = field(default=7.0, kw_only=True, validator=_check_duration)
+    """How long a request waits for a leader before failing, in seconds. It should exceed the
+    duration of an election."""
+    acl: AccessConfig = field(
+        default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
+    )
+    """Access control; it is disabled by default."""
+    secret: str | None = field(default=None, kw_only=True, repr=False)
+    """The output of `quorum secret`, the same for all agents and users. It replaces the TLS files
+    and the gossip keys, and each holder has all roles. Default: `QUORUM_SECRET`."""
+    secret_file: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """A file containing the secret. Default: `QUORUM_SECRET_FILE`."""
+    insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Allow listening beyond loopback without a secret, or without TLS and a gossip key. Any
+    program that can reach the port can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
+    tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The CA certificate (PEM) that signs all agent and user certificates. Set `tls_ca`, `tls_cert`
+    and `tls_key` together; without them or a secret there is no TLS."""
+    tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The agent's certificate (PEM), with its name and role; `catalog tls create` generates it."""
+    tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
+    """The unencrypted private key (PEM) for `tls_cert`."""
+    encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
+    """The gossip encryption key, the same on all agents: 32 random bytes as base64. After
+    `catalog keyring` has changed the keys, the keys saved in `data_dir` take precedence until you
+    change this setting."""
+    bind_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """The `host:port` on which a server listens for other data centres, over TCP and UDP. If unset,
+    this server does not connect to other data centres."""
+    advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
+    """The `host:port` at which other data centres reach this server, if it differs from
+    `bind_wan`."""
+    retry_join_wan: tuple[str, ...] = field(
+        default=(), kw_only=True, converter=_strings, validator=_check_join
+    )
+    """The `bind_wan` addresses of servers in other data centres. The server retries in the
+    background until it joins. One successful join connects all servers in both data centres."""
+    encrypt_wan: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
+    """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
+    connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
+    """The maximum number of request connections that one host may open to this agent."""
+    sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
+    """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
+    enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
+    """Allow checks that run programs. Only the agent's own file or process can register them, never
+    a caller of its API."""
+    maintenance: str | None = field(default=None, kw_only=True, validator=_check_maintenance)
+    """Start in maintenance mode with this reason. Consumers avoid the node's services until
+    `Catalog.maintain(enable=False)`. If unset, the agent resumes its previous mode."""
+    gossip_services_bytes_max: int = field(
+        default=256 * 1024, kw_only=True, validator=_check_gossip_bytes
+    )
+    """The maximum total size of this agent's gossip-replicated services, up to 1 MiB. Every agent
+    stores a copy. Only definitions count, so a check result never displaces a service."""
+    autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
+    """The rules by which the leader adds voters and replaces lost ones."""
+    raft: quorum.Config = field(default=RAFT, kw_only=True)
+    gossip: rumor.Config = field(factory=rumor.Config.lan, kw_only=True)
+    gossip_wan: rumor.Config = field(factory=rumor.Config.wan, kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
+        expect = self.bootstrap_expect
+        if isinstance(expect, bool) or not isinstance(expect, int) or expect < 0:
+            raise ConfigError(f"bootstrap_expect must be a count of servers, not {expect!r}")
+        if expect > SERVERS_MAX:
+            raise ConfigError(f"bootstrap_expect is {expect}, at most {SERVERS_MAX}: take 3 or 5")
+        if expect and not self.server:
+            raise ConfigError("bootstrap_expect is for servers only: set server=True, or drop it")
+        if self.server and not expect and self.data_dir is None and not self.join:
+            raise ConfigError(
+                "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to bootstrap "
+                "a cluster with others; or join, with the address of a cluster to join"
+            )
+        if self.serverless and (self.server or self.acl.enabled):
+            raise ConfigError("a serverless agent can neither be a server nor use access control")
+        given = [file is not None for file in (self.tls_ca, self.tls_cert, self.tls_key)]
+        if any(given) and not all(given):
+            raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
+        if self.connections_per_host_max < 1:
+            raise ConfigError("connections_per_host_max must be at least 1")
+        if self.raft.command_bytes_max < RAFT_COMMAND_BYTES_MIN:
+            raise ConfigError(
+                f"raft.command_bytes_max is {self.raft.command_bytes_max}, must be at least "
+                f"{RAFT_COMMAND_BYTES_MIN}, so that the agents' own commands fit: leave it out"
+            )
+        self._check_addresses()
+
+    def _check_addresses(self) -> None:
+        endpoints = [("bind", self.bind, self.advertise)]
+        if self.bind_wan is not None:
+            endpoints.append(("bind_wan", self.bind_wan, self.advertise_wan))
+        for name, bind, advertise in endpoints:
+            if parse_address(address := advertise or bind)[0] in WILDCARDS:
+                raise ConfigError(
+                    f"{address!r} stands for all interfaces: set "
+                    f"{name.replace('bind', 'advertise')} to the address at which others reach it"
+                )
+        if self.bind_wan is not None and not self.server:
+            raise ConfigError("bind_wan is for servers: remove it, or set server = true")
+        if self.bind_wan is None and (
+            self.advertise_wan or self.retry_join_wan or self.encrypt_wan
+        ):
+            raise ConfigError("advertise_wan, retry_join_wan and encrypt_wan need bind_wan")
+        if len(self.cluster.encode()) + len(self.datacenter) > POOL_BYTES_MAX:
+            raise ConfigError(
+                f"cluster and datacenter have at most {POOL_BYTES_MAX} bytes together"
+            )
+
+    @property
+    def pool(self) -> str:
+        """The name of the gossip pool of this data centre."""
+        return f"{self.cluster}/{self.datacenter}"
+
+    @property
+    def pool_wan(self) -> str:
+        """The name of the WAN gossip pool, which never collides with a data centre's pool."""
+        return f"{self.cluster}/*"
+
+    @property
+    def certificate_names(self) -> tuple[str, str]:
+        """The names required in the agent's certificate: its node name and its role name."""
+        return self.name, role_name("server" if self.server else "client", self.datacenter)
+
+    def read_secret(self) -> str | None:
+        """Return the secret from the settings or the environment, or raise `ConfigError`."""
+        has_files = self.tls_cert is not None
+        secret = read_secret(
+            self.secret, self.secret_file, has_certificates=has_files, error=ConfigError
+        )
+        if secret and (self.encrypt or self.encrypt_wan):
+            raise ConfigError("the secret also encrypts gossip: leave encrypt and encrypt_wan out")
+        return secret
+
+    def trust(self) -> AnyTrust | None:
+        """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
+        if secret := self.read_secret():
+            return SecretTrust(secret)
+        if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
+            return None
+        trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, names=self.certificate_names)
+        trust.check_own()
+        return trust
+
+    @classmethod
+    def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:
+        """Return settings for a single in-memory server, for development.
+
+        Its election timeout is short, because it waits for no other server.
+        """
+        raft = quorum.Config(election_timeout=0.1)
+        return cls(name, server=True, bind=bind, bootstrap_expect=1, raft=raft)
+
+
+def gossip_settings(config: AgentConfig, *, wan: bool = False) -> rumor.Config:
+    """Return the settings with which an agent joins the LAN pool or the WAN pool.
+
+    An agent with a `data_dir` keeps its sessions and services through a quick restart, so it opts
+    out of crash detection. A delay on the leader could not replace that, because each agent drops
+    the gossip services of a failed member by itself.
+    """
+    settings = config.gossip_wan if wan else config.gossip
+    return settings if config.data_dir is None else evolve(settings, crash_detection=False)

@@ -1,0 +1,67 @@
+"""Warnings and errors about ports that other machines can use without authentication."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from logging import WARNING
+
+from catalog._cluster.config.addresses import parse_address
+from catalog._cluster.config.agent import AgentConfig, is_loopback
+from catalog._cluster.log import log_event
+from catalog.errors import ConfigError
+
+
+def check_protection(config: AgentConfig) -> None:
+    """Raise `ConfigError` if unauthenticated peers could connect; with `insecure`, only warn."""
+    is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
+    if config.insecure or is_insecure or config.read_secret():
+        for warning in agent_warnings(config):
+            log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
+        return
+    if config.tls_cert is not None:
+        if problem := next(agent_warnings(config), None):
+            raise ConfigError(
+                f"this agent has not started, because {problem} on all agents. If you trust the "
+                f"whole network, use `--insecure`, `insecure=True` or QUORUM_INSECURE=1"
+            )
+        return
+    risk = (
+        "any program that reaches it could read and change the data, so this agent has not "
+        "started. Give the cluster's secret to all agents and clients: `--secret-file site.key`, "
+        "`secret_file='site.key'` or QUORUM_SECRET_FILE=site.key. For a new cluster, make one with "
+        "`quorum secret > site.key`. If you trust the whole network, use `--insecure`, "
+        "`insecure=True` or QUORUM_INSECURE=1"
+    )
+    for setting, bind in (("bind", config.bind), ("bind_wan", config.bind_wan)):
+        if problem := next(if_reachable(setting, bind, risk), None):
+            raise ConfigError(problem)
+
+
+def agent_warnings(config: AgentConfig) -> Iterator[str]:
+    """Yield the warnings about the ports for Raft, gossip and requests."""
+    if config.read_secret():
+        if config.acl.enabled:
+            yield (
+                "access control does not restrict programs that have the cluster secret: they can "
+                "pose as a server and read every token. Unless you trust them all, replace the "
+                "secret with certificates (tls_ca, tls_cert, tls_key) and a gossip key (encrypt)"
+            )
+        return
+    ports = (("", config.bind, config.encrypt), ("_wan", config.bind_wan, config.encrypt_wan))
+    for suffix, bind, key in ports:
+        if config.tls_cert is None:
+            risk = (
+                "they can connect without a certificate: set tls_ca, tls_cert and tls_key, or "
+                "just secret_file (see `quorum secret --help`)"
+            )
+            yield from if_reachable(f"bind{suffix}", bind, risk)
+        if key is None:
+            risk = f"they can take part in gossip without a key: set encrypt{suffix}"
+            yield from if_reachable(f"bind{suffix}", bind, risk)
+
+
+def if_reachable(setting: str, bind: str | None, risk: str) -> Iterator[str]:
+    """Yield a warning about `risk` if other machines can reach the address in a setting."""
+    if bind and not is_loopback(parse_address(bind)[0]):
+        yield f"{setting} {bind} is reachable from other machines, and {risk}"

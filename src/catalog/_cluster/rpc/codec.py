@@ -1,0 +1,79 @@
+"""CBOR encoding of calls and results, driven by the method's type annotations."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any, Final, get_type_hints
+
+import cbor2
+from attrs import frozen
+
+import quorum
+from catalog._cluster.rpc.offers import AgentCall, Offer, not_offered
+from catalog._cluster.unchecked import validate
+from catalog.errors import ProtocolError
+from quorumkit._net.strict_cbor import load_message
+
+CALL_BYTES_MAX: Final = 2 << 20
+RESULT_BYTES_MAX: Final = 64 << 20
+FRAMING_BYTES: Final = 1024
+"""A frame may be so much larger than its call or its result."""
+
+
+@frozen
+class DeltaCodec:
+    """Encodes the results of some methods as deltas. Both ends keep state for each connection."""
+
+    new_encoder: Callable[[], Callable[[AgentCall, Any], bytes | None]]
+    """An encoder returns `None` for the results of other methods."""
+    new_decoder: Callable[[], Callable[[bytes], object]]
+
+
+def encode_call(call: AgentCall) -> bytes:
+    """Return the body of a call's frame; raise `ProtocolError` if it is too large."""
+    forms = _serializers(call.offer.method)
+    arguments = {name: forms[name].plain(value) for name, value in call.arguments.items()}
+    return dumps([call.token, call.datacenter, arguments], CALL_BYTES_MAX)
+
+
+def decode_call(name: str, body: bytes, offers: Mapping[str, Offer]) -> AgentCall:
+    """Return a call with valid arguments, or raise `ProtocolError`."""
+    if (offer := offers.get(name)) is None:
+        raise not_offered(name)
+    forms = _serializers(offer.method)
+    try:
+        token, datacenter, plain = load_message(body)
+        arguments = {key: forms[key].typed(value) for key, value in plain.items()}
+        validate(arguments)
+        return AgentCall(offer, offer.bind((), arguments), str(token), str(datacenter))
+    except Exception as error:
+        raise ProtocolError(f"the call of {name} is not valid: {error!r:.300}") from error
+
+
+def encode_result(offer: Offer, result: Any) -> bytes:
+    """Return the body of a result's frame; raise `ProtocolError` if it is too large."""
+    return dumps(_serializers(offer.method)["return"].plain(result), RESULT_BYTES_MAX)
+
+
+def decode_result(offer: Offer, body: bytes) -> Any:
+    """Return a result, or raise `ProtocolError`."""
+    form = _serializers(offer.method)["return"]
+    try:
+        return form.typed(load_message(body))
+    except Exception as error:
+        raise ProtocolError(f"the result of {offer.name} is not valid: {error!r:.300}") from error
+
+
+@cache
+def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
+    hints, names = get_type_hints(method), method.__dict__["offer"].signature.parameters
+    return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
+
+
+def dumps(plain: object, bytes_max: int) -> bytes:
+    """Return the body of a frame; raise `ProtocolError` if it is too large."""
+    data = cbor2.dumps(plain)
+    if len(data) > bytes_max:
+        raise ProtocolError(f"a message has {len(data)} bytes; the limit is {bytes_max}")
+    return data

@@ -1,0 +1,375 @@
+"""The RPC client: one connection per agent, multiplexing concurrent calls.
+
+There are three kinds of errors: nothing was sent (`Unreachable`), the call was sent and no response
+arrived (`ConnectionLost`), or the agent responded with an error, which is re-raised here. A call
+has no timeout, because a method may block, but the connection is dropped if the agent stops
+answering pings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import count
+from logging import INFO
+from math import inf
+from random import Random
+from typing import Any, Final, ParamSpec, TypeVar
+
+import trio
+from attrs import Factory, define
+
+from catalog._cluster.log import log_event
+from catalog._cluster.rpc import codec
+from catalog._cluster.rpc.channel import (
+    CALL,
+    CANCEL,
+    DELTA,
+    FAILURE,
+    HELLO,
+    PING,
+    TRANSPORT_ERRORS,
+    Frame,
+    FrameStream,
+)
+from catalog._cluster.rpc.errors import ConnectionLost, Unreachable, error_of
+from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
+from catalog._cluster.rpc.identity import ClusterIdentity
+from catalog._cluster.rpc.offers import AgentCall, Method, call_of
+from catalog.errors import CatalogError, NoServers
+from quorumkit._dialer import Dialer, DialError, on_trio
+from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._errors import first_error, reason_of
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._system import close_in_children, keep_alive
+from quorumkit._tasks.backoff import pauses
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+DIAL_SECONDS_MAX: Final = 3.0
+"""The limit for connecting, including the handshake, but not the lookup of a name."""
+DIALERS_MAX: Final = 1024
+"""Addresses for which the last good answer of the name service is kept."""
+IDLE_SECONDS_MAX: Final = 60.0
+"""An idle connection is closed after this time, which is well before the other end does that."""
+PING_SECONDS: Final = 2.0
+"""The time between two pings while an answer is pending, and the agent sends nothing."""
+PINGS_MAX: Final = 3
+"""A connection is closed after this many pings without any data. A paused process sends none."""
+SILENCE_SECONDS_MAX: Final = (PINGS_MAX + 2) * PING_SECONDS + 1.0
+"""A call to a silent agent fails within this time, which includes a second for network latency."""
+LATE_SECONDS: Final = 0.5
+"""If a caller gives up after a silence of this length, the next call gets a new connection."""
+NO_SERVER: Final = (
+    "no server is known to be alive, and this request needs one: check that the servers run, and "
+    "that this agent has joined them. If your cluster never has servers, set `serverless`"
+)
+
+
+@define(eq=False)
+class _PendingCall:
+    ended: trio.Event = Factory(trio.Event)
+    answer: object = None
+    """A `Frame`, or the result that a delta was decoded to."""
+
+
+@define(eq=False)
+class _DialAttempt:
+    """An attempt to connect, which all callers share."""
+
+    has_ended: bool = False
+    error: Exception | None = None
+
+
+class Connection:
+    """One connection to an agent, after its handshake."""
+
+    def __init__(
+        self,
+        stream: trio.abc.Stream,
+        address: str,
+        identity: ClusterIdentity,
+        cluster_id: str,
+        deltas: codec.DeltaCodec | None = None,
+    ) -> None:
+        self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
+        self._address, self._identity, self._peer_cluster_id = address, identity, cluster_id
+        self._call_numbers = count(1)
+        self._pending: dict[int, _PendingCall] = {}
+        self._decode_delta = deltas.new_decoder() if deltas else None
+        self._is_retired = False
+        self.ended = trio.Event()
+
+    @property
+    def usable(self) -> bool:
+        """True if the next call can be sent by this connection."""
+        return not self._is_retired and self._identity.accepts(self._peer_cluster_id)
+
+    @property
+    def last_contact(self) -> float:
+        """When the agent last sent anything; `inf` if no call waits for it."""
+        return self._channel.last_contact if self._pending else inf
+
+    async def call(self, name: str, body: bytes) -> object:
+        """Send an encoded call, and return its result: encoded, unless it came as a difference."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        await self._channel.wait_writable()
+        if self.ended.is_set():
+            raise Unreachable(f"the agent at {self._address} takes no requests")
+        number, pending, sent_at = next(self._call_numbers), _PendingCall(), trio.current_time()
+        self._pending[number] = pending
+        self._channel.put(Frame(CALL, number, name, body))
+        try:
+            await pending.ended.wait()
+        finally:
+            del self._pending[number]
+            if not pending.ended.is_set():
+                self._channel.put(Frame(CANCEL, number))
+                if self._channel.last_contact <= sent_at <= trio.current_time() - LATE_SECONDS:
+                    self._is_retired = True
+        if pending.answer is None:
+            lost = ConnectionLost(
+                f"contact with the agent at {self._address} was lost before it answered"
+            )
+            lost.last_contact = self._channel.last_contact
+            raise lost
+        if not isinstance(pending.answer, Frame):
+            return pending.answer
+        if pending.answer.kind == FAILURE:
+            raise error_of(pending.answer)
+        return pending.answer.body
+
+    async def run(self) -> None:
+        """Carry calls and responses until the connection closes."""
+        try:
+            async with self._channel.stream, trio.open_nursery() as nursery:
+                nursery.start_soon(self._channel.write)
+                nursery.start_soon(self._monitor_liveness, nursery.cancel_scope)
+                try:
+                    while frame := await self._channel.receive():
+                        self._handle_frame(frame)
+                finally:
+                    self._close()
+                nursery.cancel_scope.cancel()
+        except* TRANSPORT_ERRORS as group:
+            text, why = "connection to the agent at %(address)s: %(error)s", str(first_error(group))
+            log_event(INFO, "connection_lost", text, address=self._address, error=why)
+
+    def _close(self) -> None:
+        self._is_retired = True
+        self.ended.set()
+        for pending in self._pending.values():
+            pending.ended.set()
+
+    async def _monitor_liveness(self, scope: trio.CancelScope) -> None:
+        """Close the connection when it is idle or retired, or when the agent hangs."""
+        channel, pings = self._channel, 0
+        while self._pending or (
+            self.usable and trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX
+        ):
+            last_contact = channel.last_contact
+            await trio.sleep(PING_SECONDS)
+            pings = pings + 1 if self._pending and channel.last_contact == last_contact else 0
+            if pings > PINGS_MAX:
+                raise trio.TooSlowError("the agent does not respond")
+            if pings:
+                channel.put(Frame(PING))
+        self._is_retired = True
+        scope.cancel()
+
+    def _handle_frame(self, frame: Frame) -> None:
+        if frame.kind == HELLO:
+            self._peer_cluster_id = Hello.from_frame(frame).cluster_id
+            self._identity.learn(self._peer_cluster_id)
+            return
+        if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
+            self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
+            self._identity.follow(self._peer_cluster_id)
+        decode = self._decode_delta
+        answer = decode(frame.body) if decode and frame.kind == DELTA else frame
+        if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
+            pending.answer = answer
+            pending.ended.set()
+
+
+class Connections:
+    """Connections to any number of agents. They are opened when needed, and end with the nursery.
+
+    `open_stream` replaces TCP, and `source` is the local address from which TCP connects.
+    """
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        handshake: Handshake,
+        *,
+        random: Random | None = None,
+        source: str | None = None,
+        open_stream: on_trio.OpenStream | None = None,
+        deltas: codec.DeltaCodec | None = None,
+    ) -> None:
+        self.identity: ClusterIdentity = handshake.identity
+        """The cluster of this end. No call goes to an agent of another one."""
+        self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
+        self._source, self._open_stream, self._deltas = source, open_stream, deltas
+        self._open_connections: dict[Address, Connection] = {}
+        self._dialers: dict[Address, Dialer] = {}
+        self._attempts: dict[Address, _DialAttempt] = {}
+        self._dial_waiters = trio.lowlevel.ParkingLot()
+        """The tasks that wait for the end of any attempt."""
+
+    @property
+    def last_contact(self) -> float:
+        """When the most silent of the agents for which calls wait last sent anything."""
+        return min((one.last_contact for one in self._open_connections.values()), default=inf)
+
+    async def call(
+        self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Call a method that the agent at an address offers, without a token."""
+        result: T = await self.send(address, call_of(method, args, kwargs))
+        return result
+
+    async def send(self, address: Address, call: AgentCall) -> Any:
+        """Send a call to one agent, and return its result."""
+        body = codec.encode_call(call)
+        connection = self._open_connections[await self.reach([address])]
+        result = await connection.call(call.offer.name, body)
+        return codec.decode_result(call.offer, result) if isinstance(result, bytes) else result
+
+    async def send_to_any(
+        self,
+        addresses: Callable[[], Iterable[Address]],
+        call: AgentCall,
+        hold: float,
+        *,
+        on_send: Callable[[Address], None] = lambda _address: None,
+    ) -> Any:
+        """Send a call to one of several agents. After a failure, keep trying for `hold` seconds."""
+        deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
+        while True:
+            try:
+                address = await self.reach(list(addresses()))
+                on_send(address)
+                return await self.send(address, call)
+            except (Unreachable, ConnectionLost) as error:
+                if isinstance(error, ConnectionLost) and not call.offer.repeatable:
+                    raise
+                deadline = min(deadline, trio.current_time() + hold)
+                if trio.current_time() >= deadline or self._nursery.cancel_scope.cancel_called:
+                    raise NoServers(error.reason) from error.__cause__
+            await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
+
+    async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
+        """Return the first of these agents that is connected, or else the first that answers.
+
+        Each has a head start over the next one; `in_order`: also over one that is connected. Raise
+        `Unreachable` if none answers.
+        """
+        if not in_order and (connected := next(filter(self._usable_connection, addresses), None)):
+            return connected
+        attempts: list[_DialAttempt] = []
+        for address in addresses:
+            if self._usable_connection(address):
+                return address
+            attempts.append(self._start_dial(address))
+            with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
+                while not all(one.has_ended for one in attempts):
+                    await self._dial_waiters.park()
+                    if connected := next(
+                        filter(self._usable_connection, addresses[: len(attempts)]), None
+                    ):
+                        return connected
+        errors = [one.error for one in attempts if one.error is not None]
+        causes = [one.__cause__ for one in errors]  # an `OSError` says that a retry may help
+        cause = max(causes, key=lambda one: isinstance(one, OSError), default=None)
+        why = "the agent has closed the connection" if addresses else NO_SERVER
+        raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
+
+    async def wait_end(self, address: Address) -> None:
+        """Wait until the connection to this address, if any, has closed."""
+        if (connection := self._open_connections.get(address)) is not None:
+            await connection.ended.wait()
+
+    async def open_stream(
+        self, address: Address, purpose: str, detail: str = "", *, relayed: bool = False
+    ) -> trio.abc.Stream:
+        """Return a stream for another protocol; raise `Unreachable`, or the agent's refusal.
+
+        `relayed` tells the agent that the stream will carry the bytes of a program.
+        """
+        stream, hello = await self._dial(address, purpose, detail, relayed=relayed)
+        self.identity.learn(hello.cluster_id)
+        return stream
+
+    def _usable_connection(self, address: Address) -> Connection | None:
+        connection = self._open_connections.get(address)
+        return connection if connection is not None and connection.usable else None
+
+    def _start_dial(self, address: Address) -> _DialAttempt:
+        self._raise_if_closed()
+        if address not in self._attempts:
+            self._attempts[address] = _DialAttempt()
+            self._nursery.start_soon(self._run_connection, address)
+        return self._attempts[address]
+
+    async def _run_connection(self, address: Address) -> None:
+        try:
+            stream, hello = await self._dial(address, RPC_PURPOSE, "")
+        except CatalogError as error:
+            self._attempts[address].error = error
+            return
+        finally:
+            self._attempts.pop(address).has_ended = True
+            self._dial_waiters.unpark_all()
+        # An agent also calls peers of other clusters, and must not adopt their ID.
+        if not self._handshake.name:
+            self.identity.learn(hello.cluster_id)
+        connection = Connection(
+            stream, format_address(address), self.identity, hello.cluster_id, self._deltas
+        )
+        self._open_connections[address] = connection
+        await connection.run()
+        if self._open_connections.get(address) is connection:
+            del self._open_connections[address]
+
+    async def _dial(
+        self, address: Address, purpose: str, detail: str, *, relayed: bool = False
+    ) -> tuple[trio.abc.Stream, Hello]:
+        self._raise_if_closed()
+        if address not in self._dialers:
+            if len(self._dialers) >= DIALERS_MAX:
+                del self._dialers[next(iter(self._dialers))]
+            self._dialers[address] = Dialer(
+                [address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS
+            )
+        try:
+            stream, answer = await on_trio.dial(
+                self._dialers[address],
+                partial(self._client_handshake, purpose, detail, relayed=relayed),
+                self._nursery,
+                source=self._source,
+                open_stream=self._open_stream,
+            )
+        except DialError as error:
+            cause = error.errors[-1] if error.errors else error
+            raise Unreachable(f"no agent was reached at {error}") from cause
+        if isinstance(answer, Exception):
+            await trio.aclose_forcefully(stream)
+            raise answer
+        return stream, answer
+
+    async def _client_handshake(
+        self, purpose: str, detail: str, raw: trio.abc.Stream, address: Address, *, relayed: bool
+    ) -> tuple[trio.abc.Stream, Hello | Exception]:
+        if isinstance(raw, trio.SocketStream):
+            keep_alive(raw)
+            close_in_children(raw)  # its end tells the agent that an owner has died
+        return await self._handshake.client_handshake(
+            purpose, detail, raw, address, relayed=relayed
+        )
+
+    def _raise_if_closed(self) -> None:
+        if self._nursery.cancel_scope.cancel_called:
+            raise Unreachable("this agent or client is closed")

@@ -1,0 +1,71 @@
+"""Errors on the wire: a code that selects the exception class, and a human-readable message."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from catalog import errors
+from catalog._cluster.rpc.channel import FAILURE, Frame
+from quorum.errors import NotLeader, StateDiverged, Superseded
+from quorumkit._errors import reason_of
+
+
+class Unreachable(errors.NoServers):
+    """An agent was not reached: nothing was sent."""
+
+
+class ConnectionLost(errors.Indeterminate):
+    """A call was sent, but no response arrived."""
+
+    last_contact = -inf
+    """When the agent last sent anything, on trio's clock."""
+
+
+CODES: Final[dict[str, type[Exception]]] = {
+    "no-leader": errors.NoLeader,
+    "no-servers": errors.NoServers,
+    "no-path": errors.NoPath,
+    "busy": errors.Overloaded,
+    "unavailable": errors.Unavailable,
+    "indeterminate": errors.Indeterminate,
+    "without-result": errors.AppliedWithoutResult,
+    "not-registered": errors.NotRegistered,
+    "no-token": errors.TokenNotFound,
+    "denied": errors.PermissionDenied,
+    "servers-needed": errors.ServersNeeded,
+    "access-disabled": errors.AccessDisabled,
+    "bad-request": errors.ProtocolError,
+    "bad-value": ValueError,
+    "failed": errors.CatalogError,
+}
+"""The most specific classes come first. A code never changes its meaning."""
+REFUSED: Final = "refused:"
+"""Begins the code of `Refused`; the code of the refusal follows."""
+NOT_UPGRADED: Final = "not upgraded: "
+"""Begins the message of `NotUpgraded`. With a new code, 0.9 would not raise `ProtocolError`."""
+
+
+def failure_of(number: int, error: Exception) -> Frame:
+    """Return the frame that reports an error; raise `LookupError` if it has no code."""
+    if isinstance(error, errors.Refused):
+        code, text = REFUSED + error.code, error.detail
+    elif isinstance(error, NotLeader | StateDiverged | Superseded):
+        code, text = "no-leader", error.reason
+    elif isinstance(error, errors.NotUpgraded):
+        code, text = "bad-request", NOT_UPGRADED + reason_of(error)
+    elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
+        text = reason_of(error)
+    else:
+        raise LookupError(f"{error!r} has no code")
+    return Frame(FAILURE, number, code, text.encode(errors="replace"))
+
+
+def error_of(failure: Frame) -> Exception:
+    """Return the error that a frame reports."""
+    text = failure.body.decode(errors="replace")
+    if failure.label.startswith(REFUSED):
+        return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
+    if failure.label == "bad-request" and text.startswith(NOT_UPGRADED):
+        return errors.NotUpgraded(text.removeprefix(NOT_UPGRADED))
+    return CODES.get(failure.label, errors.CatalogError)(text)

@@ -1,0 +1,232 @@
+"""The handshake that opens every connection to an agent.
+
+    caller:  `CAT1`, then TLS if it is configured, then its `Hello`
+    agent:   its `Hello`, or the reason for a refusal
+
+Both ends check the other's version, cluster and certificate. The caller's `Hello` names a purpose:
+calls of offered methods, or a protocol to which the stream is then handed over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+import trio
+from attrs import Factory, frozen
+
+from catalog._cluster.config.tls import AGENT_ROLES, AnyTrust, check_names, check_role
+from catalog._cluster.rpc.channel import FAILURE, HELLO, LENGTH_BYTES, Frame, decode, frame_length
+from catalog._cluster.rpc.errors import error_of, failure_of
+from catalog._cluster.rpc.identity import ClusterIdentity, OtherCluster
+from catalog.errors import ProtocolError
+from quorumkit._net.addresses import Address
+from quorumkit._net.versions import Versions, negotiate
+from quorumkit._tls.certificates import (
+    NO_REPLY,
+    SECRET_HINT,
+    begins_with_tls,
+    signal_refusal,
+    start_tls,
+)
+from quorumkit._tls.secret import SECRET_OPTIONS
+
+MAGIC: Final = b"CAT1"
+"""The first bytes of every connection, so that one port can serve several protocols."""
+VERSIONS: Final = Versions(5, 5)
+HELLO_BYTES_MAX: Final = 4096
+RPC_PURPOSE: Final = ""
+"""The purpose of a connection for offered methods."""
+RELAYED: Final = "relayed"
+TLS_REQUIRED: Final = (
+    f"the agent requires TLS: give its secret ({SECRET_OPTIONS}). If it has certificate files, "
+    "give the command --config, or --tls-ca, --tls-cert and --tls-key; "
+    "give connect(), Balancers or Registered trust=Trust(ca, cert, key)"
+)
+
+
+class HandshakeAborted(ConnectionError):
+    """The other end has closed the connection early, which says nothing about its settings."""
+
+
+@frozen
+class Hello:
+    """The first frame of each end. An agent resends it when its cluster ID changes."""
+
+    cluster: str
+    """Empty: the caller accepts any cluster."""
+    name: str
+    """The name of the agent; empty: the caller is a client."""
+    cluster_id: str = ""
+    """Empty: the sender knows no cluster yet."""
+    purpose: str = RPC_PURPOSE
+    detail: str = ""
+    versions: Versions = VERSIONS
+    is_relayed: bool = False
+    """True if an agent opens this stream on behalf of a program."""
+
+    @property
+    def for_program(self) -> bool:
+        """True if the connection serves a program, directly or through agents."""
+        return self.is_relayed or not self.name
+
+    def to_frame(self) -> Frame:
+        """Return the frame. A later release may add fields to its body."""
+        body = f"{self.name}\0{self.cluster_id}\0{self.purpose}\0{self.detail}"
+        body += f"\0{RELAYED}" if self.is_relayed else ""
+        return Frame(HELLO, self.versions[0] << 32 | self.versions[1], self.cluster, body.encode())
+
+    @classmethod
+    def from_frame(cls, frame: Frame) -> Self:
+        """Return the content of a frame, or raise `ProtocolError`."""
+        if frame.kind != HELLO:
+            raise ProtocolError("its handshake is invalid")
+        fields = [*frame.body.decode(errors="replace").split("\0"), "", "", "", ""]
+        name, cluster_id, purpose, detail, relayed = fields[:5]
+        versions = Versions(*divmod(frame.number, 1 << 32))
+        return cls(frame.label, name, cluster_id, purpose, detail, versions, relayed == RELAYED)
+
+
+@frozen
+class Handshake:
+    """Identifies this end of a connection and checks the peer. Methods raise `TRANSPORT_ERRORS`."""
+
+    cluster: str
+    """The other end must belong to it; empty: to any."""
+    name: str
+    """The name of this agent; empty for a client."""
+    datacenter: str = ""
+    trust: AnyTrust | None = None
+    claims_of_called: Callable[[Address, Hello], Sequence[str]] = lambda _address, _hello: ()
+    """Returns the names that the certificate of the agent at an address must have."""
+    claims_of_caller: Callable[[Hello], Sequence[str]] | None = None
+    """The same for callers. `None`: they need a role in this data centre."""
+    identity: ClusterIdentity = Factory(ClusterIdentity)
+
+    def hello(self) -> Frame:
+        """Return the current `Hello` of the agent that is called."""
+        return Hello(self.cluster, self.name, self.identity.id).to_frame()
+
+    async def client_handshake(
+        self,
+        purpose: str,
+        detail: str,
+        stream: trio.abc.Stream,
+        address: Address,
+        *,
+        relayed: bool = False,
+    ) -> tuple[trio.abc.Stream, Hello | Exception]:
+        """Begin as the caller. Return the agent's `Hello`, or why it rejects this purpose."""
+        await stream.send_all(MAGIC)
+        if self.trust is not None:
+            assert isinstance(stream, trio.SocketStream), "only sockets have TLS"
+            stream = await start_tls(stream, self.trust.certificates, ProtocolError)
+        cluster_id = self.identity.id
+        ours = Hello(self.cluster, self.name, cluster_id, purpose, detail, is_relayed=relayed)
+        await stream.send_all(ours.to_frame().to_bytes())
+        try:
+            answer = await _receive_frame(stream)
+        except HandshakeAborted:
+            if self.trust is None:  # an agent that requires TLS would have said so
+                raise ProtocolError(NO_REPLY) from None
+            raise ProtocolError(
+                "it closed the connection without an answer; its log has the reason. "
+                f"If this lasts, {SECRET_HINT}"
+            ) from None
+        if answer.kind == FAILURE:
+            if isinstance(refusal := error_of(answer), ProtocolError):
+                raise refusal
+            return stream, refusal
+        hello = self._negotiate_version(answer)
+        if self.cluster not in ("", hello.cluster):
+            raise OtherCluster(
+                f"it belongs to cluster {hello.cluster!r}, we belong to {self.cluster!r}"
+            )
+        check_names(stream, self.claims_of_called(address, hello))
+        check_role(stream, AGENT_ROLES)
+        self.identity.check(hello.cluster_id)
+        return stream, hello
+
+    async def server_handshake(self, stream: trio.abc.Stream) -> tuple[trio.abc.Stream, Hello]:
+        """Begin as the agent that is called. The caller then waits for `hello`, or a refusal."""
+        if await _receive(stream, len(MAGIC)) != MAGIC:
+            raise ProtocolError("its handshake is invalid")
+        if isinstance(stream, trio.SocketStream):
+            stream = await self._accept_tls(stream)
+        frame = await _receive_frame(stream)
+        try:
+            hello = self._negotiate_version(frame)
+            self._check_caller(hello, stream)
+        except ProtocolError as error:
+            await refuse(stream, error)
+            raise
+        if hello.name:
+            with suppress(ProtocolError):  # only a server can prove a recovery
+                check_role(stream, ("server",), self.datacenter)
+                self.identity.follow(hello.cluster_id)
+        return stream, hello
+
+    def _negotiate_version(self, frame: Frame) -> Hello:
+        hello = Hello.from_frame(frame)
+        our_side, their_side = (
+            f"agent {one[:130]!r}" if one else "the client" for one in (self.name, hello.name)
+        )
+        negotiate(
+            VERSIONS,
+            hello.versions,
+            protocol="catalog",
+            we=our_side,
+            they=their_side,
+            error=ProtocolError,
+        )
+        return hello
+
+    def _check_caller(self, hello: Hello, stream: trio.abc.Stream) -> None:
+        if hello.cluster not in ("", self.cluster):
+            raise ProtocolError(
+                f"agent {self.name!r} belongs to cluster {self.cluster!r}; "
+                f"the caller asks for cluster {hello.cluster[:64]!r}"
+            )
+        if self.claims_of_caller is not None:
+            check_names(stream, self.claims_of_caller(hello))
+        elif hello.name:
+            check_role(stream, AGENT_ROLES, self.datacenter)
+            check_names(stream, [hello.name])
+        else:
+            check_role(stream, ("user", *AGENT_ROLES), self.datacenter)
+
+    async def _accept_tls(self, raw: trio.SocketStream) -> trio.abc.Stream:
+        remedy = "give it the secret, or certificates"
+        by_tls = await begins_with_tls(raw)
+        if self.trust is None:
+            if by_tls:
+                await raw.receive_some()  # closing with unread data would reset the connection
+                await signal_refusal(raw)
+                raise ProtocolError(f"the caller uses TLS, this agent does not: {remedy}")
+            return raw
+        if not by_tls:
+            await _receive_frame(raw)  # closing with unread data would reset the connection
+            await refuse(raw, ProtocolError(TLS_REQUIRED))
+            raise ProtocolError(f"the caller does not use TLS, this agent does: {remedy}")
+        return await start_tls(raw, self.trust.certificates, ProtocolError, server_side=True)
+
+
+async def refuse(stream: trio.abc.Stream, error: Exception) -> None:
+    """Tell a caller why it is not accepted."""
+    await stream.send_all(failure_of(0, error).to_bytes())
+
+
+async def _receive_frame(stream: trio.abc.Stream) -> Frame:
+    """Read one frame and no more, because another protocol may follow it."""
+    length = frame_length(await _receive(stream, LENGTH_BYTES), HELLO_BYTES_MAX)
+    return decode(await _receive(stream, length))
+
+
+async def _receive(stream: trio.abc.Stream, count: int) -> bytes:
+    data = b""
+    while len(data) < count:
+        if not (part := await stream.receive_some(count - len(data))):
+            raise HandshakeAborted("it ended before its handshake")
+        data += part
+    return data

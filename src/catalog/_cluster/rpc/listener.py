@@ -1,0 +1,189 @@
+"""One TCP port for several protocols. The first four bytes of a connection select its protocol.
+
+These bytes are only peeked at (`MSG_PEEK`), so the protocol's server reads the connection from the
+start, as if it had accepted it. Connections that have not sent them yet are limited in number and
+subject to a timeout. Connections with an unknown protocol are closed.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from logging import ERROR, WARNING
+from typing import Final, cast
+
+import trio
+
+import rumor
+from catalog._cluster.log import log_event
+from catalog.errors import StartError
+from quorumkit._net.addresses import Address, format_address
+from quorumkit._net.handshakes import Handshakes
+from quorumkit._net.listeners import peer_host
+from quorumkit._system import close_in_children
+from quorumkit._tasks.outage import Outage
+
+MAGIC_BYTES: Final = 4
+PEEK_SECONDS_MAX = 5.0
+WAITING_MAX = 64
+"""Connections that wait until one protocol accepts them; one more is closed."""
+HOLD_SECONDS_MAX = 10.0
+"""A connection for a protocol that is not ready yet is closed after this time. Callers give up
+earlier, with the message that there is no answer."""
+POLL_SECONDS = 0.01
+"""The interval for peeking again at a connection that has sent only one to three bytes."""
+FULL_SECONDS = 0.1
+"""Pause after the process has run out of file descriptors."""
+FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+
+
+class ProtocolListener(trio.abc.Listener[trio.SocketStream]):
+    """Accepts the connections of one protocol."""
+
+    def __init__(self) -> None:
+        self.ready = trio.Event()
+        """Connections are held until this is set."""
+        self._in, self._out = trio.open_memory_channel[trio.SocketStream](WAITING_MAX)
+
+    async def accept(self) -> trio.SocketStream:
+        """Wait for a connection; raise `trio.ClosedResourceError` once closed."""
+        return await self._out.receive()
+
+    def offer(self, stream: trio.SocketStream) -> bool:
+        """Queue a connection to be accepted; return false if there is no room."""
+        try:
+            self._in.send_nowait(stream)
+        except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
+            return False
+        return True
+
+    async def aclose(self) -> None:
+        """Close the listener, and the connections that were not accepted."""
+        self._in.close()
+        try:
+            while True:
+                await trio.aclose_forcefully(self._out.receive_nowait())
+        except (trio.WouldBlock, trio.EndOfChannel, trio.ClosedResourceError):
+            self._out.close()
+        await trio.lowlevel.checkpoint()
+
+
+class SharedListener:
+    """Accepts connections and sorts them by protocol; made by `open_listener`."""
+
+    def __init__(
+        self,
+        listener: trio.SocketListener,
+        magics: Sequence[bytes],
+        later: Sequence[bytes] = (),
+        aliases: Mapping[bytes, bytes] | None = None,
+    ) -> None:
+        self._listener = listener
+        self._protocols = {magic: ProtocolListener() for magic in magics}
+        for magic in magics:
+            if magic not in later:
+                self._protocols[magic].ready.set()
+        self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
+        self._handshakes = Handshakes()
+        self._refusals = Outage()
+        self.held: list[bytes] = []
+        """The first bytes of each connection that waits until its protocol is ready."""
+        host, port, *_ = listener.socket.getsockname()
+        self.address: Address = (host, port)
+        """The address with the actual port number."""
+
+    def protocol(self, magic: bytes) -> ProtocolListener:
+        """Return the listener for connections that begin with these bytes."""
+        return self._protocols[magic]
+
+    async def run(self) -> None:
+        """Accept and sort connections until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                try:
+                    stream = await self._listener.accept()
+                except OSError as error:
+                    if error.errno not in FULL:
+                        raise
+                    text = "no connection can be accepted: %(error)s"
+                    log_event(ERROR, "accept_failed", text, error=str(error))
+                    await trio.sleep(FULL_SECONDS)
+                    continue
+                close_in_children(stream)  # gossip gets it only after its first bytes
+                nursery.start_soon(self._dispatch, stream)
+
+    async def _dispatch(self, stream: trio.SocketStream) -> None:
+        accepted, host = False, peer_host(stream)
+        try:
+            with self._handshakes.limited(host, PEEK_SECONDS_MAX):
+                magic = await _peek(stream)
+            protocol = self._protocols.get(magic)
+            if protocol is not None:
+                self.held.append(magic)
+                with suppress(trio.TooSlowError), self._handshakes.limited(host, HOLD_SECONDS_MAX):
+                    await protocol.ready.wait()
+                    accepted = protocol.offer(stream)
+                self.held.remove(magic)
+            elif magic and self._refusals.failed(repr(magic), trio.current_time()):
+                text = (
+                    "a connection that began with %(data)r was closed: this port speaks only the "
+                    "agents' own protocols, not HTTP or plain TLS"
+                )
+                log_event(WARNING, "wrong_protocol", text, data=magic)
+        except (OSError, trio.TooSlowError):
+            pass  # the caller has closed it again, or has sent nothing
+        finally:
+            if not accepted:
+                await trio.aclose_forcefully(stream)
+
+
+async def _peek(stream: trio.SocketStream) -> bytes:
+    """Return the first bytes of a connection without consuming them; fewer if it has ended."""
+    while True:
+        data = await stream.socket.recv(MAGIC_BYTES, socket.MSG_PEEK)
+        if len(data) == MAGIC_BYTES or not data:
+            return data
+        await trio.sleep(POLL_SECONDS)  # peeked bytes keep the socket readable, so poll
+
+
+@asynccontextmanager
+async def open_listener(
+    bind: Address,
+    magics: Sequence[bytes],
+    *,
+    later: Sequence[bytes] = (),
+    aliases: Mapping[bytes, bytes] | None = None,
+) -> AsyncIterator[SharedListener]:
+    """Listen at `bind`; port 0 selects one that is free for both TCP and UDP.
+
+    Connections of the protocols in `later` wait until `ProtocolListener.ready` is set. `aliases`
+    has other first bytes that select one of the protocols.
+
+    Raises:
+        StartError: the address is in use, or not one of this machine.
+
+    """
+    listener = await _listen(bind)
+    shared = SharedListener(listener, magics, later, aliases)
+    try:
+        yield shared
+    finally:
+        with trio.CancelScope(shield=True):
+            await listener.aclose()
+            for magic in magics:
+                await shared.protocol(magic).aclose()
+
+
+async def _listen(bind: Address) -> trio.SocketListener:
+    try:
+        # The address is advertised, so a host name must give the same one as in earlier releases.
+        port = await rumor.open_sockets(bind, ipv4_first=False)
+    except OSError as error:
+        reason = error.strerror or str(error)
+        if error.errno == errno.EADDRINUSE:
+            reason = "another process listens there; stop it, or choose another port with bind"
+        raise StartError(f"cannot listen at {format_address(bind)}: {reason}") from error
+    port.close()  # only UDP, which gossip opens again
+    return cast("trio.SocketListener", port.listener)

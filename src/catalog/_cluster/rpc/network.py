@@ -1,0 +1,52 @@
+"""The interface between an agent and its network."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Final, Protocol
+
+import trio
+
+import quorum.net
+import rumor
+from catalog._cluster.rpc.channel import TRANSPORT_ERRORS
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.offers import Offers
+from catalog._cluster.rpc.serving import Answer, Serving
+
+REGISTRY: Final = "registry"
+"""The purpose of a stream for a client of `quorum`. Its detail is a data centre, or empty."""
+
+
+class Network(Protocol):
+    """The transports of an agent in one gossip pool: sockets, or a model of them."""
+
+    connections: Connections
+    serving: Serving
+
+    @property
+    def awaits_former_cluster(self) -> bool:
+        """True while a former cluster of this server calls it, or has not had the time to."""
+
+    def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
+        """Open the gossip agent; see `rumor.open_agent` for the settings."""
+
+    def open_links(self) -> quorum.net.Link:
+        """Return the links of the Raft server to the others of its cluster."""
+
+    async def serve(self, answer: Answer, offers: Offers) -> None:
+        """Accept connections, and answer their calls of these methods, until cancelled."""
+
+
+async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
+    """Relay bytes in both directions until either stream closes, then close both."""
+
+    async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
+        with suppress(*TRANSPORT_ERRORS):
+            async for data in source:
+                await target.send_all(data)
+        nursery.cancel_scope.cancel()
+
+    async with one, other, trio.open_nursery() as nursery:
+        nursery.start_soon(carry, one, other)
+        nursery.start_soon(carry, other, one)

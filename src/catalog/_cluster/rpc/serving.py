@@ -1,0 +1,252 @@
+"""The RPC server.
+
+Invalid input affects only its own connection, which is closed with a logged reason. Each call runs
+in its own task and responds as soon as it finishes, so a slow call does not block others.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from logging import DEBUG, ERROR, INFO, WARNING
+from math import inf
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from catalog._cluster.config.tls import check_role
+from catalog._cluster.log import log_event
+from catalog._cluster.rpc import codec
+from catalog._cluster.rpc.channel import (
+    CALL,
+    CANCEL,
+    DELTA,
+    PING,
+    RESULT,
+    TRANSPORT_ERRORS,
+    Frame,
+    FrameStream,
+)
+from catalog._cluster.rpc.errors import failure_of
+from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, HandshakeAborted, Hello, refuse
+from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, Offers
+from catalog._cluster.turns import take_turn
+from catalog.errors import CatalogError, Overloaded, ProtocolError
+from quorumkit._errors import first_error
+from quorumkit._net.handshakes import Handshakes
+from quorumkit._net.listeners import peer_host
+from quorumkit._system import keep_alive
+from quorumkit._tasks.outage import Outage
+
+CONNECTIONS_MAX: Final = 2048
+"""Connections for each purpose. Programs and agents are counted separately, here and per host, so
+that programs cannot use up the connections that agents need."""
+PER_HOST_MAX: Final = 100
+"""Connections for calls from one host, as in Consul."""
+CALLS_MAX: Final = 16_384
+"""Calls under way on one connection. Most of them wait for a change."""
+CALL_BYTES: Final = 10_000
+"""The memory of a call, besides its arguments."""
+MEMORY_BYTES_MAX: Final = 1 << 30
+"""The memory for the calls of all connections."""
+HANDSHAKE_SECONDS_MAX: Final = 5.0
+IDLE_SECONDS_MAX: Final = 300.0
+"""A connection that is idle for this time is closed."""
+PROGRESS_SECONDS: Final = 1.0
+"""The pause between two signs of life while a large call arrives. Its pings wait behind it."""
+
+Answer: TypeAlias = Callable[[AgentCall], Awaitable[Any]]
+Accept: TypeAlias = Callable[[], Awaitable[trio.abc.Stream]]
+StreamHandler: TypeAlias = Callable[[Hello, Accept], Awaitable[None]]
+"""Gets the caller's `Hello`. It raises a `CatalogError` to refuse, or accepts the stream."""
+
+
+class Serving:
+    """Serves the connections of agents and clients."""
+
+    def __init__(
+        self,
+        handshake: Handshake,
+        per_host_max: int = PER_HOST_MAX,
+        deltas: codec.DeltaCodec | None = None,
+    ) -> None:
+        self.handshake: Handshake = handshake
+        self.deltas: codec.DeltaCodec | None = deltas
+        self._per_host_max = per_host_max
+        self.purposes: dict[str, StreamHandler] = {}
+        """The handlers of the streams that are not for calls."""
+        self.memory = 0
+        """The bytes that all calls under way take."""
+        self._handshakes, self._refusals = Handshakes(), Outage()
+        self._by_purpose, self._by_host = Counter[tuple[str, bool]](), Counter[tuple[str, bool]]()
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return self._by_purpose.total()
+
+    async def serve(self, answer: Answer, offers: Offers, raw: trio.abc.Stream) -> None:
+        """Serve one connection until it closes."""
+        host = peer_host(raw, "")
+        CALLER_ADDRESS.set(host)
+        try:
+            async with raw:
+                if isinstance(raw, trio.SocketStream):
+                    keep_alive(raw)
+                with self._handshakes.limited(host, HANDSHAKE_SECONDS_MAX):
+                    stream, hello = await self.handshake.server_handshake(raw)
+                await self._dispatch_stream(
+                    stream, hello, host, _Calls(self, answer, offers, hello).run
+                )
+        except* (*TRANSPORT_ERRORS, CatalogError) as group:
+            self._log_closed(host, first_error(group))
+
+    async def _dispatch_stream(
+        self, stream: trio.abc.Stream, hello: Hello, host: str, calls: StreamHandler
+    ) -> None:
+        is_accepted = False
+
+        async def accept() -> trio.abc.Stream:
+            nonlocal is_accepted
+            is_accepted = True
+            await stream.send_all(self.handshake.hello().to_bytes())
+            return stream
+
+        try:
+            handler = calls if hello.purpose == RPC_PURPOSE else self.purposes.get(hello.purpose)
+            if handler is None:
+                raise ProtocolError(f"this agent has no streams for {hello.purpose[:64]!r}")
+            with self._count_connection(hello, host):
+                await handler(hello, accept)
+        except CatalogError as error:
+            if not is_accepted:
+                await refuse(stream, error)
+            raise
+
+    @contextmanager
+    def _count_connection(self, hello: Hello, host: str) -> Iterator[None]:
+        is_limited = bool(host) and hello.purpose == RPC_PURPOSE
+        purpose, source = (hello.purpose, hello.for_program), (host, hello.for_program)
+        if self._by_purpose[purpose] >= CONNECTIONS_MAX:
+            raise ProtocolError(f"this agent has {CONNECTIONS_MAX} connections already")
+        if is_limited and self._by_host[source] >= self._per_host_max:
+            raise ProtocolError(
+                f"{self._per_host_max} connections are from {host} (`connections_per_host_max`)"
+            )
+        self._by_purpose[purpose] += 1
+        self._by_host[source] += is_limited
+        try:
+            yield
+        finally:
+            self._by_purpose[purpose] -= 1
+            self._by_host -= Counter({source: is_limited})  # it drops hosts without connections
+
+    def _log_closed(self, host: str, error: Exception) -> None:
+        """Warn of each reason only now and then, because a refused caller keeps coming back."""
+        reason, level = str(error) or "too slow", DEBUG
+        is_notable = isinstance(error, ProtocolError | HandshakeAborted)
+        if is_notable and self._refusals.failed(reason, trio.current_time()):
+            level = INFO if isinstance(error, HandshakeAborted) else WARNING
+        text = "%(node)s: a connection from %(host)s was closed: %(reason)s"
+        log_event(level, "caller_closed", text, node=self.handshake.name, host=host, reason=reason)
+
+
+class _Calls:
+    """The calls of one connection."""
+
+    def __init__(self, serving: Serving, answer: Answer, offers: Offers, caller: Hello) -> None:
+        self._serving, self._answer, self._offers, self._caller = serving, answer, offers, caller
+        self._in_flight: dict[int, trio.CancelScope] = {}
+        self._encode_delta = serving.deltas.new_encoder() if serving.deltas else None
+        self._sent_cluster_id, self._progress_at = serving.handshake.identity.id, -inf
+
+    async def run(self, _hello: Hello, accept: Accept) -> None:
+        """Serve calls until the caller disconnects or has been idle for too long."""
+        channel = FrameStream(await accept(), codec.CALL_BYTES_MAX + codec.FRAMING_BYTES)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(channel.write)
+            nursery.start_soon(self._close_if_idle, channel, nursery.cancel_scope)
+            # An agent also calls peers of other clusters, and must not adopt their ID.
+            if not self._caller.name:
+                nursery.start_soon(self._send_first_cluster_id, channel)
+            while frame := await channel.receive(partial(self._report_progress, channel)):
+                await channel.wait_writable()
+                if frame.kind == PING:
+                    channel.put(Frame(PING))
+                elif frame.kind == CANCEL:
+                    self._in_flight.get(frame.number, trio.CancelScope()).cancel()
+                elif frame.kind == CALL and frame.number not in self._in_flight:
+                    self._start(nursery, channel, frame)
+                else:
+                    raise ProtocolError(f"its frame {frame.number} is not a new call")
+            nursery.cancel_scope.cancel()
+
+    def _start(self, nursery: trio.Nursery, channel: FrameStream, frame: Frame) -> None:
+        if len(self._in_flight) >= CALLS_MAX:
+            overload_error = Overloaded(
+                f"{CALLS_MAX} requests are under way on this connection; back off"
+            )
+        elif self._serving.memory >= MEMORY_BYTES_MAX:
+            overload_error = Overloaded(
+                "too many requests are under way at this agent; ask another"
+            )
+        else:
+            self._serving.memory += CALL_BYTES + len(frame.body)
+            self._in_flight[frame.number] = trio.CancelScope()
+            nursery.start_soon(self._respond, channel, frame)
+            return
+        channel.put(failure_of(frame.number, overload_error))
+
+    async def _respond(self, channel: FrameStream, frame: Frame) -> None:
+        try:
+            with self._in_flight[frame.number]:
+                await take_turn()
+                call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
+                if call.offer.servers_only:
+                    check_role(channel.stream, ("server",))
+                result = await self._answer(call)
+                await channel.wait_writable()
+                self._send_cluster_id(channel)
+                if self._encode_delta and (delta := self._encode_delta(call, result)):
+                    kind, body = DELTA, delta
+                else:
+                    kind, body = RESULT, codec.encode_result(call.offer, result)
+                channel.put(Frame(kind, frame.number, body=body))
+        except Exception as error:  # noqa: BLE001 - the caller gets any error
+            channel.put(_failure_frame(frame, error))
+        finally:
+            self._serving.memory -= CALL_BYTES + len(frame.body)
+            del self._in_flight[frame.number]
+
+    def _send_cluster_id(self, channel: FrameStream) -> None:
+        """Tell the caller of a new cluster ID, so that it can decide whether to use this agent."""
+        handshake = self._serving.handshake
+        if self._sent_cluster_id != handshake.identity.id:
+            self._sent_cluster_id = handshake.identity.id
+            channel.put(handshake.hello())
+
+    async def _send_first_cluster_id(self, channel: FrameStream) -> None:
+        """A client's services are registered in that cluster too, so it must stay with it."""
+        await self._serving.handshake.identity.wait_known()
+        self._send_cluster_id(channel)
+
+    def _report_progress(self, channel: FrameStream) -> None:
+        if trio.current_time() >= self._progress_at + PROGRESS_SECONDS:
+            self._progress_at = trio.current_time()
+            channel.put(Frame(PING))
+
+    async def _close_if_idle(self, channel: FrameStream, scope: trio.CancelScope) -> None:
+        while self._in_flight or trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX:  # noqa: ASYNC110
+            await trio.sleep(IDLE_SECONDS_MAX / 2)
+        scope.cancel()
+
+
+def _failure_frame(call: Frame, error: Exception) -> Frame:
+    try:
+        return failure_of(call.number, error)
+    except LookupError:
+        text = "a call of %(method)s failed"
+        log_event(ERROR, "request_failed", text, method=call.label, exc_info=error)
+        return failure_of(call.number, CatalogError(f"the agent failed to answer: {error!r:.200}"))

@@ -1,0 +1,130 @@
+"""A view of the WAN gossip pool: the servers of all data centres with their distances.
+
+The view is rebuilt from gossip on demand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from math import inf
+from statistics import median
+
+from attrs import frozen
+
+import rumor
+from catalog._cluster.agent_info import Member, MemberHealth, Role
+from quorumkit._net.addresses import Address, format_address
+
+
+@frozen
+class WanServer:
+    """A server in the WAN gossip pool."""
+
+    member: Member
+    """The member, named `server.datacenter`, with its WAN address."""
+    coordinate: rumor.Coordinate | None
+    """The server's WAN network coordinate, or `None` if not yet measured."""
+
+
+@frozen
+class Datacenter:
+    """A data centre, as a server sees it."""
+
+    name: str
+    distance: float | None
+    """The median round-trip time to the data centre's servers, in seconds. It is 0 for the local
+    data centre, and `None` if not yet measured."""
+    servers: tuple[WanServer, ...]
+    """The servers, sorted by name. Failed and departed servers are included until they are
+    reaped."""
+
+
+@frozen
+class WanMember:
+    """A server in the pool."""
+
+    name: str
+    """`server.datacenter`."""
+    datacenter: str
+    address: Address
+    health: MemberHealth
+    distance: float | None
+    """The round-trip time in seconds; `None`: nothing was measured yet."""
+    point: rumor.Coordinate | None = None
+    """The network coordinate."""
+
+    @property
+    def alive(self) -> bool:
+        """True if requests can be sent to it."""
+        return self.health.alive
+
+    def to_server(self) -> WanServer:
+        """Return it as a result for users."""
+        where = format_address(self.address)
+        member = Member(self.name, where, Role.SERVER, self.datacenter, self.health, {})
+        return WanServer(member, self.point)
+
+
+class WanView:
+    """All data centres, as a server of one of them sees them."""
+
+    def __init__(self, home: str, seen: Iterable[WanMember]) -> None:
+        self._local_datacenter = home
+        self.seen: Mapping[str, WanMember] = {one.name: one for one in seen}
+        """All members by name."""
+        self._by_datacenter: dict[str, list[WanMember]] = {home: []}
+        for one in self.seen.values():
+            self._by_datacenter.setdefault(one.datacenter, []).append(one)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The data centres that can be reached, sorted."""
+        return tuple(
+            sorted(
+                name
+                for name in self._by_datacenter
+                if name == self._local_datacenter or self.servers(name)
+            )
+        )
+
+    def servers(self, datacenter: str) -> list[WanMember]:
+        """Return the servers of a data centre to ask: healthy ones first, then by distance.
+
+        If all have failed, return one: it may be alive again without gossip knowing it yet.
+        """
+        members = sorted(
+            self._by_datacenter.get(datacenter, ()),
+            key=lambda one: (one.health is MemberHealth.SUSPECT, _or_infinity(one.distance)),
+        )
+        failed = [one for one in members if one.health is MemberHealth.FAILED]
+        return [one for one in members if one.alive] or failed[:1]
+
+    def datacenters(self) -> tuple[Datacenter, ...]:
+        """Return all data centres: this one, then the others, the nearest first."""
+        found = [
+            Datacenter(
+                name,
+                0.0 if name == self._local_datacenter else _median_distance(members),
+                tuple(one.to_server() for one in sorted(members, key=lambda one: one.name)),
+            )
+            for name, members in self._by_datacenter.items()
+        ]
+        return tuple(
+            sorted(
+                found,
+                key=lambda one: (
+                    one.name != self._local_datacenter,
+                    _or_infinity(one.distance),
+                    one.name,
+                ),
+            )
+        )
+
+
+def _median_distance(members: Iterable[WanMember]) -> float | None:
+    known = [one.distance for one in members if one.alive and one.distance is not None]
+    return median(known) if known else None
+
+
+def _or_infinity(distance: float | None) -> float:
+    return inf if distance is None else distance

@@ -1,0 +1,107 @@
+"""One port for three protocols."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from catalog._cluster.rpc import listener as listener_module
+from catalog._cluster.rpc.listener import open_listener
+
+MAGICS = (b"AAA1", b"BBB1")
+
+
+async def test_connections_are_dispatched_by_their_first_bytes(nursery):
+    """Each protocol gets its own, unread, also when the bytes come one by one."""
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        for magic in MAGICS:
+            stream = await trio.open_tcp_stream(*shared_listener.address)
+            for byte in magic:
+                await stream.send_all(bytes([byte]))
+            await stream.send_all(b"rest")
+            with trio.fail_after(10):
+                accepted = await shared_listener.protocol(magic).accept()
+                data = b""
+                while len(data) < 8:
+                    data += await accepted.receive_some(8)
+
+            assert magic + b"rest" == data
+            await stream.aclose()
+            await accepted.aclose()
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("sent", [b"GET / HTTP/1.1\r\n", b"AA", b""])
+async def test_unknown_protocols_are_closed(nursery, monkeypatch, sent):
+    """Silent, incomplete and unknown connections are closed without affecting others."""
+    monkeypatch.setattr(listener_module, "PEEK_SECONDS_MAX", 0.05)
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        raw_peer = await trio.open_tcp_stream(*shared_listener.address)
+        await raw_peer.send_all(sent)
+        with trio.fail_after(10):
+            assert await is_closed(raw_peer)
+            friend = await trio.open_tcp_stream(*shared_listener.address)
+            await friend.send_all(b"AAA1")
+            await (await shared_listener.protocol(b"AAA1").accept()).aclose()
+        await friend.aclose()
+        await raw_peer.aclose()
+        nursery.cancel_scope.cancel()
+
+
+async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
+    """They are accepted as soon as it is."""
+    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        stream = await trio.open_tcp_stream(*shared_listener.address)
+        await stream.send_all(b"BBB1")
+        assert not await is_closed(stream, timeout=0.1)
+        shared_listener.protocol(b"BBB1").ready.set()
+        with trio.fail_after(10):
+            accepted = await shared_listener.protocol(b"BBB1").accept()
+        await accepted.aclose()
+        await stream.aclose()
+        nursery.cancel_scope.cancel()
+
+
+async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch):
+    """This happens if their protocol does not become ready, or if its queue is full."""
+    monkeypatch.setattr(listener_module, "WAITING_MAX", 2)
+    monkeypatch.setattr(listener_module, "HOLD_SECONDS_MAX", 0.05)
+    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        refused = await trio.open_tcp_stream(*shared_listener.address)
+        await refused.send_all(b"BBB1")
+        streams = [await trio.open_tcp_stream(*shared_listener.address) for _ in range(3)]
+        for stream in streams:
+            await stream.send_all(b"AAA1")
+        with trio.fail_after(10):
+            assert await is_closed(refused)
+            closed = [await is_closed(stream, timeout=0.5) for stream in streams]
+
+        assert 1 == sum(closed)
+        for stream in (refused, *streams):
+            await stream.aclose()
+        nursery.cancel_scope.cancel()
+
+
+async def test_closing_the_listener_closes_its_protocol_listeners():
+    """Pending accepts raise, and the port is free again."""
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        protocol_listener = shared_listener.protocol(b"AAA1")
+        address = shared_listener.address
+    with pytest.raises(trio.ClosedResourceError):
+        await protocol_listener.accept()
+    async with open_listener(address, MAGICS) as shared_listener:
+        assert address == shared_listener.address
+
+
+async def is_closed(stream, *, timeout=10.0):
+    """Return whether the other end closes the stream."""
+    with trio.move_on_after(timeout):
+        try:
+            return await stream.receive_some(1) == b""
+        except trio.BrokenResourceError:
+            return True
+    return False
