@@ -42,14 +42,14 @@ from attrs import asdict, evolve, fields
 
 import quorum
 from catalog._client.agent import Agent, LeaderWork
+from catalog._client.aio import leader_facade as asyncio_leader
+from catalog._client.blocking import leader_facade as thread_leader
 from catalog._client.facades import adapt_argument
 from catalog._client.open_catalog import open_catalog
 from catalog._cluster.config.agent import AgentConfig, is_loopback
 from catalog._cluster.data_directory import stored_name
 from catalog._cluster.log import log_event
 from catalog._registry.base import BaseRegistry
-from catalog.aio import leader_facade as asyncio_leader
-from catalog.blocking import leader_facade as thread_leader
 from catalog.errors import CatalogError, ConfigError
 from quorum.program import add_application, load_object, run_program
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async

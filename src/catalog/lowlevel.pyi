@@ -18,8 +18,8 @@ from catalog._node.gossip_services.view import EVERYTHING as EVERYTHING
 from catalog._node.gossip_services.view import GossipView as GossipView
 from catalog._node.local.registrations import NODE_MAINTENANCE as NODE_MAINTENANCE
 from catalog._node.local.registrations import SERVICE_MAINTENANCE as SERVICE_MAINTENANCE
+from catalog._node.raft_server import RunningServer as RunningServer
 from catalog._node.running import RunningNode as RunningNode
-from catalog._node.server import RunningServer as RunningServer
 from catalog._node.servers.no_ops import is_no_op as is_no_op
 from catalog._node.servers.servers import Servers as Servers
 from catalog._node.statistics import Gauge as Gauge

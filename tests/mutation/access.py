@@ -9,7 +9,7 @@ from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens
 from catalog._node.access.replication import Replication
 from catalog._node.local.registrations import Registration
-from catalog._node.server import RunningServer
+from catalog._node.raft_server import RunningServer
 from catalog._registry import transactions
 from catalog._registry.access.authorizer import CheckedCaller
 from catalog._registry.access.part import Tokens

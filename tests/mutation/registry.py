@@ -150,7 +150,9 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@caught_by(named("test_facades.py::test_closing_a_connection_wakes_the_holders_of_its_locks"))
+@caught_by(
+    named("client/test_facades.py::test_closing_a_connection_wakes_the_holders_of_its_locks")
+)
 def lock_released_under_a_thread(patch: pytest.MonkeyPatch) -> None:
     """Closing a connection releases its locks, although threads are still inside their blocks."""
     patch.setattr(Lease, "_must_expire", False)
@@ -181,7 +183,9 @@ def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@caught_by(named("servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
+@caught_by(
+    named("node/servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]")
+)
 def arguments_not_validated(patch: pytest.MonkeyPatch) -> None:
     """A server logs values that no constructor would accept."""
     patch.setattr("catalog._registry.base.validate", lambda _: None)
@@ -230,7 +234,7 @@ def work_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
 
 
 @caught_by(
-    named("servers/test_copies.py::test_a_reader_confirms_the_leader_before_it_shares_a_watch")
+    named("node/servers/test_copies.py::test_a_reader_confirms_the_leader_before_it_shares_a_watch")
 )
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
@@ -241,7 +245,9 @@ def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Servers, "read", mutated)
 
 
-@caught_by(named("servers/test_lagging_server.py::test_readers_learn_that_no_server_is_current"))
+@caught_by(
+    named("node/servers/test_lagging_server.py::test_readers_learn_that_no_server_is_current")
+)
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
     """Stale results report an age of zero."""
     look = Servers.read_stale_with_age
@@ -291,13 +297,13 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tables, "note_end", forget)
 
 
-@caught_by(named("servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
+@caught_by(named("node/servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
     patch.setattr("catalog._cluster.turns.TURNS_PER_ROUND", sys.maxsize)
 
 
-@caught_by(named("rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
+@caught_by(named("cluster/rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""
     patch.setattr("catalog._cluster.rpc.codec.load_message", cbor2.loads)
@@ -314,7 +320,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 
 
 @caught_by(
-    named("servers/test_lagging_server.py::test_a_subscription_fails_over_to_another_server")
+    named("node/servers/test_lagging_server.py::test_a_subscription_fails_over_to_another_server")
 )
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no news."""
@@ -326,7 +332,7 @@ def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
 
 @caught_by(
     named(
-        "servers/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
+        "node/servers/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
     )
 )
 def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:

@@ -50,7 +50,9 @@ ROWS = {
     "a management token": HERE + "a_management_token_replaces_no_certificate",
     "a token that may register": HERE + "no_token_registers_a_script",
     "the gossip key | disrupt": HERE + "the_gossip_key_gives_no_access_to_keys",
-    "a client agent's": "tests/catalog/cluster/config/test_tls.py::test_a_client_certificate_cannot_act",
+    "a client agent's": (
+        "tests/catalog/cluster/config/test_tls.py::test_a_client_certificate_cannot_act"
+    ),
     "a user's or client's": HERE + "a_client_is_revoked_by_removing_it",
     "access to an agent's": "apps/agent/tests/acl/test_strangers.py::test_the_http_port_gives",
     "only network access": SECRET + "a_foreign_peer_that_trusts_any_server_gets_no_answer",

@@ -26,7 +26,7 @@ from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
 from quorumkit._net.addresses import Address, format_address, parse_address
 
 if TYPE_CHECKING:  # a client names `HomeRoute.diagnose`, and should not load a server for that
-    from catalog._node.server import RunningServer
+    from catalog._node.raft_server import RunningServer
 
 CHOICE_SECONDS: Final = 0.5
 """The pause between two checks whether the watches of a server should move."""

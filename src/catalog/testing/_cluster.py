@@ -32,8 +32,8 @@ from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._node.compose import compose
+from catalog._node.raft_server import RunningServer
 from catalog._node.running import NodeOptions
-from catalog._node.server import RunningServer
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
 from catalog.testing._network import Network, Transports

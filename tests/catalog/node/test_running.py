@@ -108,7 +108,7 @@ async def test_leader_tasks_run_on_the_leader():
 
 async def test_an_error_in_a_leader_task_is_logged_and_stops_no_server(monkeypatch, caplog):
     """The work is repeated; it may return nothing."""
-    monkeypatch.setattr("catalog._node.server.FAULT_SECONDS", 0.01)
+    monkeypatch.setattr("catalog._node.raft_server.FAULT_SECONDS", 0.01)
     faults, done = [KeyError("a mistake")], trio.Event()
 
     async def work(_leader: Agent) -> None:
