@@ -12,7 +12,7 @@ from catalog import NoServers, Service
 from catalog._client.remote import IDLE_SECONDS
 from catalog._cluster.rpc import serving
 from catalog._cluster.rpc.handshake import Hello
-from catalog._node import server
+from catalog._node import raft_server
 from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
 from quorum.net import _client_port
@@ -23,8 +23,8 @@ LIMIT = 4
 @pytest.fixture
 def small_servers(monkeypatch):
     """Each server accepts `LIMIT` clients."""
-    assert server.CLIENTS_MAX == _client_port.CLIENTS_MAX
-    for module in (server, _client_port):
+    assert raft_server.CLIENTS_MAX == _client_port.CLIENTS_MAX
+    for module in (raft_server, _client_port):
         monkeypatch.setattr(module, "CLIENTS_MAX", LIMIT)
 
 
