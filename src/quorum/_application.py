@@ -131,7 +131,7 @@ class BroadcastDetector:
             "-S",
             "-c",
             _DETECTOR_SCRIPT,
-            *(str(int(each)) for each in numbers),
+            *(str(int(number)) for number in numbers),
         ]
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)  # until the child has its handlers
         try:

@@ -141,8 +141,8 @@ def _statistics_metrics(statistics: Statistics) -> Iterator[Metric]:
     yield _gauge("difference_first_index", f"The first {text}", server, found.first if found else 0)
     yield _gauge("difference_last_index", f"The last {text}", server, found.last if found else 0)
     role = GaugeMetricFamily("quorum_role", "1 for the server's role.", labels=("server", "role"))
-    for each in Role:
-        role.add_metric((server, each.value), each is statistics.role)
+    for possible_role in Role:
+        role.add_metric((server, possible_role.value), possible_role is statistics.role)
     yield role
     match = GaugeMetricFamily(
         "quorum_match_index",

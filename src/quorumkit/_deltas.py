@@ -31,9 +31,9 @@ def spans_between(old: Iterable[Hashable], new: Iterable[Hashable]) -> list[Span
     return [(start, length) for start, length in spans if length]
 
 
-def _common_prefix_length(one: Sequence[Hashable], other: Sequence[Hashable]) -> int:
-    mismatches = compress(count(), map(ne, one, other))
-    return next(mismatches, min(len(one), len(other)))
+def _common_prefix_length(left: Sequence[Hashable], right: Sequence[Hashable]) -> int:
+    mismatches = compress(count(), map(ne, left, right))
+    return next(mismatches, min(len(left), len(right)))
 
 
 def _spans_of(new: Iterable[Hashable], positions: dict[Hashable, int]) -> list[Span]:

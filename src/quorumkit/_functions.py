@@ -11,7 +11,9 @@ from typing import Any
 def is_deferred(function: Callable[..., object]) -> bool:
     """Return whether a call would return before the body has run: it is async, or has a `yield`."""
     kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    return any(is_kind(one) for is_kind in kinds for one in (function, inspect.unwrap(function)))
+    return any(
+        is_kind(layer) for is_kind in kinds for layer in (function, inspect.unwrap(function))
+    )
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
@@ -28,11 +30,13 @@ class Binder:
 
     def __init__(self, signature: inspect.Signature) -> None:
         self._signature, parameters = signature, signature.parameters.values()
-        self._positional = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
-        self._defaults = {one.name: one.default for one in parameters}
-        self._required = {one.name for one in parameters if one.default is one.empty}
+        self._positional = [
+            param.name for param in parameters if param.kind is param.POSITIONAL_OR_KEYWORD
+        ]
+        self._defaults = {param.name: param.default for param in parameters}
+        self._required = {param.name for param in parameters if param.default is param.empty}
         self._has_only_names = all(
-            one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in parameters
+            param.kind in (param.POSITIONAL_OR_KEYWORD, param.KEYWORD_ONLY) for param in parameters
         )
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:

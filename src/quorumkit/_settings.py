@@ -39,10 +39,12 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
     """
     if not isinstance(table, dict):
         raise error(f"{where} must be a table")
-    known = {one.name: one for one in fields(kind) if one.init and one.name != "tuning"}  # internal
+    known = {
+        field.name: field for field in fields(kind) if field.init and field.name != "tuning"
+    }  # internal
     if unknown := sorted(table.keys() - known.keys()):
         raise error(f"{where} has no setting {unknown[0]!r}; there are: {', '.join(known)}")
-    if missing := [n for n, one in known.items() if one.default is NOTHING and n not in table]:
+    if missing := [n for n, field in known.items() if field.default is NOTHING and n not in table]:
         raise error(f"{where}: {missing[0]} is missing")
     try:
         return kind(**table)

@@ -284,12 +284,12 @@ def close_in_children(held: object) -> None:
 
 
 def _close_inherited() -> None:
-    for one in _close_after_fork:
+    for resource in _close_after_fork:
         with suppress(OSError):  # it is closed already
-            if isinstance(one, FileIO):
-                one.close()
+            if isinstance(resource, FileIO):
+                resource.close()
             else:
-                os.close(one.detach())  # trio's `close` would change the parent's epoll set
+                os.close(resource.detach())  # trio's `close` would change the parent's epoll set
 
 
 if hasattr(os, "register_at_fork"):
@@ -309,10 +309,10 @@ def wait_for_sockets(
             select.select(to_read, to_write, [], min(seconds, _INTERRUPT_SECONDS))
         return
     poll = select.poll()
-    for each in to_read:
-        if (descriptor := each.fileno()) < 0:
+    for sock in to_read:
+        if (descriptor := sock.fileno()) < 0:
             return
-        poll.register(descriptor, select.POLLIN | (select.POLLOUT if each in to_write else 0))
+        poll.register(descriptor, select.POLLIN | (select.POLLOUT if sock in to_write else 0))
     poll.poll(seconds * 1000)
 
 

@@ -80,8 +80,8 @@ class Snapshot:
             case (4,) if self.records:
                 self.has_left = True
             case (5, name, series, count, clock) if self.records:
-                one = EventCount(check_name(name), *map(check_natural, (series, count, clock)))
-                self.counts[name, series] = one
+                counted = EventCount(check_name(name), *map(check_natural, (series, count, clock)))
+                self.counts[name, series] = counted
                 if count == 0:
                     del self.counts[name, series]
             case _:
@@ -92,7 +92,7 @@ class Snapshot:
         """Return the shortest list of records with the same contents."""
         records: list[Record] = [(OWNER, self.cluster, self.name)]
         records += [(MEMBER, name, *address) for name, address in self.members.items()]
-        records += [(COUNT, *astuple(one)) for one in self.counts.values()]
+        records += [(COUNT, *astuple(counted)) for counted in self.counts.values()]
         records.append((INCARNATION_AND_CLOCK, self.incarnation, self.clock))
         return [*records, (LEFT,)] if self.has_left else records
 

@@ -76,9 +76,10 @@ def _sample_call(name: str, method: Callable[..., Any]) -> str | None:
     try:
         hints = get_type_hints(method)
         arguments = [
-            f"{one.name}=" * (one.kind is one.KEYWORD_ONLY) + SAMPLE_ARGUMENTS[hints[one.name]]
-            for one in parameters
-            if one.default is one.empty
+            f"{param.name}=" * (param.kind is param.KEYWORD_ONLY)
+            + SAMPLE_ARGUMENTS[hints[param.name]]
+            for param in parameters
+            if param.default is param.empty
         ]
     except (KeyError, NameError, TypeError):
         return None

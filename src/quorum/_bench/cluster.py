@@ -180,9 +180,9 @@ class Cluster:
         node = await self.node_at(at)
         await node.tell(cmd=cmd, **fields)
         await node.hear("begin")
-        before = sum(one.cpu() for one in self.nodes)
+        before = sum(server.cpu() for server in self.nodes)
         await node.hear("end")
-        used = sum(one.cpu() for one in self.nodes) - before
+        used = sum(server.cpu() for server in self.nodes) - before
         result = await node.hear("result")
         return {**result, "cpu_ms_per_op": used * 1e3 / max(1, result["ops"])}
 

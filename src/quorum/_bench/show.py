@@ -142,7 +142,9 @@ def draw_charts(path: Path, *charts: Bars, columns: int = 1) -> None:
         names = list(dict.fromkeys(name for values in groups.values() for name in values))
         width = 0.8 / max(1, len(names))
         for order, name in enumerate(names):
-            found = {at: one[name] for at, one in enumerate(groups.values()) if name in one}
+            found = {
+                at: values[name] for at, values in enumerate(groups.values()) if name in values
+            }
             xs = [at + (order - (len(names) - 1) / 2) * width for at in found]
             colour = colours.setdefault(name, COLOURS[len(colours) % len(COLOURS)])
             drawn = axes.bar(xs, list(found.values()), width * 0.92, label=name, color=colour)

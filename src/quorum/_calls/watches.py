@@ -127,7 +127,9 @@ class _SharedWatch:
         if await trio.to_thread.run_sync(eq, last.fingerprint, update.fingerprint):
             update = update._replace(fingerprint=last.fingerprint)  # the callers have this object
         is_equal = {id(last.fingerprint): update.fingerprint is last.fingerprint}
-        for caller, known_fingerprint in [(each, each.known_fingerprint) for each in self.callers]:
+        for caller, known_fingerprint in [
+            (caller, caller.known_fingerprint) for caller in self.callers
+        ]:
             if id(known_fingerprint) not in is_equal:
                 is_equal[id(known_fingerprint)] = await trio.to_thread.run_sync(
                     eq, known_fingerprint, update.fingerprint
@@ -159,7 +161,8 @@ class _SharedWatch:
         self.last = update._replace(answer=_UNKNOWN)
         # Only the rows that were sent stay in memory, so prefer a caller's equal fingerprint.
         current = next(
-            (each.known_fingerprint for each in self.callers if each not in self.new_callers), None
+            (caller.known_fingerprint for caller in self.callers if caller not in self.new_callers),
+            None,
         )
         if isinstance(current, RowsFingerprint):
             self.last = self.last._replace(fingerprint=current)
@@ -311,7 +314,9 @@ class _WatchGroup:
             await trio.sleep_until(self._planning_budget.throttled_until)
         started_at = self._now()
         self._wake_changed()
-        due = [each for each in self._active_watches if each.callers and self._is_outdated(each)]
+        due = [
+            watch for watch in self._active_watches if watch.callers and self._is_outdated(watch)
+        ]
         # The order of a set depends on addresses in memory, but a simulation must be repeatable.
         due.sort(key=attrgetter("seconds", "number"))
         if self.budget.throttled_until <= started_at:
@@ -323,8 +328,8 @@ class _WatchGroup:
     def _time_share(self) -> float:
         """Return the part of the server's time that this group may take at present."""
         now = self._now()
-        others = (each for each in self._groups.values() if each is not self)
-        return TIME_SHARE / (1 + sum(each.budget.throttled_until > now for each in others))
+        others = (group for group in self._groups.values() if group is not self)
+        return TIME_SHARE / (1 + sum(group.budget.throttled_until > now for group in others))
 
     def _is_outdated(self, watch: _SharedWatch) -> bool:
         """Return whether the result may have changed since the last run."""

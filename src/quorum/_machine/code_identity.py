@@ -72,9 +72,9 @@ def _describe(root: Any) -> Iterator[str]:
         yield code.__qualname__
         methods = filter(callable, vars(code).values())
         recorded_hashes = [
-            vars(each)[_HASH_ATTRIBUTE]
-            for each in methods
-            if _HASH_ATTRIBUTE in getattr(each, "__dict__", ())
+            vars(method)[_HASH_ATTRIBUTE]
+            for method in methods
+            if _HASH_ATTRIBUTE in getattr(method, "__dict__", ())
         ]
         yield from recorded_hashes or [_hash_of_module(code) or f"{_PROCESS_NONCE} {id(code)}"]
 

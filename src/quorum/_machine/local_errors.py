@@ -27,9 +27,9 @@ full-text index what was never added to it."""
 
 def raise_if_local(error: Exception) -> None:
     """Raise the local error that this exception is, wraps or contains, if there is one."""
-    for each in _with_causes(error):
-        if is_local(each):
-            raise each
+    for cause in _with_causes(error):
+        if is_local(cause):
+            raise cause
 
 
 def describe(error: Exception) -> str:
@@ -59,10 +59,10 @@ def _with_causes(error: Exception) -> Iterator[BaseException]:
     to_visit: list[BaseException] = [error]
     seen = {id(error)}
     while to_visit:
-        each = to_visit.pop()
-        yield each
-        members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-        for cause in (each.__cause__, each.__context__, *members):
+        current = to_visit.pop()
+        yield current
+        members = current.exceptions if isinstance(current, BaseExceptionGroup) else ()
+        for cause in (current.__cause__, current.__context__, *members):
             if cause is not None and id(cause) not in seen and not _is_handled_by_caller(cause):
                 seen.add(id(cause))
                 to_visit.append(cause)

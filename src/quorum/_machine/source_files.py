@@ -124,13 +124,15 @@ def _imports(source: bytes, package: str) -> set[str]:
     nodes: list[ast.AST] = [ast.parse(source)]
     for node in nodes:  # unlike `ast.walk`, this skips expressions, which are most of the nodes
         if isinstance(node, ast.Import):
-            names.update(each.name for each in node.names)
+            names.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             with suppress(ImportError):
                 base = resolve_name("." * node.level + (node.module or ""), package)
-                names.update(f"{base}.{each.name}" for each in node.names)
+                names.update(f"{base}.{alias.name}" for alias in node.names)
         else:
-            nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
+            nodes += (
+                child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr)
+            )
     return {parent for name in names for parent in accumulate(name.split("."), "{}.{}".format)}
 
 

@@ -261,12 +261,12 @@ def switch_version(
 ) -> None:
     """Apply the version entry at `index`; raise `MachineTooOld` if the version is unsupported."""
     check_version(machine, version, index)
-    for each in range(current + 1, version + 1):
+    for target in range(current + 1, version + 1):
         # As for commands, an empty context hides context variables, such as that of `decimal`.
-        Context().run(machine.upgrade, each)
+        Context().run(machine.upgrade, target)
         context = Context()
         context.run(VERSION_ENTRY.set, (index, stamp))
-        context.run(machine.migrate, each)
+        context.run(machine.migrate, target)
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:
@@ -278,9 +278,9 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
     check_version(machine, version, index)
     if version == 1:
         machine.upgrade(version)
-    for each in range(2, version + 1):
+    for target in range(2, version + 1):
         try:
-            Context().run(machine.upgrade, each)
+            Context().run(machine.upgrade, target)
         except Exception as error:  # noqa: BLE001 - see above
             raise_if_local(error)
             log_event(
@@ -290,7 +290,7 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
                 "was restored. The server goes on with the snapshot: move changes of the state "
                 "from `upgrade` to `migrate` (see quorum.lowlevel.StateMachine)",
                 error=repr(error),
-                version=each,
+                version=target,
             )
 
 

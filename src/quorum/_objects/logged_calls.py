@@ -15,7 +15,7 @@ def calls_in(payload: bytes) -> list[tuple[str, dict[str, Any]]]:
     """Return the name and the stored arguments of each call in a command, without its caller."""
     command = without_envelope(payload)
     if batch := split_calls(command):
-        return [call for each in batch for call in calls_in(each)]
+        return [call for item in batch for call in calls_in(item)]
     with suppress(cbor2.CBORDecodeError):  # a low-level state machine's bytes may be anything
         match cbor2.loads(command):
             case [str(name), dict(arguments), *_]:

@@ -100,9 +100,9 @@ def _with_parts(wrapper: Any, parts: dict[Any, Any]) -> Any:
 
 def locate_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowLocation | None:
     """Return where the results of this type have their rows; None if they must travel whole."""
-    members = [each for each in members_of(annotation) if each is not NoneType]
+    members = [member for member in members_of(annotation) if member is not NoneType]
     if len(members) != 1:  # `Sequence` is such a union, of a list and a tuple
-        options = {locate_rows(each, outer) for each in members}
+        options = {locate_rows(member, outer) for member in members}
         return RowLocation(list) if options == {RowLocation(list), RowLocation(tuple)} else None
     kind, arguments = get_origin(members[0]) or members[0], get_args(members[0])
     if not isinstance(kind, type) or kind in outer or kind in CUSTOM_TYPES:
@@ -113,7 +113,7 @@ def locate_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowLocation | 
         return RowLocation(_COLLECTIONS.get(kind, kind))
     else:
         types = _field_types(kind, members[0])
-    locations = ((step, locate_rows(each, (*outer, kind))) for step, each in types.items())
+    locations = ((step, locate_rows(hint, (*outer, kind))) for step, hint in types.items())
     parts = tuple((step, location) for step, location in locations if location is not None)
     return RowLocation(dict if is_typeddict(kind) else kind, parts) if parts else None
 

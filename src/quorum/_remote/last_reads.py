@@ -43,8 +43,8 @@ class LastReads:
             self._entries.pop(call, None)
             if read.rows.count >= ROWS_MIN:
                 self._entries[call] = read
-            rows = sum(each.rows.count for each in self._entries.values())
-            size = sum(each.size for each in self._entries.values())
+            rows = sum(entry.rows.count for entry in self._entries.values())
+            size = sum(entry.size for entry in self._entries.values())
             while rows > ROWS_MAX or size > BYTES_MAX:
                 oldest = self._entries.pop(next(iter(self._entries)))
                 rows, size = rows - oldest.rows.count, size - oldest.size

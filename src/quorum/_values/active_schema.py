@@ -120,27 +120,27 @@ class ActiveSchema:
         """True if these are our own schemas, apart from defaults that come from a factory."""
         if self.is_own or self.release != release_of(self._own_schemas):
             return self.is_own
-        found = (one for writer in self._writers.values() for one in writer.differences())
-        return not any(one.fields and not one.fields[0].from_factory for one in found)
+        found = (diff for writer in self._writers.values() for diff in writer.differences())
+        return not any(diff.fields and not diff.fields[0].from_factory for diff in found)
 
     @cached_property
     def drops_values(self) -> bool:
         """True if this release drops a stored field, so that its state differs on purpose."""
         found = self._readers[STATE].differences() if STATE in self else ()
-        return any(one.kind == "dropped" for one in found)
+        return any(diff.kind == "dropped" for diff in found)
 
     @cached_property
     def new_fields(self) -> frozenset[str]:
         """The fields of the object itself that this release has, and the recorded one lacks."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
-        paths = (one.path.removeprefix(".") for one in found if one.kind == "field")
+        paths = (diff.path.removeprefix(".") for diff in found if diff.kind == "field")
         return frozenset(filter(str.isidentifier, paths))
 
     @cached_property
     def former_dicts(self) -> list[tuple[str, ...]]:
         """The paths of the fields with tables in this release, and dicts in the recorded one."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
-        paths = (one.path.partition("[")[0] for one in found if one.kind == "table")
+        paths = (diff.path.partition("[")[0] for diff in found if diff.kind == "table")
         return [tuple(path.split(".")[1:]) for path in paths]
 
     def check_follows(self, previous: ActiveSchema | None) -> None:
@@ -153,9 +153,9 @@ class ActiveSchema:
             if key.endswith(result_key("")) or previous is None or key not in previous:
                 continue
             added = previous._writers[key].differences()  # noqa: SLF001 - of the same class
-            filled = {one.path for one in added if one.kind == "field"}
+            filled = {diff.path for diff in added if diff.kind == "field"}
             # A default that is an object may only have gained fields, in either direction.
-            filled &= {one.path for one in self._readers[key].differences() if one.fields}
+            filled &= {diff.path for diff in self._readers[key].differences() if diff.fields}
             for path, _, fields in self._writers[key].differences():
                 if fields and path in filled and (default := fields[1].default):
                     raise unreadable_data_error(
@@ -190,8 +190,8 @@ class ActiveSchema:
         """True if this release at most adds fields to the state, so that it needs no rows."""
         if not self.changes(STATE):
             return True
-        changes = {one.kind for one in self._writers[STATE].differences()}
-        lacking = {one.kind for one in self._readers[STATE].differences()}
+        changes = {diff.kind for diff in self._writers[STATE].differences()}
+        lacking = {diff.kind for diff in self._readers[STATE].differences()}
         return changes <= {"field", "default"} and lacking <= {"default"}
 
     def write_column(self, column: Column) -> Column:
@@ -221,7 +221,7 @@ class ActiveSchema:
         return {
             key
             for key, writer in self._writers.items()
-            if any(one.kind in ("renamed", "absent") for one in writer.differences())
+            if any(diff.kind in ("renamed", "absent") for diff in writer.differences())
         }
 
     def read(self, key: str, plain: Any) -> Any:

@@ -70,7 +70,7 @@ def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:
     if kinds != new_kinds or depth_max == 0:
         return True
     for kind in set(kinds):
-        is_chosen = [each is kind for each in kinds]
+        is_chosen = [other is kind for other in kinds]
         before, after = list(compress(old, is_chosen)), list(compress(new, is_chosen))
         if _any_instance_changed(kind, before, after, depth_max):
             return True

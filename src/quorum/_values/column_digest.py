@@ -75,7 +75,7 @@ def _split(values: list[Any], node: Node) -> Column:
         case "list" if are_all(list, tuple):
             return ["lists", _plain_column(map(len, values)), _item_columns(values)]
         case "dict" if are_all(Mapping):
-            items = _item_columns(one.values() for one in values)
+            items = _item_columns(mapping.values() for mapping in values)
             return ["dicts", _plain_column(map(len, values)), _item_columns(values), items]
         case "Decimal" if are_all(Decimal):
             return decimal_column(values)

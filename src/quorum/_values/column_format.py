@@ -70,7 +70,9 @@ def decimal_column(values: list[Decimal]) -> Column:
 
 def split_optional(values: list[Any]) -> tuple[bytes, list[Any]]:
     """Return the flags of an optional column, and the values that are not None."""
-    return bytes([one is not None for one in values]), [one for one in values if one is not None]
+    return bytes([value is not None for value in values]), [
+        value for value in values if value is not None
+    ]
 
 
 def plain_of(column: Column) -> Any:

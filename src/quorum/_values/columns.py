@@ -130,8 +130,8 @@ class Columns:
         kind = get_origin(annotation) or annotation
         hints, type_arguments = field_hints(kind), type_arguments_of(annotation)
         fields = {
-            one: layout_of(substitute_type_vars(hints.get(one, Any), type_arguments))
-            for one in field_names(kind) or ()
+            name: layout_of(substitute_type_vars(hints.get(name, Any), type_arguments))
+            for name in field_names(kind) or ()
         }
         inherits_hooks = issubclass(kind, (Collection, *CUSTOM_TYPES))
         common = rows.serializer, rows.depth_max, kind, fields, has_identity(kind), inherits_hooks
@@ -148,12 +148,12 @@ class Columns:
 def _union_layout(
     members: Sequence[Any], rows: Layout, layout_of: Callable[[Any], Layout]
 ) -> Layout:
-    others = [one for one in members if one is not NoneType]
+    others = [member for member in members if member is not NoneType]
     if len(members) == 1:  # an alias or a `NewType`
         return layout_of(members[0])
     if len(others) == 1:
         return layouts.Optionals(rows.serializer, rows.depth_max, layout_of(others[0]))
-    classes = [get_origin(one) or one for one in members]
+    classes = [get_origin(member) or member for member in members]
     by_class = {
         kind: (member, cache(partial(layout_of, member)))
         for kind, member in zip(classes, members, strict=True)
@@ -165,7 +165,7 @@ def _union_layout(
 
 def _choice_layout(members: Sequence[Any], rows: Layout) -> Layout:
     """Return the layout for members of one class that are stored as texts or numbers."""
-    values = [one.value if isinstance(one, Enum) else one for one in members]
+    values = [member.value if isinstance(member, Enum) else member for member in members]
     if len(set(map(type, members))) != 1 or not {str, int}.issuperset(map(type, values)):
         return rows
     try:
@@ -175,7 +175,8 @@ def _choice_layout(members: Sequence[Any], rows: Layout) -> Layout:
         return rows
     # A member of a `StrEnum` is its own row, but CBOR encodes its value much faster.
     plain = {
-        one: cbor2.loads(cbor2.dumps(rows.serializer.plain(one)), immutable=True) for one in members
+        member: cbor2.loads(cbor2.dumps(rows.serializer.plain(member)), immutable=True)
+        for member in members
     }
     return layouts.Choices(rows.serializer, rows.depth_max, type(members[0]), plain)
 

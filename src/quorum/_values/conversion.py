@@ -79,7 +79,7 @@ def needs_no_type(kind: Any) -> bool:
 
     def are_plain(union: Any, outer: tuple[Any, ...]) -> bool:
         members = members_of(union)
-        return not wrappers_of(members) and all(is_plain(each, outer) for each in members)
+        return not wrappers_of(members) and all(is_plain(member, outer) for member in members)
 
     return are_plain(kind, ())
 
@@ -93,8 +93,8 @@ def check_same_types(sent: Any, reencoded: Any) -> None:
         for key in sent.keys() & reencoded.keys():
             check_same_types(sent[key], reencoded[key])
     elif isinstance(sent, list | tuple) and isinstance(reencoded, list | tuple):
-        for one, other in zip(sent, reencoded, strict=False):
-            check_same_types(one, other)
+        for sent_item, reencoded_item in zip(sent, reencoded, strict=False):
+            check_same_types(sent_item, reencoded_item)
     elif type(sent) is not type(reencoded):
         raise TypeError(f"{sent!r:.50} would arrive as {reencoded!r:.50}")
 

@@ -130,15 +130,15 @@ def _size_of(call: bytes, answer: bytes) -> int:
     return ENTRY_BYTES + len(call) + len(answer)
 
 
-def _is_same(one: Any, other: Any) -> bool:
+def _is_same(left: Any, right: Any) -> bool:
     """Compare without `==`, which may be slow, may ignore fields, and takes 1 for True."""
-    if one is other or type(one) is not type(other):
-        return one is other
-    if type(one) in (int, str):
-        return bool(one == other)
-    if type(one) is tuple:
-        return len(one) == len(other) and all(map(is_, one, other))
-    names = field_names(one.__class__)
+    if left is right or type(left) is not type(right):
+        return left is right
+    if type(left) in (int, str):
+        return bool(left == right)
+    if type(left) is tuple:
+        return len(left) == len(right) and all(map(is_, left, right))
+    names = field_names(left.__class__)
     return bool(names) and all(
-        _is_same(getattr(one, name), getattr(other, name)) for name in names or ()
+        _is_same(getattr(left, name), getattr(right, name)) for name in names or ()
     )

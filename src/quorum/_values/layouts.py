@@ -111,7 +111,7 @@ def _are_all(kind: type, values: list[Any]) -> bool:
 
 
 def _are_containers(kind: type, values: list[Any]) -> bool:
-    return {PLAIN_CLASSES.get(one, one) for one in set(map(type, values))} == {kind}
+    return {PLAIN_CLASSES.get(cls, cls) for cls in set(map(type, values))} == {kind}
 
 
 # Values without parts.
@@ -281,7 +281,7 @@ class Optionals(Layout):
         return self.inner.scalars | {NoneType}
 
     def fits(self, values: list[Any]) -> bool:
-        present = [one for one in values if one is not None]
+        present = [value for value in values if value is not None]
         return not present or self.inner.fits(present)
 
     def _to_column(self, values: list[Any], *, verify: bool) -> Column:
@@ -394,7 +394,7 @@ class Tuples(Layout):
         if column[0] != "tuples":
             return super().unpack(column, size)
         parts = zip(self.parts, column[1], strict=True)
-        return list(zip(*(part.unpack(one, size) for part, one in parts), strict=True))
+        return list(zip(*(part.unpack(packed, size) for part, packed in parts), strict=True))
 
 
 def _check_container(kind: type, value: Any, seen: list[int]) -> None:
@@ -487,7 +487,7 @@ class Records(_Fields):
     def unpack(self, column: Column, size: int) -> list[Any]:
         if column[0] != "records" or not column[1].keys() <= self.fields.keys():
             return super().unpack(column, size)
-        found = {name: self.fields[name].unpack(one, size) for name, one in column[1].items()}
+        found = {name: self.fields[name].unpack(packed, size) for name, packed in column[1].items()}
         if len(found) == len(self.fields):
             return list(
                 starmap(self.make, zip(*(found[name] for name in self.fields), strict=True))
@@ -514,7 +514,7 @@ class Models(_Fields):
         }
         if writes_fields_set():
             required = required_fields(self.kind)
-            fields_set = [frozenset(one.model_fields_set - required) for one in values]
+            fields_set = [frozenset(model.model_fields_set - required) for model in values]
             columns[FIELDS_SET_KEY] = repeated_column(fields_set, sorted)
         return ["records", columns]
 

@@ -82,14 +82,14 @@ class TolerantSerializer:
             if _is_record(origin):
                 inner += field_hints(origin).values()
                 known += getattr(sys.modules.get(origin.__module__), "__dict__", {}).values()
-            kinds += [each for each in inner if each not in kinds]
-        own = [each for each in known + kinds if _is_record(each) or isinstance(each, EnumType)]
+            kinds += [cls for cls in inner if cls not in kinds]
+        own = [cls for cls in known + kinds if _is_record(cls) or isinstance(cls, EnumType)]
         known_classes: list[Any] = [*own, *CUSTOM_TYPES, *_BUILT_IN]
-        return {each.__name__: each for each in known_classes}
+        return {cls.__name__: cls for cls in known_classes}
 
     def _new_hooks(self, kind: Any) -> Hooks:
         members, serializer = members_of(kind), Form(kind)
-        classes = [get_origin(each) or each for each in members]
+        classes = [get_origin(member) or member for member in members]
         by_parts = self._hooks_by_parts(members[0]) if len(members) == 1 else None
         hooks = by_parts or Hooks(serializer.plain, serializer.typed)
         if len(members) > 1:
@@ -136,11 +136,11 @@ class TolerantSerializer:
             return zip(map(self.hooks_of, kinds), items, strict=True)
 
         def plain(value: Any) -> list[Any]:
-            items = [hooks.plain(each) for hooks, each in with_hooks(value)]
+            items = [hooks.plain(item) for hooks, item in with_hooks(value)]
             return sorted(items, key=cbor2.dumps) if origin in (set, frozenset) else items
 
         container_hooks = Hooks(
-            plain, lambda data: origin(it.typed(each) for it, each in with_hooks(data))
+            plain, lambda data: origin(it.typed(item) for it, item in with_hooks(data))
         )
         return deque_hooks(container_hooks) if origin is deque else container_hooks
 

@@ -232,8 +232,8 @@ def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
         parts is None and not _equal(value, copy)
     ):
         return "", _describe_change(value, copy)
-    for key, one, other in parts or ():
-        if found := difference(one, other, depth_max - 1):
+    for key, ours, theirs in parts or ():
+        if found := difference(ours, theirs, depth_max - 1):
             step = f".{key}" if field_names(kind) else f"[{key!r:.40}]"
             return step + found[0], found[1]
     return None
@@ -305,10 +305,10 @@ def _have_same_behaviour(value: Any, copy: Any, depth_max: int) -> bool:
     if isinstance(value, deque):
         return bool(value.maxlen == copy.maxlen)
     if isinstance(value, defaultdict) and isinstance(copy, defaultdict):
-        one, other = value.default_factory, copy.default_factory
-        if one is None or other is None or one is other:
-            return one is other
-        return difference(one(), other(), depth_max - 1) is None
+        factory, copied_factory = value.default_factory, copy.default_factory
+        if factory is None or copied_factory is None or factory is copied_factory:
+            return factory is copied_factory
+        return difference(factory(), copied_factory(), depth_max - 1) is None
     if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
         # NumPy's arrays compare item by item, and return an array instead of a bool.
         return (value == copy) is not False

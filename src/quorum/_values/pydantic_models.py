@@ -178,8 +178,8 @@ def _with_enum_values(kind: Any) -> Any:
     """Return an annotation in which each enum also admits the values of its members."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is Literal or isinstance(kind, EnumType):
-        members = [each for each in arguments or kind if isinstance(each, Enum)]
-        return Union[(kind, *dict.fromkeys(type(each.value) for each in members))]
+        members = [member for member in arguments or kind if isinstance(member, Enum)]
+        return Union[(kind, *dict.fromkeys(type(member.value) for member in members))]
     if origin is Annotated:
         return _with_enum_values(arguments[0])
     parts = tuple(map(_with_enum_values, arguments))
@@ -202,7 +202,7 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     @cache
     # Resolved at the first use, because a model may refer to itself.
     def fields() -> dict[str, Hooks]:
-        return {name: hooks_of(each) for name, each in model_types(kind).items()}
+        return {name: hooks_of(hint) for name, hint in model_types(kind).items()}
 
     def to_plain(model: Any) -> dict[str, Any]:
         plain = {name: hooks.plain(getattr(model, name)) for name, hooks in fields().items()}
@@ -213,7 +213,9 @@ def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
         if not required <= plain.keys() - {FIELDS_SET_KEY} <= hooks.keys():
             raise TypeError(f"{kind.__name__} has the fields {list(hooks)}, not {list(plain)}")
         values = {
-            name: hooks[name].typed(each) for name, each in plain.items() if name != FIELDS_SET_KEY
+            name: hooks[name].typed(value)
+            for name, value in plain.items()
+            if name != FIELDS_SET_KEY
         }
         values |= values.pop(_EXTRA, {})
         return make(values, required | (values.keys() & plain.get(FIELDS_SET_KEY, ())))
@@ -258,7 +260,7 @@ def field_type_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of such a class. A value becomes a tuple with its content."""
     origin = get_origin(kind) or kind
     bases = (kind, *getattr(origin, "__orig_bases__", ()))  # `Secret[date]`, or a subclass of it
-    content = hooks_of(next((each for base in bases for each in get_args(base)), Any))
+    content = hooks_of(next((arg for base in bases for arg in get_args(base)), Any))
 
     def to_plain(value: Any) -> Any:
         if not isinstance(value, origin):  # a default, which is not validated

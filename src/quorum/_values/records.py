@@ -61,7 +61,9 @@ def field_hints(kind: Any) -> dict[str, Any]:
     """Return the types of a class's fields, which `attrs.field(type=...)` may have given."""
     if is_model(kind):
         return model_types(kind)
-    hints = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
+    hints = (
+        {field.name: field.type or Any for field in attrs.fields(kind)} if attrs.has(kind) else {}
+    )
     with suppress(NameError):  # then attrs has resolved them, or they are not needed
         hints |= class_hints(kind)
     hints |= implied_hints(kind)
@@ -79,7 +81,9 @@ def implied_hints(kind: Any) -> dict[str, Any]:
 @per_type
 def forward_hints(kind: Any) -> dict[str, Any]:
     """Resolve forward references that cattrs misses, as in `list["Node"]`, or raise NameError."""
-    written = {one.name: one.type for one in _fields(kind) if has_forward_reference(one.type)}
+    written = {
+        field.name: field.type for field in _fields(kind) if has_forward_reference(field.type)
+    }
     hints = {name: class_hints(kind).get(name, hint) for name, hint in written.items()}
     # If any whole annotation is a string, cattrs resolves them all.
     return {} if str in map(type, written.values()) else hints
@@ -96,12 +100,14 @@ def has_forward_reference(hint: Any) -> bool:
 def _final_hints(kind: Any) -> dict[str, Any]:
     """Return the types of the fields with a bare `Final`, which are those of their defaults."""
     final_hints = {}
-    for one in _fields(kind):
-        is_text = isinstance(one.type, str) and one.type.endswith("Final")
-        is_bare = (class_hints(kind)[one.name] if is_text else one.type) is Final
-        has_default = one.default is not dataclasses.MISSING and one.default is not attrs.NOTHING
-        if is_bare and has_default and not has_factory(kind, one.name):
-            final_hints[one.name] = type(one.default)
+    for field in _fields(kind):
+        is_text = isinstance(field.type, str) and field.type.endswith("Final")
+        is_bare = (class_hints(kind)[field.name] if is_text else field.type) is Final
+        has_default = (
+            field.default is not dataclasses.MISSING and field.default is not attrs.NOTHING
+        )
+        if is_bare and has_default and not has_factory(kind, field.name):
+            final_hints[field.name] = type(field.default)
     return final_hints
 
 
@@ -136,7 +142,7 @@ def _generic_bases(
     for base in vars(kind).get("__orig_bases__", kind.__bases__):
         origin = get_origin(base) or base
         if isinstance(origin, type) and Generic in origin.__mro__[1:]:
-            arguments = (substitute_type_vars(each, type_arguments) for each in get_args(base))
+            arguments = (substitute_type_vars(arg, type_arguments) for arg in get_args(base))
             own = dict(zip(getattr(origin, "__parameters__", ()), arguments, strict=False))
             yield origin, own
             yield from _generic_bases(origin, own)
@@ -179,13 +185,13 @@ def types_in(*annotations: Any) -> list[Any]:
         inner = [resolve_alias(annotation), *get_args(annotation)]
         if isinstance(kind, type):
             inner += (field_hint(annotation, name) for name in field_names(kind) or ())
-        found += (each for each in inner if each not in found)
+        found += (inner_type for inner_type in inner if inner_type not in found)
     return found
 
 
 def frozen_without_init(kind: Any) -> list[str]:
     """Return the fields of a frozen class that have `init=False`, so that nothing can set them."""
-    names = [one.name for one in _fields(kind) if not one.init]
+    names = [field.name for field in _fields(kind) if not field.init]
     return names if names and is_frozen(kind) else []
 
 
@@ -197,8 +203,8 @@ def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
         required = kind.__required_keys__
         return {name: None if name in required else _no_default for name in class_hints(kind)}
     if attrs.has(kind):
-        return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
-    return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
+        return {field.name: _attrs_default(field) for field in attrs.fields(kind)}
+    return {field.name: _dataclass_default(field) for field in dataclasses.fields(kind)}
 
 
 def has_factory(kind: Any, name: str) -> bool:
@@ -208,14 +214,14 @@ def has_factory(kind: Any, name: str) -> bool:
     if attrs.has(kind):
         return type(attrs.fields_dict(kind)[name].default) is attrs.Factory
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-    return any(each.name == name and callable(each.default_factory) for each in fields)
+    return any(field.name == name and callable(field.default_factory) for field in fields)
 
 
 def has_overrides(kind: Any) -> bool:
     """Return whether a field is annotated with `cattrs.override`, which changes its encoding."""
     with suppress(NameError):
         hints = class_hints(kind, include_extras=True).values()
-        return any(type(one) is type(override()) for hint in hints for one in get_args(hint))
+        return any(type(arg) is type(override()) for hint in hints for arg in get_args(hint))
     return False
 
 
@@ -223,7 +229,7 @@ def has_overrides(kind: Any) -> bool:
 def only_stores_fields(kind: Any) -> bool:
     """Return True if making a record runs none of the application's code, and sets each field."""
     hooks = (
-        getattr(one, hook, None) for one in _fields(kind) for hook in ("converter", "validator")
+        getattr(field, hook, None) for field in _fields(kind) for hook in ("converter", "validator")
     )
     return not any(hooks) and _has_ordinary_init(kind)
 
@@ -238,7 +244,7 @@ def only_checks_fields(kind: Any) -> bool:
     return (
         options.is_frozen
         and options.hashability is not options.Hashability.HASHABLE_CACHED
-        and not any(isinstance(one.converter, attrs.Converter) for one in _fields(kind))
+        and not any(isinstance(field.converter, attrs.Converter) for field in _fields(kind))
     )
 
 
@@ -247,15 +253,15 @@ def _has_ordinary_init(kind: Any) -> bool:
     fields = _fields(kind)
     if any(hasattr(kind, hook) for hook in _INIT_HOOKS) or kind.__new__ is not object.__new__:
         return False
-    attributes = (inspect.getattr_static(kind, one.name, None) for one in fields)
-    descriptors = {type(one) for one in attributes if hasattr(type(one), "__get__")}
+    attributes = (inspect.getattr_static(kind, field.name, None) for field in fields)
+    descriptors = {type(attr) for attr in attributes if hasattr(type(attr), "__get__")}
     return (
         type(kind).__call__ is type.__call__
         and descriptors <= {MemberDescriptorType}
         and _is_generated(kind.__init__)
         and (kind.__setattr__ is object.__setattr__ or is_frozen(kind))
         and len(inspect.signature(kind).parameters) == len(field_names(kind) or ())
-        and all(one.init for one in fields)
+        and all(field.init for field in fields)
     )
 
 
@@ -324,7 +330,7 @@ def substitute_type_vars(kind: Any, type_arguments: Mapping[Any, Any]) -> Any:
     variables = getattr(kind, "__parameters__", ())
     if get_origin(kind) is None or not variables:
         return kind
-    return kind[tuple(type_arguments.get(each, each) for each in variables)]
+    return kind[tuple(type_arguments.get(variable, variable) for variable in variables)]
 
 
 def as_key(plain: Any) -> Any:

@@ -118,7 +118,7 @@ class Schema:
 
     def only_node(self, kind: Type) -> Node:
         """Return the one member of a type that is not None; for any other union, an `any`."""
-        nodes = [self.nodes[each] for each in kind if self.nodes[each].kind != "NoneType"]
+        nodes = [self.nodes[member] for member in kind if self.nodes[member].kind != "NoneType"]
         return nodes[0] if len(nodes) == 1 else Node("any")
 
     def to_plain(self) -> Any:
@@ -148,20 +148,20 @@ class Schema:
 
     def _plain(self, of_default: Callable[[bytes | None], object]) -> Any:
         def of_fields(fields: Mapping[str, Field]) -> Any:
-            return {name: (each.type, of_default(each.default)) for name, each in fields.items()}
+            return {name: (field.type, of_default(field.default)) for name, field in fields.items()}
 
         def last(node: Node) -> Sequence[object]:
             return [node.former] if node.former else node.names
 
         rows = [
-            (each.kind, each.parts, of_fields(each.fields), each.values, *last(each))
-            for each in self.nodes
+            (node.kind, node.parts, of_fields(node.fields), node.values, *last(node))
+            for node in self.nodes
         ]
         return self.root, rows
 
 
 def _node_from_plain(kind: str, parts: Any, fields: Any, values: Any, *last: Any) -> Node:
-    fields = {name: Field(tuple(each), default) for name, (each, default) in fields.items()}
+    fields = {name: Field(tuple(members), default) for name, (members, default) in fields.items()}
     node = Node(kind, tuple(map(tuple, parts)), fields, values)
     return node._replace(former=dict(*last)) if kind == "record" else node._replace(names=last)
 
@@ -199,19 +199,21 @@ class _Builder:
             return Field(self.type(kind), None)
         with suppress(Exception):  # a factory may raise anything
             plain = CONVERTER.get_unstructure_hook(kind)
-            one, other = (cbor2.dumps(plain(make_default())) for _ in range(2))
-            if one == other:
-                return Field(self.type(kind), one)
+            first, second = (cbor2.dumps(plain(make_default())) for _ in range(2))
+            if first == second:
+                return Field(self.type(kind), first)
         return Field(self.type(kind), UNKNOWN_DEFAULT)
 
     def _union_type(self, members: Sequence[Any]) -> Type:
         tags, wrappers = tags_of(members), wrappers_of(members)
         positions: Type = ()
-        for one in members:
-            if one in wrappers:
-                positions += self._wrapper_type(one, wrappers[one])
+        for member in members:
+            if member in wrappers:
+                positions += self._wrapper_type(member, wrappers[member])
             else:
-                positions += self._record_type(one, tags[one]) if one in tags else self.type(one)
+                positions += (
+                    self._record_type(member, tags[member]) if member in tags else self.type(member)
+                )
         return positions
 
     def _wrapper_type(self, kind: Any, tag: str) -> Type:
@@ -244,28 +246,28 @@ class _Builder:
             return Node("any")
         if issubclass(origin, Enum):
             node = _choice_node("flags" if issubclass(origin, Flag) else "choice", list(origin))
-            return node._replace(names=[each.name for each in origin])
+            return node._replace(names=[member.name for member in origin])
         if issubclass(origin, Mapping):
-            return Node("dict", [self.type(each) for each in (*arguments, Any, Any)[:2]])
+            return Node("dict", [self.type(argument) for argument in (*arguments, Any, Any)[:2]])
         if issubclass(origin, tuple):
             items = arguments or tuple(get_type_hints(origin).values())  # of a NamedTuple
             if not arguments and _mentions(items, origin):
                 return Node("any")
             if items and Ellipsis not in items:
                 names = getattr(origin, "_fields", ())
-                return Node("tuple", [self.type(each) for each in items], names=names)
+                return Node("tuple", [self.type(item) for item in items], names=names)
         if issubclass(origin, Collection) and not issubclass(origin, str | bytes | bytearray):
             return Node("list", [self.type(arguments[0] if arguments else Any)])
         return Node(origin.__name__)
 
 
 def _mentions(annotations: Sequence[Any], kind: type) -> bool:
-    return any(each is kind or _mentions(get_args(each), kind) for each in annotations)
+    return any(hint is kind or _mentions(get_args(hint), kind) for hint in annotations)
 
 
 def _choice_node(kind: str, members: Sequence[Any]) -> Node:
-    values = (each.value if isinstance(each, Enum) else each for each in members)
-    return Node(kind, values=[cbor2.dumps(each, default=_as_text) for each in values])
+    values = (member.value if isinstance(member, Enum) else member for member in members)
+    return Node(kind, values=[cbor2.dumps(value, default=_as_text) for value in values])
 
 
 def _as_text(encoder: cbor2.CBOREncoder, value: Any) -> None:

@@ -60,7 +60,7 @@ def may_have_shared(root: object) -> bool:
             to_visit.pop()
             continue
         for kind in (kinds := set(map(type, block))) - SCALARS:
-            values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
+            values = block if len(kinds) == 1 else [value for value in block if type(value) is kind]
             if has_identity(kind):
                 expected = len(seen) + len(values)
                 seen.update(map(id, values))

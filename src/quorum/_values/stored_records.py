@@ -39,7 +39,7 @@ def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
 def positional_maker(kind: Any) -> Callable[..., Any]:
     """Return a function that makes a record from all of its fields, in their order."""
     parameters = inspect.signature(kind).parameters.values()
-    is_positional = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
+    is_positional = all(param.kind is param.POSITIONAL_OR_KEYWORD for param in parameters)
     if is_positional and only_stores_fields(kind):
         return cast("Callable[..., Any]", kind)
     if only_checks_fields(kind):
@@ -50,7 +50,7 @@ def positional_maker(kind: Any) -> Callable[..., Any]:
 
 def _maker_with_init(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     fields: Any = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
-    keywords = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
+    keywords = {field.name: getattr(field, "alias", field.name) for field in fields if field.init}
 
     def make(values: Mapping[str, Any]) -> Any:
         arguments = {
@@ -91,7 +91,11 @@ def is_read_only_mapping(kind: Any, name: str) -> bool:
 
 def _converters(kind: Any) -> dict[str, Callable[[Any], Any]]:
     fields = attrs.fields(kind)
-    return {one.name: partial(_apply_converter, one.converter) for one in fields if one.converter}
+    return {
+        field.name: partial(_apply_converter, field.converter)
+        for field in fields
+        if field.converter
+    }
 
 
 def _apply_converter(converter: Callable[[Any], Any], value: Any) -> Any:

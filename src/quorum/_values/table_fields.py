@@ -145,9 +145,9 @@ def values_by_class(roots: Iterator[Any]) -> Iterator[tuple[Any, list[Any]]]:
             to_visit.pop()
             continue
         for kind in (kinds := set(map(type, block))) - SCALARS:
-            values = block if len(kinds) == 1 else [one for one in block if type(one) is kind]
+            values = block if len(kinds) == 1 else [value for value in block if type(value) is kind]
             if has_identity(kind):
-                values = [one for one in values if id(one) not in seen]
+                values = [value for value in values if id(value) not in seen]
                 seen.update(map(id, values))
             yield kind, values
             if kind is MappingProxyType:

@@ -155,7 +155,7 @@ class Translator:
     def differences(self) -> list[Difference]:
         """Return everything that the source has and the target has not."""
         found = self._differences(self._source.root, self._target.root, "", set())
-        return [each for each in found if not (each.fields and self._same_default(*each.fields))]
+        return [diff for diff in found if not (diff.fields and self._same_default(*diff.fields))]
 
     # Values.
 
@@ -194,7 +194,7 @@ class Translator:
             case "list":
                 pairs = enumerate(value)
                 return [
-                    self._translate_part(at, each, parts[0], theirs.parts[0]) for at, each in pairs
+                    self._translate_part(at, item, parts[0], theirs.parts[0]) for at, item in pairs
                 ]
             case "tuple":
                 items = zip(value, parts, theirs.parts, strict=True)
@@ -256,9 +256,11 @@ class Translator:
                     name, item, source, theirs.fields[new_name].type
                 )
             elif name == FIELDS_SET_KEY:
-                fields_set = (_target_field_name(theirs, ours, each) for each in item)
+                fields_set = (_target_field_name(theirs, ours, field_name) for field_name in item)
                 if kept_fields := sorted(
-                    one for one in fields_set if one in theirs.fields or FIELDS_SET_KEY in one
+                    field_name
+                    for field_name in fields_set
+                    if field_name in theirs.fields or FIELDS_SET_KEY in field_name
                 ):
                     others[name] = kept_fields
             elif ours.kind == "record" and name not in ours.fields:
@@ -314,7 +316,7 @@ class Translator:
         known = self._unchanged_cache.get((source, target))
         if known is None:
             differences = self._differences(source, target, "", set())
-            known = bool(source) and all(each.kind == "default" for each in differences)
+            known = bool(source) and all(diff.kind == "default" for diff in differences)
             self._unchanged_cache[source, target] = known
         return known
 
@@ -342,7 +344,10 @@ class Translator:
                 return [kind, lengths, *translated]
             case ["records", fields] if ours.fields and theirs.fields:
                 return ["records", self._field_columns(fields, size, ours, theirs)]
-        return ["rows", [self._translate(one, source, target) for one in read_plain(column, size)]]
+        return [
+            "rows",
+            [self._translate(value, source, target) for value in read_plain(column, size)],
+        ]
 
     def _field_columns(
         self, fields: Mapping[str, Column], size: int, ours: Node, theirs: Node
@@ -358,7 +363,7 @@ class Translator:
                 kind, distinct, numbers = column
                 kept_columns[name] = [
                     kind,
-                    [sorted(theirs.fields.keys() & one) for one in distinct],
+                    [sorted(theirs.fields.keys() & names) for names in distinct],
                     numbers,
                 ]
             else:
@@ -372,7 +377,7 @@ class Translator:
     def _differences(
         self, source: Type, target: Type, path: str, seen: set[tuple[int, int]]
     ) -> Iterator[Difference]:
-        if any(self._target.nodes[each].kind == "any" for each in target):
+        if any(self._target.nodes[position].kind == "any" for position in target):
             return
         our_rows = _rows_type_if_dict_to_table(self._target, target, self._source, source)
         their_rows = _rows_type_if_dict_to_table(self._source, source, self._target, target)
@@ -380,14 +385,14 @@ class Translator:
             yield Difference(path, "table")
             source = _with_rows(self._source, source, our_rows)
             target = _with_rows(self._target, target, their_rows)
-        pairs = [(each, self._counterpart(each, source, target)) for each in source]
-        for one, other in pairs:
-            if other is None:
+        pairs = [(position, self._counterpart(position, source, target)) for position in source]
+        for position, counterpart in pairs:
+            if counterpart is None:
                 is_union = any(found is not None for _, found in pairs)
                 yield Difference(path, "member" if is_union else "type")
-            elif (one, other) not in seen:
-                seen.add((one, other))
-                ours, theirs = self._source.nodes[one], self._target.nodes[other]
+            elif (position, counterpart) not in seen:
+                seen.add((position, counterpart))
+                ours, theirs = self._source.nodes[position], self._target.nodes[counterpart]
                 yield from self._node_differences(ours, theirs, path, seen)
 
     def _node_differences(
@@ -432,13 +437,15 @@ class Translator:
             return False
         return cbor2.dumps(default) == theirs.default
 
-    def _counterpart(self, one: int, source: Type, target: Type) -> int | None:
+    def _counterpart(self, position: int, source: Type, target: Type) -> int | None:
         """Return the member of the target that is the same class or container as this one."""
-        other = _most_similar(self._source.nodes[one], self._target, target)
-        if other is None or self._source.nodes[one].kind != "record":
+        other = _most_similar(self._source.nodes[position], self._target, target)
+        if other is None or self._source.nodes[position].kind != "record":
             return other
         return (
-            other if _most_similar(self._target.nodes[other], self._source, source) == one else None
+            other
+            if _most_similar(self._target.nodes[other], self._source, source) == position
+            else None
         )
 
 
@@ -469,16 +476,18 @@ def read_request(plain: Any, sender: bytes, own: Schema) -> Any:
     return Translator(theirs, own).translate(plain)
 
 
-def _rows_type_if_dict_to_table(one: Schema, mapping: Type, other: Schema, table: Type) -> Type:
+def _rows_type_if_dict_to_table(
+    mapping_schema: Schema, mapping: Type, table_schema: Schema, table: Type
+) -> Type:
     """If the first type is a dict and the second one a `Table`, return the type of its rows."""
-    fields = other.only_node(table).fields
-    is_pair = fields.keys() == {_ROWS} and one.only_node(mapping).kind == "dict"
+    fields = table_schema.only_node(table).fields
+    is_pair = fields.keys() == {_ROWS} and mapping_schema.only_node(mapping).kind == "dict"
     return fields[_ROWS].type if is_pair else ()
 
 
 def _with_rows(schema: Schema, members: Type, rows: Type) -> Type:
     """Return a type in which `rows`, if any, take the place of their table."""
-    others = tuple(each for each in members if schema.nodes[each].kind != "record")
+    others = tuple(position for position in members if schema.nodes[position].kind != "record")
     return rows + others if rows else members
 
 
@@ -500,9 +509,9 @@ def _is_reordered(ours: Node, theirs: Node, value: Any) -> bool:
         target_names = dict(zip(theirs.values, theirs.names, strict=False))
         members = zip(ours.names, ours.values, strict=True)
         pairs = [
-            (name, target_names.get(one, name))
-            for name, one in members
-            if _has_member(ours, value, one)
+            (name, target_names.get(member_value, name))
+            for name, member_value in members
+            if _has_member(ours, value, member_value)
         ]
     return any(old != new and (old in theirs.names or new in ours.names) for old, new in pairs)
 
@@ -515,7 +524,7 @@ def _has_member(enum: Node, value: Any, member: bytes) -> bool:
 
 
 def _records(schema: Schema, members: Type) -> list[Node]:
-    return [node for each in members if (node := schema.nodes[each]).kind == "record"]
+    return [node for position in members if (node := schema.nodes[position]).kind == "record"]
 
 
 def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
@@ -534,7 +543,7 @@ def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
 
 def _match(schema: Schema, members: Type, value: Any) -> Node | None:
     """Return the member of a type that fits a value; of several records, that with most fields."""
-    nodes = [schema.nodes[each] for each in members]
+    nodes = [schema.nodes[position] for position in members]
     nodes = [node for node in nodes if _fits(node, value)]
     if len(nodes) > 1 and isinstance(value, Mapping):
         nodes = [node for node in nodes if _has_tags(schema, node, value)]
@@ -565,15 +574,15 @@ def _fits(node: Node, value: Any) -> bool:
 def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
     """Return whether the `Literal` fields fit, by which the records of a union may differ."""
     for name, field in node.fields.items():
-        choices: Sequence[Node] = [schema.nodes[each] for each in field.type]
-        is_tag = name in value and all(each.kind == "choice" for each in choices)
-        if is_tag and not any(_fits(each, value[name]) for each in choices):
+        choices: Sequence[Node] = [schema.nodes[position] for position in field.type]
+        is_tag = name in value and all(choice.kind == "choice" for choice in choices)
+        if is_tag and not any(_fits(choice, value[name]) for choice in choices):
             return False
     return True
 
 
 def _opaque_kinds(schema: Schema, members: Type) -> set[str]:
     """Return the scalar types that are encoded as another one, as a date is."""
-    nodes = (schema.nodes[each] for each in members)
+    nodes = (schema.nodes[position] for position in members)
     kinds = {node.kind for node in nodes if not (node.parts or node.fields or node.values)}
     return kinds - {*_SCALARS, "any", "record"}

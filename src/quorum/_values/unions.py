@@ -72,7 +72,7 @@ class _Record(NamedTuple):
             self.required.issubset(other.fields)
             and other.required.issubset(self.fields)
             and all(
-                any(each in other.literals.get(name, choices) for each in choices)
+                any(choice in other.literals.get(name, choices) for choice in choices)
                 for name, choices in self.literals.items()
             )
         )
@@ -94,8 +94,8 @@ def _members(kind: Any) -> Iterator[Any]:
     if origin is Annotated:
         yield from _members(arguments[0])
     elif origin in (Union, UnionType):
-        for each in arguments:
-            yield from _members(each)
+        for argument in arguments:
+            yield from _members(argument)
     elif Sequence in (origin, kind):
         (item,) = arguments or (Any,)
         yield from (GenericAlias(list, item), GenericAlias(tuple, (item, ...)))
@@ -107,13 +107,14 @@ def _members(kind: Any) -> Iterator[Any]:
 
 def wrappers_of(members: Sequence[Any]) -> dict[Any, str]:
     """Return the tag of each member that is wrapped."""
-    others = [each for each in members if not _is_scalar(each) and not _is_record(each)]
+    others = [member for member in members if not _is_scalar(member) and not _is_record(member)]
     if len(others) == 1 and not _is_ambiguous(others[0], members):
         return {}
     class_counts = Counter(map(_class_of, others))
     tags = {
-        each: TAG_PREFIX + _name_of(each if class_counts[_class_of(each)] > 1 else _class_of(each))
-        for each in others
+        member: TAG_PREFIX
+        + _name_of(member if class_counts[_class_of(member)] > 1 else _class_of(member))
+        for member in others
     }
     if len(set(tags.values())) < len(tags):
         raise TypeError(f"two members of a union have equal names: {others}")
@@ -135,16 +136,16 @@ def _is_ambiguous(member: Any, members: Sequence[Any]) -> bool:
         return any(map(_is_record, members))
     if kind in (Any, object, *_NEVER_SCALAR) or isinstance(kind, TypeVar):
         return False
-    return any(_is_scalar(each) and each not in (NoneType, *NATIVE_TYPES) for each in members)
+    return any(_is_scalar(member) and member not in (NoneType, *NATIVE_TYPES) for member in members)
 
 
 def tags_of(members: Sequence[Any]) -> dict[Any, str]:
     """Return the tag of each member that needs one; raise TypeError if two tags would be equal."""
     records = _records(members)
     tags = {
-        one.member: f"{TAG_PREFIX}{_class_of(one.member).__name__}"
-        for one in records
-        if any(one.resembles(other) for other in records if other is not one)
+        record.member: f"{TAG_PREFIX}{_class_of(record.member).__name__}"
+        for record in records
+        if any(record.resembles(other) for other in records if other is not record)
     }
     if len(set(tags.values())) < len(tags):
         raise TypeError(f"two classes of a union have equal fields and equal names: {list(tags)}")
@@ -161,7 +162,7 @@ def tagged(wrappers: Mapping[Any, str], tags: Mapping[Any, str], member: Any, pl
 def needs_hooks(kind: Any) -> bool:
     """Return whether this type stands for a union that is not left to cattrs."""
     is_union = (get_origin(kind) or kind) in (Union, UnionType, Sequence)
-    return is_union and sum(each is not NoneType for each in members_of(kind)) > 1
+    return is_union and sum(member is not NoneType for member in members_of(kind)) > 1
 
 
 def union_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
@@ -179,24 +180,28 @@ class _Union:
         self._records, self._tags = _records(members), tags_of(members)
         self._wrappers = wrappers_of(members)
         self._members_by_tag = {tag: member for member, tag in self._wrappers.items()}
-        self._scalars = {each for each in members if each in _SCALARS}
+        self._scalars = {member for member in members if member in _SCALARS}
         if float in self._scalars:
             self._scalars.add(int)
         if int in self._scalars:
             self._scalars.add(bool)
-        self._literals = [value for each in members if _is_scalar(each) for value in get_args(each)]
-        self._non_scalars = sorted((each for each in members if not _is_scalar(each)), key=_name_of)
+        self._literals = [
+            value for member in members if _is_scalar(member) for value in get_args(member)
+        ]
+        self._non_scalars = sorted(
+            (member for member in members if not _is_scalar(member)), key=_name_of
+        )
         self._untagged_members = [
-            each
-            for each in self._non_scalars
-            if not _is_record(each) and each not in self._wrappers
+            member
+            for member in self._non_scalars
+            if not _is_record(member) and member not in self._wrappers
         ]
         classes = Counter(map(_class_of, self._non_scalars))
         self._by_class = {
             _class_of(it): it for it in self._non_scalars if classes[_class_of(it)] == 1
         }
         self._keys = {*self._tags.values(), *(name for it in self._records for name in it.fields)}
-        self._has_literals = any(each.literals for each in self._records)
+        self._has_literals = any(record.literals for record in self._records)
         self._record_by_keys = lru_cache(_KEY_SETS_MAX)(
             lambda keys: self._record_for(dict.fromkeys(keys))
         )
@@ -215,7 +220,7 @@ class _Union:
                 return self._hooks_of(self._members_by_tag[tag]).typed(plain[tag])
             if (member := self._known_record_for(plain)) is not None:
                 if tag := self._tags.get(member):
-                    plain = {name: each for name, each in plain.items() if name != tag}
+                    plain = {name: value for name, value in plain.items() if name != tag}
                 return self._hooks_of(member).typed(plain)
         elif self._is_own_scalar(scalar := decode_network(plain)):
             return scalar
@@ -235,9 +240,11 @@ class _Union:
             if tag in plain:
                 return member
         candidates = [
-            one for one in self._records if one.member not in self._tags and one.fits(plain)
+            record
+            for record in self._records
+            if record.member not in self._tags and record.fits(plain)
         ]
-        best = max(candidates, key=lambda one: len(plain.keys() & one.fields), default=None)
+        best = max(candidates, key=lambda record: len(plain.keys() & record.fields), default=None)
         return best and best.member
 
     def _is_own_scalar(self, value: Any) -> bool:
@@ -246,9 +253,13 @@ class _Union:
 
     def _member_for(self, value: Any) -> Any:
         """Return the first member that keeps the value, preferably of exactly its class."""
-        exact = [each for each in self._non_scalars if _class_of(each) is plain_class(value)]
+        exact = [member for member in self._non_scalars if _class_of(member) is plain_class(value)]
         return next(
-            (each for each in exact or self._non_scalars if self._survives_round_trip(each, value)),
+            (
+                member
+                for member in exact or self._non_scalars
+                if self._survives_round_trip(member, value)
+            ),
             Any,
         )
 
@@ -282,7 +293,10 @@ def _records(members: Sequence[Any]) -> list[_Record]:
     for member in filter(_is_record, members):
         defaults, hints = field_defaults(_class_of(member)), field_hints(_class_of(member))
         literals = {
-            name: [each.value if isinstance(each, Enum) else each for each in get_args(hints[name])]
+            name: [
+                choice.value if isinstance(choice, Enum) else choice
+                for choice in get_args(hints[name])
+            ]
             for name in defaults
             if get_origin(hints.get(name)) is Literal
         }

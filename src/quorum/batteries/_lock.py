@@ -193,7 +193,7 @@ class Lock:
         ticket = ticket or at.index
         # A waiter that is only a little late keeps its place, unless another one passes it.
         cutoff = at.time - TICKET_SECONDS_MAX
-        self.waiters = {each: end for each, end in self.waiters.items() if end > cutoff}
+        self.waiters = {waiter: end for waiter, end in self.waiters.items() if end > cutoff}
         self.waiters[ticket] = at.time + min(lease, TICKET_SECONDS_MAX)
         token, wait_seconds = self._acquire(ticket, holder, lease, at)
         return token, wait_seconds, 0 if token else ticket
@@ -229,13 +229,13 @@ class Lock:
         return not self.token and next(iter(self.waiters), ticket) == ticket
 
     def _acquire(self, ticket: int, holder: str, lease: float, at: Moment) -> tuple[int, float]:
-        earlier_waiters = list(takewhile(lambda each: each != ticket, self.waiters))
+        earlier_waiters = list(takewhile(lambda waiter: waiter != ticket, self.waiters))
         held_until = self.until if self.token else 0.0
-        blocked_until = max([held_until, *(self.waiters[each] for each in earlier_waiters)])
+        blocked_until = max([held_until, *(self.waiters[waiter] for waiter in earlier_waiters)])
         if at.time < blocked_until:
             return 0, blocked_until - at.time
-        for each in (*earlier_waiters, ticket):
-            self.waiters.pop(each, None)
+        for waiter in (*earlier_waiters, ticket):
+            self.waiters.pop(waiter, None)
         self.token, self.holder, self.until = at.index, holder, at.time + lease
         return self.token, _recovery_wait(self.recovered_at, at)
 
@@ -303,7 +303,7 @@ class Locks:
 
     def _lock_for(self, name: str, at: Moment) -> Lock:
         """Delete the locks that have expired. Return this one, which is created if necessary."""
-        for expired in [each for each, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
+        for expired in [key for key, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
             note_change(self, expired)
             del self.held[expired]
         note_change(self, name)

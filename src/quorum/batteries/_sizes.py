@@ -130,6 +130,6 @@ def _fixed_default(kind: Any, name: str) -> object:
         has_factory = type(field.default) is attrs.Factory
         is_computed = has_factory or field.converter is not None or field.default is attrs.NOTHING
     else:
-        (field,) = (each for each in dataclasses.fields(kind) if each.name == name)
+        (field,) = (declared for declared in dataclasses.fields(kind) if declared.name == name)
         is_computed = field.default is dataclasses.MISSING
     return _COMPUTED if is_computed else field.default

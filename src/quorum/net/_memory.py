@@ -122,7 +122,7 @@ class MemoryLink(FindsCluster):
         peer = self._network.reach(self.id, name)
         if peer is None or peer.identity.cluster_id == self.identity.cluster_id:
             return peer
-        accepted = [one.accepts(other) for one, other in ((self, peer), (peer, self))]
+        accepted = [link.accepts(other) for link, other in ((self, peer), (peer, self))]
         return peer if all(accepted) else None
 
     def accepts(self, peer: MemoryLink) -> bool:

@@ -76,7 +76,7 @@ class Peer:
     @property
     def addresses(self) -> list[Address]:
         """The addresses to dial, in order."""
-        return [one for one in dict.fromkeys((self.address, self.given)) if one]
+        return [address for address in dict.fromkeys((self.address, self.given)) if address]
 
     @property
     def process(self) -> PeerProcess | None:

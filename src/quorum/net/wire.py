@@ -443,7 +443,7 @@ def _pack_announcement(announcement: Announcement) -> bytes:
     if announcement == Announcement():
         return b""
     addresses = announcement.given, announcement.listen
-    texts = [format_address(one).encode() if one else b"" for one in addresses]
+    texts = [format_address(address).encode() if address else b"" for address in addresses]
     return _ANNOUNCEMENT.pack(announcement.members_index, *map(len, texts)) + b"".join(texts)
 
 

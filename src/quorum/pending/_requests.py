@@ -334,7 +334,7 @@ class Pending(Generic[F, S]):
             *self._submitted_groups.values(),
         ]
         waiting += self._reads.values()
-        self.deadline = min((each.expires for each in waiting), default=inf)
+        self.deadline = min((request.expires for request in waiting), default=inf)
 
     def close(self, error: MakeError) -> None:
         """Fail all requests at shutdown. Later requests raise this error immediately."""

@@ -58,9 +58,9 @@ def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -
 
     """
     spawn = get_context("spawn")
-    with ProcessPoolExecutor(1, spawn) as one, ProcessPoolExecutor(1, spawn) as other:
+    with ProcessPoolExecutor(1, spawn) as first, ProcessPoolExecutor(1, spawn) as second:
         running = []
-        for seed, pool in enumerate((one, other), 1):
+        for seed, pool in enumerate((first, second), 1):
             with patch.dict(os.environ, PYTHONHASHSEED=str(seed)):  # the new process inherits it
                 running.append(pool.submit(_digests, make, commands, snapshots=seed == 2))
         results = [future.result() for future in running]

@@ -111,8 +111,8 @@ def violates_linearizability(history: Iterable[Access]) -> bool:
     """Return True if no order explains the accesses to one key; may raise at the search limit."""
     everything = list(history)
     # A put of unknown outcome whose value was never returned need not have happened.
-    read_values = {each.value for each in everything if not each.put}
-    seen = [one for one in everything if one.returned < inf or one.value in read_values]
+    read_values = {access.value for access in everything if not access.put}
+    seen = [access for access in everything if access.returned < inf or access.value in read_values]
     return not is_linearizable(seen, (None,))
 
 
@@ -121,19 +121,21 @@ def _describe(key: Hashable, accesses: list[Access]) -> str:
 
     def until(moment: float) -> list[Access]:
         """Return the accesses as they were known at a moment: later returns are still open."""
-        invoked_accesses = [one for one in accesses if one.invoked <= moment]
+        invoked_accesses = [access for access in accesses if access.invoked <= moment]
         return [
-            one if one.returned <= moment else evolve(one, returned=inf)
-            for one in invoked_accesses
-            if one.put or one.returned <= moment
+            access if access.returned <= moment else evolve(access, returned=inf)
+            for access in invoked_accesses
+            if access.put or access.returned <= moment
         ]
 
-    moments = sorted({one.returned for one in accesses if one.returned < inf})
+    moments = sorted({access.returned for access in accesses if access.returned < inf})
     first = moments[
         bisect_left(moments, 1, key=lambda moment: violates_linearizability(until(moment)))
     ]
-    *before, last = sorted(until(first), key=lambda one: (one.returned == first, one.invoked))
+    *before, last = sorted(
+        until(first), key=lambda access: (access.returned == first, access.invoked)
+    )
     recent = before[-SHOWN_MAX:]
-    shown = [one for one in before if one.value == last.value or one in recent]
-    lines = "\n".join(f"    {one}" for one in [*shown, last])
+    shown = [access for access in before if access.value == last.value or access in recent]
+    lines = "\n".join(f"    {access}" for access in [*shown, last])
     return f"no order of the calls explains the last of these, about {key!r}:\n{lines}"

@@ -106,9 +106,9 @@ class Reference:
 
     def _count(self, result: object) -> None:
         if isinstance(result, Results):
-            for each in result:
-                if each is not None:  # a gap
-                    self._count(each)
+            for item in result:
+                if item is not None:  # a gap
+                    self._count(item)
         elif isinstance(result, Failed):
             self.refusal = result.reason
         else:

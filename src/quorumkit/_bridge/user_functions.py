@@ -114,7 +114,7 @@ def adapted(argument: Any, adapt: Adapt) -> Any:
     if callable(argument):
         return adapt(argument)
     if isinstance(argument, list | tuple | set) and any(map(callable, argument)):
-        return [adapted(one, adapt) for one in argument]
+        return [adapted(item, adapt) for item in argument]
     return argument
 
 
@@ -127,7 +127,7 @@ def call_adapted(
 ) -> T:
     """Call a function after `convert`, such as `adapted`, has replaced each of its arguments."""
     keywords = {
-        name: one if name in TRANSPORT_ARGUMENTS else convert(one, adapt)
-        for name, one in kwargs.items()
+        name: argument if name in TRANSPORT_ARGUMENTS else convert(argument, adapt)
+        for name, argument in kwargs.items()
     }
-    return function(*(convert(one, adapt) for one in args), **keywords)
+    return function(*(convert(argument, adapt) for argument in args), **keywords)

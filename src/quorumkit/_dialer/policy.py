@@ -205,7 +205,7 @@ class Dialer:
 
     def prefer(self, server: Address) -> None:
         """Try this server first."""
-        self._servers.sort(key=lambda one: one.address != server)
+        self._servers.sort(key=lambda known: known.address != server)
 
     def avoid(self, server: Address, now: float) -> None:
         """Try this server last, and among its addresses try last the one that last answered.
@@ -213,11 +213,11 @@ class Dialer:
         Call it for a server that has fallen silent, or cannot serve. After a connection that was
         merely closed, the same server is the best guess, for example behind a load balancer.
         """
-        self._servers.sort(key=lambda one: one.address == server)
-        for one in self._servers:
-            if one.address == server:
-                one.hosts = one.hosts[1:] + one.hosts[:1]
-                one.avoided_until = now + AVOID_SECONDS
+        self._servers.sort(key=lambda known: known.address == server)
+        for known in self._servers:
+            if known.address == server:
+                known.hosts = known.hosts[1:] + known.hosts[:1]
+                known.avoided_until = now + AVOID_SECONDS
 
     def pause(self) -> float:
         """Return the seconds to wait before the next race. They grow until `reset_backoff`."""
@@ -328,10 +328,14 @@ class Race:
             for server in self._servers
             for host in server.hosts
         )
-        return [one for one in attempts if one not in self._running and one not in self._errors]
+        return [
+            attempt
+            for attempt in attempts
+            if attempt not in self._running and attempt not in self._errors
+        ]
 
     def _record_failure(self, attempt: Attempt, reason: str, *, replace: bool) -> None:
-        (server,) = (one for one in self._servers if one.address == attempt.server)
+        (server,) = (known for known in self._servers if known.address == attempt.server)
         if replace or attempt.address[0] not in server.problems:
             server.problems[attempt.address[0]] = reason
 

@@ -43,8 +43,10 @@ def address_list(addresses: str | Iterable[T]) -> tuple[str | T, ...]:
     """Flatten a list of addresses. The list, or any item, may be a comma-separated string."""
     if isinstance(addresses, str):
         return tuple(filter(None, map(str.strip, addresses.split(","))))
-    lists = (address_list(one) if isinstance(one, str) and one else (one,) for one in addresses)
-    return tuple(one for items in lists for one in items)
+    lists = (
+        address_list(item) if isinstance(item, str) and item else (item,) for item in addresses
+    )
+    return tuple(address for items in lists for address in items)
 
 
 def check_address(host: str, port: int) -> Address:

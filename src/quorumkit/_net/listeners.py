@@ -32,7 +32,7 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
         listeners = await trio.open_tcp_listeners(port, host=host)
         for listener in listeners:
             close_in_children(listener)
-        _warn_if_loopback(host, [one.socket.getsockname()[0] for one in listeners])
+        _warn_if_loopback(host, [listener.socket.getsockname()[0] for listener in listeners])
         return listeners
     listening = trio.socket.from_stdlib_socket(open_socket(socket.AF_INET6, socket.SOCK_STREAM))
     try:
@@ -47,7 +47,7 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
 def _warn_if_loopback(host: str, bound: list[str]) -> None:
     """Warn if a host name resolves only to loopback, as a machine's own name does on Debian."""
     is_intentional = is_ip_address(host) or is_localhost(host)
-    if not is_intentional and all(ip_address(one).is_loopback for one in bound):
+    if not is_intentional and all(ip_address(bound_host).is_loopback for bound_host in bound):
         log.warning(
             "the name %s means the loopback address %s on this machine, so no other machine can "
             "connect: to change that, listen on an IP address instead of the name",

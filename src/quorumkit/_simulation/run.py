@@ -165,14 +165,14 @@ class Run:
 def _first_assertion(error: BaseException, ignored: BaseException | None) -> AssertionError | None:
     """Return an assertion among this error, the members of groups, and the errors they replaced."""
     errors = [error]
-    for each in errors:
-        if isinstance(each, AssertionError):
-            return each
-        members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+    for current in errors:
+        if isinstance(current, AssertionError):
+            return current
+        members = current.exceptions if isinstance(current, BaseExceptionGroup) else ()
         errors += [
-            one
-            for one in (*members, each.__context__)
-            if one is not None and one not in (ignored, *errors)
+            cause
+            for cause in (*members, current.__context__)
+            if cause is not None and cause not in (ignored, *errors)
         ]
     return None
 

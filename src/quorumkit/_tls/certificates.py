@@ -186,7 +186,7 @@ class Certificates:
             stats = [Path(file).stat() for file in files]
         except OSError:  # a file is being replaced
             return None
-        return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in stats]
+        return [(stat.st_ino, stat.st_size, stat.st_mtime_ns) for stat in stats]
 
     def _context(self, side: int) -> ssl.SSLContext:
         context = PrivateContext(side)
@@ -228,14 +228,14 @@ class CertificateExpiry:
     def warnings(self) -> list[CertificateWarning]:
         """Return the current warnings, most urgent first."""
         now, found = self._wall_clock(), []
-        for protocol, one in sorted(self._expiries(), key=lambda pair: pair[1].time):
-            seconds_left = one.time.timestamp() - now
+        for protocol, expiry in sorted(self._expiries(), key=lambda pair: pair[1].time):
+            seconds_left = expiry.time.timestamp() - now
             if seconds_left < WARNING_SECONDS:
-                what = "authority's certificate" if one.is_authority else "certificate"
+                what = "authority's certificate" if expiry.is_authority else "certificate"
                 verb = "expires" if seconds_left > 0 else "expired"
-                when = f"{one.time:%Y-%m-%d %H:%M} UTC"
+                when = f"{expiry.time:%Y-%m-%d %H:%M} UTC"
                 text = f"the {what} for {protocol} of {self._name} {verb} at {when}"
-                remedy = f"new connections fail from then on; renew {one.file}"
+                remedy = f"new connections fail from then on; renew {expiry.file}"
                 found.append(CertificateWarning(text, remedy, has_expired=seconds_left <= 0))
         return found
 
@@ -244,25 +244,25 @@ class CertificateExpiry:
         logged: dict[CertificateWarning, float] = {}
         while True:
             now = trio.current_time()
-            logged = {one: logged.get(one, -inf) for one in self.warnings()}
-            for one, logged_at in logged.items():
+            logged = {warning: logged.get(warning, -inf) for warning in self.warnings()}
+            for warning, logged_at in logged.items():
                 if now >= logged_at + DAY_SECONDS:
-                    level = logging.ERROR if one.has_expired else logging.WARNING
-                    log(level, f"{one.text}: {one.remedy}")
-                    logged[one] = now
+                    level = logging.ERROR if warning.has_expired else logging.WARNING
+                    log(level, f"{warning.text}: {warning.remedy}")
+                    logged[warning] = now
             await trio.sleep(POLL_SECONDS)
 
     def samples(self) -> Iterator[tuple[float, dict[str, str]]]:
         """Yield the value and the labels of `EXPIRY_METRIC` for each certificate."""
-        for protocol, one in self._expiries():
-            kind = "authority" if one.is_authority else "own"
-            seconds_left = one.time.timestamp() - self._wall_clock()
+        for protocol, expiry in self._expiries():
+            kind = "authority" if expiry.is_authority else "own"
+            seconds_left = expiry.time.timestamp() - self._wall_clock()
             yield seconds_left, {"protocol": protocol, "certificate": kind}
 
     def _expiries(self) -> Iterator[tuple[str, Expiry]]:
         for protocol, certificates in self._by_protocol.items():
-            for one in certificates.expiries():
-                yield protocol, one
+            for expiry in certificates.expiries():
+                yield protocol, expiry
 
 
 def _signed_parts(file: FilePath) -> Iterator[bytes]:

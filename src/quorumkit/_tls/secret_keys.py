@@ -45,7 +45,7 @@ class SecretCertificates:
     def __init__(self, secret: str) -> None:
         keys = derive_keys(secret, "authority")
         authorities = [Ed25519PrivateKey.from_private_bytes(key) for key in keys]
-        trusted = b"".join(_certificate(each, signer=each) for each in authorities)
+        trusted = b"".join(_certificate(authority, signer=authority) for authority in authorities)
         self._client = SecretContext(ssl.PROTOCOL_TLS_CLIENT)
         self._server = SecretContext(ssl.PROTOCOL_TLS_SERVER)
         self._server.num_tickets = 0  # sessions are not resumed

@@ -59,7 +59,10 @@ PRIORITY_ROTATION = (
 )
 """The priority that comes first in each of these datagrams; the others follow in their order."""
 
-_ORDERS = [(turn, *(each for each in Priority if each is not turn)) for turn in PRIORITY_ROTATION]
+_ORDERS = [
+    (turn, *(priority for priority in Priority if priority is not turn))
+    for turn in PRIORITY_ROTATION
+]
 
 
 @define

@@ -48,15 +48,15 @@ MAGNITUDE_MAX = 1e6
 ORIGIN = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
 
 
-def raw_distance(one: Coordinate, two: Coordinate) -> float:
+def raw_distance(left: Coordinate, right: Coordinate) -> float:
     """Return the Euclidean distance plus both heights, in seconds."""
-    return dist(one.vector, two.vector) + one.height + two.height
+    return dist(left.vector, right.vector) + left.height + right.height
 
 
-def distance(one: Coordinate, two: Coordinate) -> float:
+def distance(left: Coordinate, right: Coordinate) -> float:
     """Estimate the round trip time between two coordinates, in seconds."""
-    raw = raw_distance(one, two)
-    adjusted = raw + one.adjustment + two.adjustment
+    raw = raw_distance(left, right)
+    adjusted = raw + left.adjustment + right.adjustment
     return adjusted if adjusted > 0 else raw
 
 

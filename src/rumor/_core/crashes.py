@@ -225,7 +225,7 @@ def gossip_to_next_survivor(state: State) -> None:
     """Gossip crashes along the ring: after a mass crash, random gossip reaches few."""
     if state.monitor.has_crash_gossip:
         state.monitor.has_crash_gossip = False
-        survivors = (one for one in state.members.ring() if not _seems_crashed(state, one.name))
+        survivors = (peer for peer in state.members.ring() if not _seems_crashed(state, peer.name))
         if (peer := next(survivors, None)) is not None:
             state.send(peer.address, Gossip(), recipient=peer.name)
 

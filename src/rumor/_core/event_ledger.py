@@ -72,9 +72,9 @@ class EventLedger:
             None  # the latest series that was dropped
         )
         self._counts: tuple[EventCount, ...] | None = None
-        for one in counts:
-            if (series := self.open((one.name, one.series), one.clock)) is not None:
-                series.skip_to(one.count)
+        for counted in counts:
+            if (series := self.open((counted.name, counted.series), counted.clock)) is not None:
+                series.skip_to(counted.count)
 
     def __len__(self) -> int:
         return len(self._series)
@@ -84,7 +84,9 @@ class EventLedger:
         """The counts of all series, in an order that is the same at all members."""
         if self._counts is None:
             ordered = sorted(self._series.items())
-            self._counts = tuple([EventCount(*key, one.count, one.clock) for key, one in ordered])
+            self._counts = tuple(
+                [EventCount(*key, progress.count, progress.clock) for key, progress in ordered]
+            )
         return self._counts
 
     def get(self, key: EventOrigin) -> OriginProgress | None:
@@ -106,7 +108,9 @@ class EventLedger:
                 return None
             series = self._series[key] = OriginProgress(clock)
             if len(self._series) > SERIES_MAX:
-                self._last_evicted = min((one.clock, other) for other, one in self._series.items())
+                self._last_evicted = min(
+                    (progress.clock, other) for other, progress in self._series.items()
+                )
                 del self._series[self._last_evicted[1]]
         series.clock = max(series.clock, clock)
         self._counts = None

@@ -249,7 +249,9 @@ def _dial_more_addresses(state: State, tag: int, join: PendingJoin, seed_id: int
 
 def _reconnect_to(state: State, contact: Contact) -> None:
     """Try to reconnect to a failed member or to a seed, unless such an attempt is under way."""
-    if not any((one.to, one.recipient) == contact for one in state.pending_requests.values()):
+    if not any(
+        (request.to, request.recipient) == contact for request in state.pending_requests.values()
+    ):
         send_request(state, *contact, first_request(state), timer=TimerKind.RECONNECT)
 
 

@@ -256,7 +256,7 @@ def _on_probe_failed(state: State, probe: Probe) -> None:
         state.awareness.raise_score(1 + len(helpers))  # the probe ends late, so this member is slow
     else:
         state.awareness.record_failed_probe(
-            probe.target, [one for one in helpers if is_live(state, one)]
+            probe.target, [helper for helper in helpers if is_live(state, helper)]
         )
     if not state.has_left:
         accuse(state, target.name, since=probe.started_at)

@@ -122,16 +122,16 @@ def compare(
     state: State, theirs: Iterable[RecordVersion]
 ) -> tuple[tuple[RecordDelta, ...], tuple[RecordVersion, ...]]:
     """Return the deltas for a member that has these versions, and the versions to request."""
-    known = {(one.name, one.run_id): one for one in theirs}
+    known = {(version.name, version.run_id): version for version in theirs}
     sets = state.records.sets
     bases = [
         known.get((name, record_set.run_id)) or RecordVersion(name, record_set.run_id, 0)
         for name, record_set in sets.items()
     ]
     wanted = [
-        _local_version(state, one)
-        for one in known.values()
-        if not _has_version(sets.get(one.name), one)
+        _local_version(state, version)
+        for version in known.values()
+        if not _has_version(sets.get(version.name), version)
     ]
     return deltas_after(state, bases), tuple(wanted)
 
@@ -160,13 +160,13 @@ def next_request(state: State) -> tuple[Name, tuple[RecordVersion, ...]] | None:
     """
     missing, sets = state.records.missing, state.records.sets
     overdue: list[MissingVersion] = []
-    for name, one in list(missing.items()):
-        if one.due > state.now:
+    for name, wanted in list(missing.items()):
+        if wanted.due > state.now:
             continue
-        is_useful = is_live(state, name) and is_live(state, one.source)
-        if is_useful and not _has_version(sets.get(name), one.version):
-            overdue.append(one)
-            if one.source != overdue[0].source:
+        is_useful = is_live(state, name) and is_live(state, wanted.source)
+        if is_useful and not _has_version(sets.get(name), wanted.version):
+            overdue.append(wanted)
+            if wanted.source != overdue[0].source:
                 continue  # its own source is asked later, if the first one lacks it
         del missing[name]
     if missing:
@@ -174,7 +174,7 @@ def next_request(state: State) -> tuple[Name, tuple[RecordVersion, ...]] | None:
         state.schedule.set((TimerKind.RECORD_REQUEST, 0), state.now + pause)
     if not overdue:
         return None
-    return overdue[0].source, tuple([_local_version(state, one.version) for one in overdue])
+    return overdue[0].source, tuple([_local_version(state, wanted.version) for wanted in overdue])
 
 
 # --- eager push -------------------------------------------------------------------------------

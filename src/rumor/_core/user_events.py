@@ -92,7 +92,7 @@ def advance_clock(state: State, clock: int) -> bool:
 
 def events_after(state: State, counts: Iterable[EventCount]) -> tuple[UserEvent, ...]:
     """Return the remembered events that a member with these counts may lack, in their order."""
-    theirs = {(one.name, one.series): one.count for one in counts}
+    theirs = {(counted.name, counted.series): counted.count for counted in counts}
     return tuple(
         event
         for _, event in sorted(state.user_events.items())
@@ -112,14 +112,17 @@ def before_exchange(state: State, counts: tuple[EventCount, ...]) -> None:
         and state.event_ledger.get(own_series) is not None
     ):
         state.event_ledger.open(own_series, state.clock + 1)
-    for one in counts:
-        if advance_clock(state, one.clock):
-            state.event_ledger.open((one.name, one.series), one.clock)
+    for counted in counts:
+        if advance_clock(state, counted.clock):
+            state.event_ledger.open((counted.name, counted.series), counted.clock)
 
 
 def after_exchange(state: State, counts: Iterable[EventCount]) -> None:
     """Report the events that another member has counted, and no longer remembers."""
-    found = ((state.event_ledger.open((one.name, one.series)), one.count) for one in counts)
+    found = (
+        (state.event_ledger.open((counted.name, counted.series)), counted.count)
+        for counted in counts
+    )
     _report_lost_events(
         state, sum(series.skip_to(count) for series, count in found if series is not None)
     )

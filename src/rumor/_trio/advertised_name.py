@@ -79,7 +79,9 @@ class AdvertisedName:
         if self._bind_host not in WILDCARDS:
             return [self._bind_host]
         hosts = []
-        for other in islice((one for one in others if self._is_usable(one[0])), ROUTES_MAX):
+        for other in islice(
+            (address for address in others if self._is_usable(address[0])), ROUTES_MAX
+        ):
             family = socket.AF_INET6 if ":" in other[0] else socket.AF_INET
             with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.connect(other)  # this only selects a route, and sends nothing

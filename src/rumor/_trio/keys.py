@@ -82,7 +82,7 @@ class KeyReport:
     @property
     def keys(self) -> Mapping[str, int]:
         """The number of members that have each key, by fingerprint."""
-        return Counter(each for held in self.held.values() for each in held.fingerprints)
+        return Counter(key_id for held in self.held.values() for key_id in held.fingerprints)
 
     @property
     def primary(self) -> Mapping[str, int]:
@@ -135,7 +135,7 @@ class ClusterKeys:
         """
         fingerprint = Keyring.fingerprint(_validated_key(key))
         held = await self._list_keys_before("use", force=force)
-        lacking = [name for name, each in held.held.items() if fingerprint not in each.fingerprints]
+        lacking = [name for name, keys in held.held.items() if fingerprint not in keys.fingerprints]
         if lacking:
             raise KeysIncomplete(
                 f"use: {', '.join(lacking)} would be cut off, for lack of the key {fingerprint}; "
@@ -194,9 +194,9 @@ class ClusterKeys:
             case b"u":
                 self._keyring.use(key)
             case b"r":
-                for each in self._keyring.keys:
-                    if self._keyring.fingerprint(each) == key.hex():
-                        self._keyring.remove(each)
+                for installed in self._keyring.keys:
+                    if self._keyring.fingerprint(installed) == key.hex():
+                        self._keyring.remove(installed)
             case _:
                 raise ConfigError(f"unknown order {operation!r}")
 
@@ -204,7 +204,7 @@ class ClusterKeys:
         """Let all members remove a key that we may not hold ourselves, by its fingerprint."""
         key_report = await self._list_keys_before("remove", force=force)
         primary_users = [
-            name for name, each in key_report.held.items() if each.fingerprints[0] == key_id
+            name for name, keys in key_report.held.items() if keys.fingerprints[0] == key_id
         ]
         if primary_users:
             raise KeysIncomplete(

@@ -198,7 +198,7 @@ def _build_keyring(
 ) -> Keyring | None:
     if not isinstance(keyring, Keyring | None):
         raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
-    if sum(one is not None for one in (keyring, secret, file)) > 1:
+    if sum(source is not None for source in (keyring, secret, file)) > 1:
         raise ConfigError("give only one of secret, secret_file and keyring")
     if secret is None and file is None:
         # `QUORUM_SECRET` may be set for Raft. Using it would split a cluster that has no keys.

@@ -137,7 +137,7 @@ async def open_sockets(
     for attempt in range(PORT_ATTEMPTS_MAX):
         listeners = await open_tcp_listeners((host, number))
         if ipv4_first:
-            listeners.sort(key=lambda one: one.socket.family != socket.AF_INET)
+            listeners.sort(key=lambda opened: opened.socket.family != socket.AF_INET)
         tcp, *others = listeners
         for other in others:
             await other.aclose()

@@ -76,7 +76,9 @@ class SeedList:
             self._resolving.pop(checksum, None)
         self._log_lookup(checksum, is_retry=tag is None)
         self._addresses[checksum] = found
-        contacts: tuple[tuple[Address, Name | None], ...] = tuple((each, None) for each in found)
+        contacts: tuple[tuple[Address, Name | None], ...] = tuple(
+            (address, None) for address in found
+        )
         return SeedResolved(tag, checksum, contacts)
 
     def _log_lookup(self, checksum: int, *, is_retry: bool) -> None:

@@ -114,9 +114,11 @@ class SnapshotWriter:
     def _event_count_records(self) -> list[Record]:
         """Return the records of the counts of user events that differ from the file."""
         counts, saved_counts = self._swim.event_counts, self._file.state.counts
-        current = {(one.name, one.series): one for one in counts if one.count}
+        current = {(counted.name, counted.series): counted for counted in counts if counted.count}
         changed = [
-            (COUNT, *astuple(one)) for key, one in current.items() if saved_counts.get(key) != one
+            (COUNT, *astuple(counted))
+            for key, counted in current.items()
+            if saved_counts.get(key) != counted
         ]
         return [*changed, *((COUNT, *key, 0, 0) for key in saved_counts if key not in current)]
 

@@ -159,7 +159,7 @@ def _check_optional_address(value: Any) -> Address | None:
     return None if value is None else check_address(value)
 
 
-def each(check: Callable[[Any], T]) -> Callable[[Any], tuple[T, ...]]:
+def tuple_of(check: Callable[[Any], T]) -> Callable[[Any], tuple[T, ...]]:
     """Return a check for lists of any length, given the check for their items."""
 
     def check_all(value: Any) -> tuple[T, ...]:
@@ -265,11 +265,11 @@ def _decode_query_answer(value: Any) -> QueryAck | QueryAnswer:
 
 
 def _check_wanted_names(value: Any) -> tuple[Name, ...] | None:
-    return None if value is None else each(check_name)(value)
+    return None if value is None else tuple_of(check_name)(value)
 
 
 def _check_seed_checksums(value: Any) -> tuple[int, ...] | None:
-    return None if value is None else each(check_natural)(value)
+    return None if value is None else tuple_of(check_natural)(value)
 
 
 def _decode_push_pull(value: Any) -> Compare | Push:
@@ -308,15 +308,15 @@ def _decode_optional_counts(value: Any) -> tuple[EventCount, ...] | None:
 _EVENT_COUNTS: Final[Table] = {
     10: (EventCount, (check_name, check_natural, check_natural, check_natural))
 }
-_event_counts: Final = each(lambda value: build(_EVENT_COUNTS, value))
+_event_counts: Final = tuple_of(lambda value: build(_EVENT_COUNTS, value))
 
 _RECORD_VERSION_FIELDS: Final = (check_name, check_natural, check_natural)
 _RECORD_VERSIONS: Final[Table] = {8: (RecordVersion, _RECORD_VERSION_FIELDS)}
 _RECORD_DELTAS: Final[Table] = {
-    9: (RecordDelta, (*_RECORD_VERSION_FIELDS, check_natural, each(_decode_record_entry)))
+    9: (RecordDelta, (*_RECORD_VERSION_FIELDS, check_natural, tuple_of(_decode_record_entry)))
 }
-_record_versions: Final = each(lambda value: build(_RECORD_VERSIONS, value))
-_record_deltas: Final = each(lambda value: build(_RECORD_DELTAS, value))
+_record_versions: Final = tuple_of(lambda value: build(_RECORD_VERSIONS, value))
+_record_deltas: Final = tuple_of(lambda value: build(_RECORD_DELTAS, value))
 
 _EVENT: Final = (
     check_natural,
@@ -336,10 +336,10 @@ _PEER: Final = (
     check_natural,
 )
 _PUSH: Final = (
-    each(_decode_peer),
+    tuple_of(_decode_peer),
     _check_wanted_names,
-    each(_decode_event_or_query),
-    each(_decode_event_key),
+    tuple_of(_decode_event_or_query),
+    tuple_of(_decode_event_key),
     check_natural,
     _record_deltas,
     _record_versions,
@@ -352,8 +352,8 @@ _QUERY: Final = (
     check_natural,
     _check_bool,
     _check_relay_count,
-    each(check_name),
-    each(check_tag),
+    tuple_of(check_name),
+    tuple_of(check_tag),
 )
 _ANSWERS: Final[Table] = {
     5: (QueryAck, (check_natural, check_name)),
@@ -395,7 +395,7 @@ REQUESTS: Final[Table] = {
 REPLIES: Final[Table] = {
     0: (Same, ()),
     1: (Push, _PUSH),
-    2: (Digest, (each(_decode_version), _event_counts, check_natural, _record_versions)),
+    2: (Digest, (tuple_of(_decode_version), _event_counts, check_natural, _record_versions)),
     3: (StreamAck, (check_name,)),
     4: (Refused, (_decode_refusal,)),
 }

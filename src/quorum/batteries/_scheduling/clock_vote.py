@@ -129,7 +129,7 @@ class ClockVote:
         by_machine = defaultdict(list)
         for worker, offset in self.reported.items():
             by_machine[machine_of(worker)].append(offset)
-        self.offset = self._median([self._median(each) for each in by_machine.values()])
+        self.offset = self._median([self._median(offsets) for offsets in by_machine.values()])
         self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
 
     def _median(self, offsets: list[float]) -> float:

@@ -167,12 +167,12 @@ async def _every(
     settings: JobSettings, schedules: TrioSchedules, job: Callable[[Run], Awaitable[object]]
 ) -> AsyncIterator[None]:
     siblings = {
-        each.name: each.worker for each in _schedulers if each.worker.schedules is schedules
+        other.name: other.worker for other in _schedulers if other.worker.schedules is schedules
     }
     can_share = siblings and settings.name not in siblings  # a worker has one schedule for a name
     worker = next(iter(siblings.values())) if can_share else Worker(schedules)
     scheduler = Scheduler(worker, settings, job)
-    if any(each.name == settings.name for each in _in_same_process(scheduler)):
+    if any(other.name == settings.name for other in _in_same_process(scheduler)):
         text = (
             "this process schedules the job %(job)s twice, and only one of the two gets each run: "
             "give each its own `name=`"
@@ -198,7 +198,7 @@ async def _every(
 def _in_same_process(scheduler: Scheduler) -> list[Scheduler]:
     """Leave out the blocks of a forked process's parent, and those of other machines in a test."""
     return [
-        each for each in _schedulers if each.worker.process_name == scheduler.worker.process_name
+        other for other in _schedulers if other.worker.process_name == scheduler.worker.process_name
     ]
 
 
@@ -209,8 +209,8 @@ async def _stop(scheduler: Scheduler) -> None:
     """
     (since, until), now = scheduler.shutdown, trio.current_time()
     shutdown_at = since if now < until else now
-    for each in _in_same_process(scheduler):
-        each.shutdown = shutdown_at, inf
+    for other in _in_same_process(scheduler):
+        other.shutdown = shutdown_at, inf
     await scheduler.stop(shutdown_at)
 
 

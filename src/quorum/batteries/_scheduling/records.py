@@ -88,11 +88,11 @@ class JobRecord:
 
     def rank(self, worker: str) -> int:
         """Return 0 if no worker is preferred to this one, 1 for the next best ones, and so on."""
-        machines = {machine_of(each): position for position, each in enumerate(self.avoided, 1)}
-        processes = {each: position for position, each in enumerate(self.avoided, 1)}
+        machines = {machine_of(name): position for position, name in enumerate(self.avoided, 1)}
+        processes = {name: position for position, name in enumerate(self.avoided, 1)}
 
-        def penalties(each: str) -> tuple[int, int, bool]:
-            has_other_schedule = self.workers[each] != self.status.schedule
-            return machines.get(machine_of(each), 0), processes.get(each, 0), has_other_schedule
+        def penalties(name: str) -> tuple[int, int, bool]:
+            has_other_schedule = self.workers[name] != self.status.schedule
+            return machines.get(machine_of(name), 0), processes.get(name, 0), has_other_schedule
 
         return sorted(set(map(penalties, self.workers))).index(penalties(worker))
