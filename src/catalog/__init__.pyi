@@ -51,8 +51,8 @@ from catalog._registry.transactions import Outcome as Outcome
 from catalog.errors import AccessDisabled as AccessDisabled
 from catalog.errors import AgentFailed as AgentFailed
 from catalog.errors import AppliedWithoutResult as AppliedWithoutResult
-from catalog.errors import CatalogError as CatalogError
 from catalog.errors import ConfigError as ConfigError
+from catalog.errors import Denied as Denied
 from catalog.errors import Indeterminate as Indeterminate
 from catalog.errors import LockHeld as LockHeld
 from catalog.errors import NoLeader as NoLeader
@@ -61,8 +61,8 @@ from catalog.errors import NoServers as NoServers
 from catalog.errors import NotRegistered as NotRegistered
 from catalog.errors import NotUpgraded as NotUpgraded
 from catalog.errors import Overloaded as Overloaded
-from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
+from catalog.errors import QuorumError as QuorumError
 from catalog.errors import Refusal as Refusal
 from catalog.errors import Refused as Refused
 from catalog.errors import RowLost as RowLost

@@ -50,7 +50,7 @@ from catalog._cluster.config.agent import AgentConfig, is_loopback
 from catalog._cluster.data_directory import stored_name
 from catalog._cluster.log import log_event
 from catalog._registry.base import BaseRegistry
-from catalog.errors import CatalogError, ConfigError
+from catalog.errors import ConfigError, QuorumError
 from quorum.program import add_application, load_object, run_program
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
 from quorumkit._collector import short_collections
@@ -82,7 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         registry, config = _load_registry(options), _load_config(options)
         opening = _open_server(config, registry, list(map(_load_work, options.on_leader)))
         return trio.run(run_program, opening, None, options.http, options.application)
-    except (CatalogError, quorum.QuorumError, RumorError, OSError) as error:
+    except (QuorumError, RumorError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
 

@@ -1,6 +1,6 @@
 """The catalog's exceptions. Errors shared with `quorum` are the same classes.
 
-    CatalogError        an alias of `quorum.QuorumError`
+    QuorumError
     ├── Unavailable     it cannot be done now; nothing was written, and a retry is safe
     │   ├── NoLeader    no leader can be reached
     │   ├── NoServers   no agent that could answer can be reached
@@ -20,7 +20,7 @@
     ├── ConfigError     an invalid setting; nothing was started
     ├── StartError      the agent could not start: port in use, wrong directory, no address answers
     ├── AgentFailed     the agent had to stop: its disk failed, or there is a bug
-    └── PermissionDenied    the caller's token does not permit the request
+    └── Denied          the caller's token does not permit the request; see `catalog acl explain`
         └── TokenNotFound   the caller's token does not exist, or has expired
 
 Constructors raise plain `ValueError` or `TypeError` for invalid arguments, such as port 70000:
@@ -28,7 +28,6 @@ nothing was sent, and nothing changed.
 """
 
 import enum
-from typing import TypeAlias
 
 from quorum.errors import (
     AppliedWithoutResult,
@@ -43,11 +42,8 @@ from quorum.errors import (
     Unavailable,
 )
 
-CatalogError: TypeAlias = QuorumError
-"""The base class of all `catalog` and `quorum` exceptions."""
 
-
-class NotRegistered(CatalogError, LookupError):
+class NotRegistered(QuorumError, LookupError):
     """The service or check is not registered with this agent.
 
     Nothing changed.
@@ -89,11 +85,11 @@ class Refused(Exception):
         self.code: str = str(code)
 
 
-class CallRefused(Refused, CatalogError):
+class CallRefused(Refused, QuorumError):
     """The form in which a caller gets a `Refused` that is not a `quorum.CommandFailed` already."""
 
 
-class SessionLost(CatalogError):
+class SessionLost(QuorumError):
     """A session was invalidated or lost a key before its owner released it.
 
     Another session may hold the lock by now, so the block was cancelled. Stop using the protected
@@ -101,7 +97,7 @@ class SessionLost(CatalogError):
     """
 
 
-class RowLost(CatalogError):
+class RowLost(QuorumError):
     """The row of a `Catalog.keep` block was removed, or could not be renewed in time.
 
     An exclusive block is cancelled, because another process may take over the row: stop the work
@@ -110,7 +106,7 @@ class RowLost(CatalogError):
     """
 
 
-class StartError(CatalogError):
+class StartError(QuorumError):
     """An agent could not start with its settings.
 
     The agent is not running, and its data directory is unchanged. The message gives the cause: a
@@ -119,7 +115,7 @@ class StartError(CatalogError):
     """
 
 
-class AgentFailed(CatalogError):
+class AgentFailed(QuorumError):
     """A running agent had to stop.
 
     Acknowledged writes are safe on the other servers. The message gives the cause; fix it, then
@@ -151,9 +147,6 @@ class NoPath(Unavailable):
     """
 
 
-PermissionDenied: TypeAlias = Denied
-"""The caller's token does not permit the call; `catalog acl explain` shows which rule decided."""
-
 NO_TOKEN = "ACL not found"  # noqa: S105 - a message
 """Ends the text of `TokenNotFound`, as in Consul."""
 DISABLED = "ACL support disabled"
@@ -162,7 +155,7 @@ IN_PRIMARY = "tokens, policies and roles are managed in the data centre "
 """Begins the denial by which a secondary data centre sends a caller to the primary one."""
 
 
-class TokenNotFound(PermissionDenied):
+class TokenNotFound(Denied):
     """The caller's token does not exist, or has expired.
 
     Nothing was done.
@@ -170,7 +163,7 @@ class TokenNotFound(PermissionDenied):
     """
 
 
-class ServersNeeded(CatalogError):
+class ServersNeeded(QuorumError):
     """The request requires servers, but the cluster is serverless.
 
     Nothing was done, and a retry does not help. Start servers, and run the agents without
@@ -178,7 +171,7 @@ class ServersNeeded(CatalogError):
     """
 
 
-class AccessDisabled(CatalogError):
+class AccessDisabled(QuorumError):
     """Tokens and policies cannot be used, because access control is disabled.
 
     Nothing was done.
@@ -191,8 +184,8 @@ __all__ = [
     "AccessDisabled",
     "AgentFailed",
     "AppliedWithoutResult",
-    "CatalogError",
     "ConfigError",
+    "Denied",
     "Indeterminate",
     "LockHeld",
     "NoLeader",
@@ -201,8 +194,8 @@ __all__ = [
     "NotRegistered",
     "NotUpgraded",
     "Overloaded",
-    "PermissionDenied",
     "ProtocolError",
+    "QuorumError",
     "Refusal",
     "Refused",
     "RowLost",

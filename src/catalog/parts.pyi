@@ -11,7 +11,6 @@ from catalog._node.local.registrations import LocalCheck as LocalCheck
 from catalog._node.lookups import Lookups as Lookups
 from catalog._registry.access.part import UNKNOWN_ACCESS as UNKNOWN_ACCESS
 from catalog._registry.access.part import Tokens as Tokens
-from catalog._registry.access.rules import RulesError as RulesError
 from catalog._registry.access.values import AccessRole as AccessRole
 from catalog._registry.access.values import Bearer as Bearer
 from catalog._registry.access.values import Enforcement as Enforcement

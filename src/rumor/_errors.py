@@ -3,19 +3,14 @@
 RumorError
 ├── ConfigError            also a ValueError: a setting is out of its range, nothing was started
 ├── JoinFailed             no seed answered; the agent keeps its list and may try again
-├── MetaTooLarge           also a ValueError: the metadata exceeds its limit, nothing changed
-├── RecordsTooLarge        also a ValueError: a record exceeds a limit, nothing was published
-├── EventTooLarge          also a ValueError: the event exceeds its limits, it was not sent
-├── QueryInvalid           also a ValueError: a query or answer is too long, or invalid
+├── TooLarge               also a ValueError: something exceeds its limit, nothing was sent
 ├── KeysIncomplete         not all members carried out a key operation; see `report`
 ├── NotFailed              also a ValueError: a member to dismiss is alive or unknown
 ├── Overloaded             too many events or queries are under way; nothing was sent, try later
 ├── AgentClosed            the agent has left or was closed; open a new one
 └── ProtocolError          bytes from the network are not ours; they are dropped and counted
-    ├── ForeignCluster     they are well formed, but of another cluster
-    ├── NoCommonVersion    they are of a release that is too old or too new
-    └── NotAuthentic       no key of ours sealed them
-        └── Replayed       a key did, but they were recorded, or meant for another process
+
+The subclasses of `ProtocolError` are private. They tell the driver what to count and to log.
 """
 
 from __future__ import annotations
@@ -39,20 +34,8 @@ class JoinFailed(RumorError):
     """
 
 
-class MetaTooLarge(RumorError, ValueError):
-    """The new metadata exceeds the size limit. The existing metadata is unchanged."""
-
-
-class RecordsTooLarge(RumorError, ValueError):
-    """A key or the member's total record size exceeds its limit. Nothing was published."""
-
-
-class EventTooLarge(RumorError, ValueError):
-    """An event's name or payload exceeds its limit in bytes. It was not sent; shorten it."""
-
-
-class QueryInvalid(RumorError, ValueError):
-    """A query or an answer is too long or invalid. It was not sent; correct it."""
+class TooLarge(RumorError, ValueError):
+    """Metadata, a record, an event, a query or an answer exceeds a limit. Nothing was sent."""
 
 
 class KeysIncomplete(RumorError, ErrorWithOutcome):

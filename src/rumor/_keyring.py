@@ -110,7 +110,7 @@ class Keyring:
     def decrypt(self, nonce: bytes, sealed: bytes | memoryview, label: bytes) -> bytes:
         """Decrypt data that was encrypted with one of the keys and bound to this label.
 
-        Raises :class:`~rumor.NotAuthentic` if authentication fails. The cipher gives no reason.
+        Raises :class:`~rumor.ProtocolError` if authentication fails. The cipher gives no reason.
         """
         from cryptography.exceptions import InvalidTag  # noqa: PLC0415  # an optional dependency
 

@@ -42,10 +42,6 @@ STRAGGLER_SECONDS: Final = 2.0
 """Limit for the other host names of a seed, once one of them is resolved."""
 
 
-class ResolveError(Exception):
-    """A seed could not be resolved; the message says why."""
-
-
 def check_seed(seed: Seed) -> Seed:
     """Return a seed unchanged, or raise :class:`~rumor.ConfigError` if it is invalid."""
     if callable(seed):
@@ -82,14 +78,14 @@ async def resolve(seed: Seed) -> list[Address]:
     """Resolve a seed to all of its addresses.
 
     Raises:
-        ResolveError: the seed has no addresses, or the lookup timed out.
+        OSError: the seed has no addresses, or the lookup timed out.
 
     """
     try:
         with trio.fail_after(LOOKUP_SECONDS_MAX):
             found = await _resolve(seed)
     except trio.TooSlowError:
-        raise ResolveError(f"not resolved within {LOOKUP_SECONDS_MAX:g} s") from None
+        raise OSError(f"not resolved within {LOOKUP_SECONDS_MAX:g} s") from None
     return list(dict.fromkeys(found))[:ADDRESSES_MAX]
 
 
@@ -109,7 +105,7 @@ async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
     async def resolve_one(seed: Seed) -> None:
         try:
             addresses.extend(await _resolve(seed))
-        except ResolveError as error:
+        except OSError as error:
             errors.append(f"{seed_text(seed)}: {error}")
         else:
             scope = nursery.cancel_scope
@@ -119,7 +115,7 @@ async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
         for seed in seeds:
             nursery.start_soon(resolve_one, seed)
     if not addresses:
-        raise ResolveError("; ".join(errors) or "it has no members now")
+        raise OSError("; ".join(errors) or "it has no members now")
     return addresses
 
 
@@ -127,14 +123,14 @@ async def _discover(discovery: Discovery) -> list[Seed]:
     try:
         return [check_seed(seed) for seed in await discovery() if not callable(seed)]
     except Exception as error:
-        raise ResolveError(f"{type(error).__name__}: {error}") from error
+        raise OSError(f"{type(error).__name__}: {error}") from error
 
 
 async def _look_up_host(address: Address) -> list[Address]:
     try:
         hosts = await look_up(address)
     except (OSError, UnicodeError) as error:
-        raise ResolveError(getattr(error, "strerror", None) or str(error)) from error
+        raise OSError(getattr(error, "strerror", None) or str(error)) from error
     return [(plain_host(host), address[1]) for host in hosts]
 
 
@@ -144,10 +140,10 @@ async def _look_up_srv(name: str) -> list[Seed]:
         import dns.asyncresolver  # noqa: PLC0415  # an optional dependency
         import dns.exception  # noqa: PLC0415
     except ImportError as error:
-        raise ResolveError("SRV records need the extra: pip install 'quorumkit[dns]'") from error
+        raise OSError("SRV records need the extra: pip install 'quorumkit[dns]'") from error
     try:
         answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=SRV_SECONDS, search=True)
     except dns.exception.DNSException as error:
-        raise ResolveError(f"no SRV records: {error}") from error
+        raise OSError(f"no SRV records: {error}") from error
     records = sorted(answer, key=lambda record: (record.priority, -record.weight))
     return [(record.target.to_text(omit_final_dot=True), record.port) for record in records]

@@ -7,7 +7,7 @@ import trio
 from attrs import Factory, define
 
 import quorum
-from catalog import BaseRegistry, CatalogError, KeptTable
+from catalog import BaseRegistry, KeptTable, QuorumError
 from catalog.testing import Cluster, open_cluster
 from quorum._trio.server import loop_of
 from quorum.batteries import Table
@@ -81,7 +81,7 @@ async def test_the_only_server_refuses_an_edit_after_a_crash(autojump_clock):
             await cluster.crash("s1")
             await cluster.start("s1", CHECKED)
 
-    with pytest.raises((CatalogError, ExceptionGroup)) as raised:
+    with pytest.raises((QuorumError, ExceptionGroup)) as raised:
         await edit()
     assert "The old code must run once" in str(first_error(raised.value))
 
@@ -160,6 +160,6 @@ async def test_an_edited_reaction_to_an_expiry_is_refused_after_a_crash(autojump
             await cluster.crash("s1")
             await cluster.start("s1", new)
 
-    with pytest.raises((CatalogError, ExceptionGroup)) as raised:
+    with pytest.raises((QuorumError, ExceptionGroup)) as raised:
         await edit(with_note("expired"), with_note("has left"))
     assert "The old code must run once" in str(first_error(raised.value))

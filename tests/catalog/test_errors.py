@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from catalog.errors import CallRefused, CatalogError, NotRegistered, ProtocolError, Refusal, Refused
+from catalog.errors import CallRefused, NotRegistered, ProtocolError, QuorumError, Refusal, Refused
 
 
 def test_all_errors_share_one_base_class() -> None:
-    """Whatever a call raises on purpose is a CatalogError."""
+    """Whatever a call raises on purpose is a QuorumError."""
     for error in (NotRegistered, ProtocolError, CallRefused):
-        assert issubclass(error, CatalogError)
+        assert issubclass(error, QuorumError)
 
 
 def test_a_refused_command_carries_its_answer() -> None:

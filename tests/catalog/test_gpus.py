@@ -12,7 +12,7 @@ import rumor
 from catalog import (
     AccessConfig,
     AgentConfig,
-    PermissionDenied,
+    Denied,
     Trust,
     Unavailable,
     connect,
@@ -67,9 +67,9 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
             assert await anext(free) == ()
         assert await here.read(Gpus.listed) == ()
         for anonymous in (user, user.at("dc2")):
-            with pytest.raises(PermissionDenied, match="'gpus:read'"):
+            with pytest.raises(Denied, match="'gpus:read'"):
                 await anonymous.read(Gpus.listed)
-            with pytest.raises(PermissionDenied, match="'gpus:write'"):
+            with pytest.raises(Denied, match="'gpus:write'"):
                 await anonymous.do(Gpus.claim, "h100", "mining")
         with pytest.raises(Unavailable, match="requires TLS"):
             await stack.enter_async_context(connect(agent.address, Gpus))

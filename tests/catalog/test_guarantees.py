@@ -13,9 +13,9 @@ import quorum
 from catalog import (
     AgentConfig,
     AppliedWithoutResult,
-    CatalogError,
     Indeterminate,
     NoLeader,
+    QuorumError,
     Refused,
     connect,
     open_catalog,
@@ -38,7 +38,7 @@ def test_both_packages_have_the_same_errors():
 
     assert errors >= {"Unavailable", "Indeterminate", "Overloaded", "AppliedWithoutResult"}
     assert all(getattr(catalog, name) is getattr(quorum.errors, name) for name in errors)
-    assert issubclass(quorum.Unavailable, catalog.CatalogError)
+    assert issubclass(quorum.Unavailable, catalog.QuorumError)
     assert not issubclass(Indeterminate, catalog.Unavailable)
 
 
@@ -169,7 +169,7 @@ async def test_a_query_can_refuse():
         for registry in node, client:
             with pytest.raises(Refused, match="not today") as raised:
                 await registry.read(Jobs.unwilling)
-            assert ("closed", True) == (raised.value.code, isinstance(raised.value, CatalogError))
+            assert ("closed", True) == (raised.value.code, isinstance(raised.value, QuorumError))
 
 
 @pytest.mark.long

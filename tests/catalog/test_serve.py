@@ -52,7 +52,7 @@ with catalog.blocking.connect(registry_type=Fleet, token="boss", hold=60) as fle
 with catalog.blocking.connect(registry_type=Fleet, hold=60) as unauthorized:
     try:
         unauthorized.read(Fleet.names)
-    except catalog.PermissionDenied:
+    except catalog.Denied:
         print("denied")
 """
 SETTINGS = """
@@ -158,7 +158,7 @@ catalog.blocking.connect(hold=60).open()
 del os.environ["QUORUM_SECRET"]
 try:
     catalog.blocking.connect(hold=1).open()
-except catalog.CatalogError:
+except catalog.QuorumError:
     print("refused")
 """
 

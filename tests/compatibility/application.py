@@ -298,7 +298,7 @@ class RegistryUser:
 
     async def wait_for_token(self) -> None:
         while True:
-            with suppress(catalog.PermissionDenied, catalog.Unavailable):
+            with suppress(quorum.Denied, catalog.Unavailable):
                 await self.registry.read(ShopRegistry.sales)
                 return
             await trio.sleep(PAUSE_SECONDS)
@@ -335,7 +335,7 @@ class RegistryUser:
                 yield len(prices.view)
 
     async def contents(self, priced: list[str]) -> dict[str, Any]:
-        with suppress(catalog.PermissionDenied):
+        with suppress(quorum.Denied):
             await self.anonymous.put("stolen", b"")
             raise AssertionError("a caller without a token may write")
         keys = set(await self.registry.keys("prices/"))
@@ -392,7 +392,7 @@ async def open_registry(name: str, servers: dict[str, str], _version: int):
 async def create_token(manager: Any) -> None:
     token = Token(POLICY.id, APPLICATION_TOKEN, policies=[POLICY.id])
     while True:  # until the cluster has formed
-        with suppress(catalog.PermissionDenied, catalog.Unavailable, catalog.Indeterminate):
+        with suppress(quorum.Denied, catalog.Unavailable, catalog.Indeterminate):
             await manager.do(Tokens.set_policy, POLICY)
             await manager.do(Tokens.set_token, token)
             return

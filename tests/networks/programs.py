@@ -50,7 +50,7 @@ def agent(name, bind, secret_file, *join):
 
 def named_agent(name, role, secret_file):
     """Run an agent that advertises its name, and print where its registry has the service."""
-    from catalog import AgentConfig, CatalogError, Service  # noqa: PLC0415
+    from catalog import AgentConfig, QuorumError, Service  # noqa: PLC0415
     from catalog.blocking import open_catalog  # noqa: PLC0415
 
     config = AgentConfig(
@@ -66,7 +66,7 @@ def named_agent(name, role, secret_file):
     )
     with open_catalog(config) as registry:
         while True:
-            with suppress(CatalogError):
+            with suppress(QuorumError):
                 registry.register(Service("web", port=80))
                 print("web is at", sorted(one.address for one in registry.lookup("web").instances))
             time.sleep(0.5)

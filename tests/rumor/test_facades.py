@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import rumor
-from rumor import AgentClosed, Joined, Keyring, Left, QueryInvalid, UserEvent, aio, blocking
+from rumor import AgentClosed, Joined, Keyring, Left, TooLarge, UserEvent, aio, blocking
 from rumor._trio.memory import MemoryNetwork
 
 WAIT_MAX = 10.0
@@ -34,7 +34,7 @@ def test_the_blocking_agent_works():
                 assert ("bob", "load") == (question.origin, question.name)
                 question.answer(b"low")
                 assert [("ada", b"low")] == [(one.source, one.payload) for one in poll]
-            with pytest.raises(QueryInvalid), bob.query("x" * 100):
+            with pytest.raises(TooLarge), bob.query("x" * 100):
                 pytest.fail("it is too long")
             bob.leave()
         assert any(isinstance(event, Left) for event in events)

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from rumor import ConfigError, Keyring, NotAuthentic
+from rumor import ConfigError, Keyring
+from rumor._errors import NotAuthentic
 from rumor._keyring import KEYS_MAX, TAG_BYTES
 
 OLD, NEW = b"o" * 32, b"n" * 16

@@ -11,7 +11,7 @@ import dns.rrset
 import pytest
 import trio
 
-from rumor._seeds import ResolveError, resolve, seed_checksum
+from rumor._seeds import resolve, seed_checksum
 
 
 async def test_srv_records_resolve_to_hosts_and_ports(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -24,7 +24,7 @@ async def test_srv_records_resolve_to_hosts_and_ports(monkeypatch: pytest.Monkey
         async with trio.open_nursery() as nursery:
             nursery.start_soon(answer_queries, server)
             found = await resolve("_gossip._tcp.example.org")
-            with pytest.raises(ResolveError, match="no SRV records"):
+            with pytest.raises(OSError, match="no SRV records"):
                 await resolve("_other._tcp.example.org")
             nursery.cancel_scope.cancel()
 

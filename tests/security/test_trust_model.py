@@ -20,7 +20,7 @@ from attrs import evolve
 import catalog
 import quorum
 import rumor
-from catalog import AccessConfig, PermissionDenied, Service
+from catalog import AccessConfig, Denied, Service
 from catalog._cluster.agent_info import KeyAction
 from catalog._cluster.keyring import load_keyring
 from catalog._cluster.membership import Membership
@@ -125,12 +125,12 @@ async def test_no_token_registers_a_script(agents):
     web = await create(agent, {"service": {"web": {"policy": "write"}}})
     async with catalog.connect(agent.address, token=web.secret) as client:
         await client.register(Service("web"))
-        with pytest.raises(PermissionDenied, match="service:write"):
+        with pytest.raises(Denied, match="service:write"):
             await client.register(Service("db"))
         for caller in (client, client.with_token(ROOT)):
-            with pytest.raises(PermissionDenied, match="script checks"):
+            with pytest.raises(Denied, match="script checks"):
                 await caller.register(Service("web", checks=[SCRIPT]))
-            with pytest.raises(PermissionDenied, match="script checks"):
+            with pytest.raises(Denied, match="script checks"):
                 await caller.call(Registrar.register_check, SCRIPT, "web")
         assert () == await client.call(Registrar.checks)
         await agent.with_token(ROOT).register(Service("web", checks=[SCRIPT]))
@@ -244,7 +244,7 @@ async def test_logs_contain_no_credential(agents, issue, tmp_path, caplog):
     async with catalog.connect(agent.address, trust=trust, token=token.secret) as client:
         await client.put("color", b"green")
         for caller in (client, client.with_token("a mistyped token")):
-            with pytest.raises(PermissionDenied):
+            with pytest.raises(Denied):
                 await caller.put("size", b"large")
     await agents.crash("s1")
 
@@ -260,7 +260,7 @@ async def test_a_request_adds_only_a_short_line_to_a_log(agents, tmp_path, caplo
     )
     async with catalog.connect(agent.address) as stranger:
         for letter in "k\n\N{SNAKE}":
-            with suppress(PermissionDenied, ValueError):
+            with suppress(Denied, ValueError):
                 await stranger.read(Keys.get, letter * 100_000)
         with suppress(catalog.Aborted):
             await stranger.transact([PutKey(f"{number:01000}", b"") for number in range(100)])

@@ -19,7 +19,7 @@ from trio.testing import MockClock
 import catalog.testing
 import quorum.testing
 import rumor
-from catalog import CatalogError, Holder, KeptTable, Registry
+from catalog import Holder, KeptTable, QuorumError, Registry
 from quorum.batteries import LeaseLost, Locks, hold
 from tests.simulation.settings import draw_lock_delay, draw_seconds
 
@@ -57,7 +57,7 @@ async def contest(key, first, second, takeover_seconds):
 
     async def hold_first():
         nonlocal is_held
-        with suppress(CatalogError, LeaseLost):
+        with suppress(QuorumError, LeaseLost):
             async with first:
                 is_held = True
                 try:

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from catalog import (
     AccessConfig,
-    PermissionDenied,
+    Denied,
     ProtocolError,
     Registry,
     Service,
@@ -66,7 +66,7 @@ async def test_an_embedded_client_agent_works_and_logs_no_problem(
     assert "'app'" in repr(await root.call(Overviews.overview))
     assert [] == [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
     if acl.enabled:
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await agent.put("color", b"red")
 
 

@@ -17,7 +17,7 @@ from attrs import define, field
 from catalog import connect
 from catalog._client.api import Catalog
 from catalog._registry.keys.values import KeyValue
-from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.errors import QuorumError, Refused, Unavailable
 from catalog_agent.demo.processes import Child, Supervisor
 from quorumkit import free_ports
 from tests.simulation.raft.world.linearizability import Operation, unexplained
@@ -51,7 +51,7 @@ class Load:
                     while not self.stopped:
                         await self.once(catalog)
                         await trio.sleep(0.005)
-            except CatalogError:
+            except QuorumError:
                 self.counts["failed"] += 1
                 await trio.sleep(0.05)
 
@@ -76,7 +76,7 @@ class Load:
             await catalog.put(key, json.dumps(values).encode(), cas=index)
         except (Refused, Unavailable):
             self.counts["refused"] += 1  # so it says: it never happened
-        except CatalogError:
+        except QuorumError:
             self.counts["unknown"] += 1
             self.history.append(Operation(key, begun, inf, number, None))
         else:
@@ -144,7 +144,7 @@ async def first_answer(address: str) -> None:
             async with connect(address, hold=2.0) as catalog:
                 await catalog.get("first")
                 return
-        except CatalogError:
+        except QuorumError:
             await trio.sleep(0.1)
 
 

@@ -32,7 +32,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
-from catalog import AgentConfig, CatalogError, HttpCheck, Service, Trust, aio
+from catalog import AgentConfig, HttpCheck, QuorumError, Service, Trust, aio
 from catalog_balancer import Balancers, Registered
 from catalog_balancer.httpx import AsyncTransport
 
@@ -74,7 +74,7 @@ async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
             ):
                 print(name, "leads", flush=True)
                 await asyncio.Event().wait()  # the leader's work; cancelled if leadership is lost
-        except CatalogError as error:  # also raised until the health check first passes
+        except QuorumError as error:  # also raised until the health check first passes
             print(f"{name} tries the election again: {error}", file=sys.stderr)
             await asyncio.sleep(1)
 

@@ -16,8 +16,8 @@ from apps.balancer.tests.conftest import TEST_TIMEOUT, wait_until
 from catalog import (
     AccessConfig,
     AgentConfig,
-    CatalogError,
     ConfigError,
+    QuorumError,
     Service,
     Trust,
     TtlCheck,
@@ -136,7 +136,7 @@ async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_c
         await trio.sleep(20)
         assert 81 == port_of(web)
 
-        with pytest.raises(CatalogError, match="the agent keeps the change"):
+        with pytest.raises(QuorumError, match="the agent keeps the change"):
             await agent.deregister("web")
         await trio.sleep(5)
         assert not web.endpoints

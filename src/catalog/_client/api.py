@@ -56,7 +56,7 @@ from catalog._registry.sessions.values import Behaviour, SessionRecord
 from catalog._registry.standard import Registry
 from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
-from catalog.errors import ConfigError, PermissionDenied, ProtocolError, TokenNotFound
+from catalog.errors import ConfigError, Denied, ProtocolError, TokenNotFound
 from catalog.limits import WAIT_SECONDS_MAX
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
@@ -218,7 +218,7 @@ class Catalog(BaseCatalog):
                 If no server responds, the result may be older; see `Answer.age`.
 
         Raises:
-            PermissionDenied: the token may not read the service, or no rule lets it read a node.
+            Denied: the token may not read the service, or no rule lets it read a node.
             Unavailable: the agent cannot determine whether any instances exist.
 
         """
@@ -247,13 +247,13 @@ class Catalog(BaseCatalog):
         return answer_of(reply)
 
     async def _check_access(self, reply: Reply[View]) -> None:
-        """Raise `PermissionDenied` if a lookup is empty because the token can never see more."""
+        """Raise `Denied` if a lookup is empty because the token can never see more."""
         view = reply.value
         if view.instances or not reply.filtered:
             return
         if await self.call(Lookups.may_discover, view.name):
             return
-        raise PermissionDenied(
+        raise Denied(
             f"Permission denied: the token may not read the instances of {view.name!r}; it needs "
             f"'service:read' on this name, and 'node:read' on their nodes"
         )
@@ -337,7 +337,7 @@ class Catalog(BaseCatalog):
                 outcome = await self._apply(steps)
         except TokenNotFound:
             raise
-        except PermissionDenied:
+        except Denied:
             if (outcome := await self.read(Transactions.denials, steps)).ok:
                 raise
         if not outcome.ok:

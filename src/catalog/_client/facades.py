@@ -14,7 +14,7 @@ from catalog._client.locks import SESSION_LOST_MESSAGE, Held, Lease, LiveSession
 from catalog._client.subscriptions import BaseSubscription
 from catalog._registry.base import BaseRegistry
 from catalog._registry.keys.values import FencingToken
-from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.errors import Indeterminate, NoServers, QuorumError, SessionLost
 from quorumkit._bridge.callers import C, Facade
 from quorumkit._bridge.portal import Ended, Portal, with_portal
 from quorumkit._bridge.user_functions import Adapt, adapted
@@ -163,6 +163,6 @@ def _adapt_work(
     return run
 
 
-def ended(error: Ended) -> CatalogError:
+def ended(error: Ended) -> QuorumError:
     """Return the error for a call that was in flight when the connection closed, or came later."""
     return Indeterminate(error.reason) if error.in_doubt else NoServers(error.reason)

@@ -31,9 +31,9 @@ from catalog._cluster.log import log_event
 from catalog._node.servers.servers import Servers
 from catalog._registry.kept import NOT_HELD, Holder, Holders, RowHeld
 from catalog.errors import (
-    CatalogError,
+    Denied,
     Indeterminate,
-    PermissionDenied,
+    QuorumError,
     Refused,
     RowLost,
     Unavailable,
@@ -145,7 +145,7 @@ class KeptRow(Generic[Row]):
         """Renew or release the hold. With access control that is denied once it has ended."""
         try:
             return await self._servers().do(command, self._holder.id)
-        except PermissionDenied:
+        except Denied:
             if await self._servers().read(Holders.find, self._holder.id) is not None:
                 raise
             return False
@@ -172,7 +172,7 @@ class KeptRow(Generic[Row]):
     async def _watch_hold(self) -> None:
         """Learn as soon as a standby does that a restore or a command has removed the hold."""
         while True:
-            with suppress(CatalogError):
+            with suppress(QuorumError):
                 await self._wait_for_release(quorum.caller_of(self._holder.id))
                 # The watch may be on a server that has not applied the acquisition yet.
                 if await self._servers().read(Holders.find, self._holder.id) is None:
@@ -188,7 +188,7 @@ class KeptRow(Generic[Row]):
                 log_event(WARNING, "row_lost", text, reason=self.lost)
             try:
                 return await self._acquire(random)
-            except (CatalogError, Refused) as error:  # a rule or a permission may change again
+            except (QuorumError, Refused) as error:  # a rule or a permission may change again
                 self._loss_reason = str(error)
                 await trio.sleep(RENEW_FRACTION * self._ttl)
 
@@ -243,7 +243,7 @@ class KeptRow(Generic[Row]):
             except (Unavailable, Indeterminate):
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue
-            except CatalogError as error:
+            except QuorumError as error:
                 text = "row %(key)r stays until it expires: %(error)s"
                 log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
             return

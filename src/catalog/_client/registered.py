@@ -21,7 +21,7 @@ from catalog._client.base import BaseCatalog
 from catalog._cluster.log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._registry.services.values import Service
-from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
+from catalog.errors import Denied, Indeterminate, NotRegistered, QuorumError, Unavailable
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_task
 from quorumkit._tasks.outage import Outage
@@ -53,7 +53,7 @@ async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIter
         return await catalog.call(Registrar.register, service, keep=catalog.is_remote, owner=owner)
 
     async def hold() -> None:
-        with suppress(CatalogError, ValueError):
+        with suppress(QuorumError, ValueError):
             await catalog.call(Registrar.hold, service.id, owner)
 
     async def register_again() -> None:
@@ -90,7 +90,7 @@ async def _repeat_until_done(
         try:
             await register()
             break
-        except (CatalogError, ValueError) as error:
+        except (QuorumError, ValueError) as error:
             if outage.failed(type(error).__name__, trio.current_time()):
                 text = "service %(service)r is not registered yet: %(error)s"
                 log_event(WARNING, "not_registered", text, service=service_id, error=str(error))
@@ -105,9 +105,9 @@ async def _deregister(catalog: BaseCatalog, service_id: str, owner: str) -> None
         trio.move_on_after(DEREGISTER_SECONDS, shield=True),
         # Another client removed it, or the agent will remove it shortly. A token is denied only if
         # the service is not this owner's.
-        suppress(NotRegistered, Unavailable, Indeterminate, PermissionDenied),
+        suppress(NotRegistered, Unavailable, Indeterminate, Denied),
     ):
         try:
             await catalog.call(Registrar.deregister, service_id, owner=owner)
-        except PermissionDenied:
+        except Denied:
             await catalog.call(Registrar.withdraw, service_id, owner)

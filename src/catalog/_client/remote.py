@@ -40,11 +40,11 @@ from catalog._node.servers.servers import Servers
 from catalog._node.subscribers import Subscribers
 from catalog._registry.calls import Reply
 from catalog.errors import (
-    CatalogError,
     NoLeader,
     NoPath,
     NoServers,
     ProtocolError,
+    QuorumError,
     ServersNeeded,
     Unavailable,
 )
@@ -197,7 +197,7 @@ class RemoteAgent:
 
     async def _prefer_if_server(self, agent: Address) -> None:
         """A client agent is not preferred, because it would only relay to a random server."""
-        with suppress(CatalogError):
+        with suppress(QuorumError):
             if (await self._connections.call(agent, AgentStatus.info)).agent is Role.SERVER:
                 self._preferred_server = format_address(agent)
 
@@ -261,9 +261,9 @@ class RemoteAgent:
                 try:
                     await self._discover_servers(self._configured_addresses)
                     break
-                except CatalogError as error:
+                except QuorumError as error:
                     last_warning = _log_unreachable_agent(error, last_warning)
-                with suppress(CatalogError):  # the agent may be gone for good
+                with suppress(QuorumError):  # the agent may be gone for good
                     await self._discover_servers(self._discovered_servers)
                 await trio.sleep(IDLE_PAUSE_FACTOR * pause)
 
@@ -271,7 +271,7 @@ class RemoteAgent:
         """Prefer the next given agent if the present one has no leader: it may be isolated."""
         if self._has_waiting_subscriber:  # it makes no lookups, and its watch may only be queued
             self._has_waiting_subscriber = False
-            with suppress(CatalogError):
+            with suppress(QuorumError):
                 await self._call_any_agent(call_of(HomeRoute.diagnose, (), {}), 0.0)
         if self._is_leaderless:
             self._configured_addresses = [
@@ -295,7 +295,7 @@ class RemoteAgent:
             )
 
 
-def _log_unreachable_agent(error: CatalogError, last_warning: str) -> str:
+def _log_unreachable_agent(error: QuorumError, last_warning: str) -> str:
     """Warn once of an agent that is back in another cluster; return the last such warning."""
     if not isinstance(error.__cause__, OtherCluster) or str(error) == last_warning:
         log_event(DEBUG, "agent_silent", "the agent does not respond: %(error)s", error=str(error))

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import trio
 
 from catalog._cluster.log import log_event
-from catalog.errors import CatalogError
+from catalog.errors import QuorumError
 from quorumkit._tasks.leased import LeaseHolder
 
 Renew: TypeAlias = Callable[[], Awaitable[object]]
@@ -33,13 +33,13 @@ def new_lease_holder(
     async def request() -> object:
         try:
             return await renew()
-        except CatalogError as error:
+        except QuorumError as error:
             text = "%(lease)s was not renewed: %(error)s"
             log_event(INFO, "not_renewed", text, lease=name, error=str(error))
             raise
 
     period, trusted_for, retry_after = renew_share * ttl, safe_fraction * ttl, RETRY_FRACTION * ttl
-    return LeaseHolder(request, sent, period, trusted_for, retry_after, (CatalogError,))
+    return LeaseHolder(request, sent, period, trusted_for, retry_after, (QuorumError,))
 
 
 async def release_soon(

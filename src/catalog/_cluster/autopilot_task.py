@@ -32,7 +32,7 @@ from catalog._cluster.reports import HealthReport, Peer, PeersReport, ServerHeal
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.offers import Method
 from catalog._cluster.status import ADDRESS_TAKEN, AgentStatus
-from catalog.errors import CatalogError, Unavailable
+from catalog.errors import QuorumError, Unavailable
 from catalog.limits import SERVERS_MAX
 from quorumkit._errors import reason_of
 from quorumkit._net.addresses import format_address
@@ -158,7 +158,7 @@ class Autopilot:
         if self._server.is_leader and self.successor():
             try:
                 await self.transfer()
-            except CatalogError as error:
+            except QuorumError as error:
                 text = "%(server)s could not transfer leadership: %(error)s"
                 log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
 
@@ -353,7 +353,7 @@ class Autopilot:
     async def _call_server(self, name: str, method: Method[..., T], *args: object) -> T | None:
         """Return the answer of another server; `None`: it gives none."""
         if (known := self._servers.get(name)) is not None:
-            with trio.move_on_after(READY_SECONDS_MAX), suppress(CatalogError):
+            with trio.move_on_after(READY_SECONDS_MAX), suppress(QuorumError):
                 return await self._connections.call(known.address, method, *args)
         return None
 

@@ -166,7 +166,7 @@ class Caller:
         return True
 
     def require(self, *wanted: Need) -> None:
-        """Raise `PermissionDenied` unless the caller has all these permissions."""
+        """Raise `Denied` unless the caller has all these permissions."""
 
     def may_read(self, resource: str, name: str = "") -> bool:  # noqa: ARG002
         """Return whether the caller may read a name. If not, mark the result as `filtered`."""

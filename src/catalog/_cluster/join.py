@@ -16,9 +16,9 @@ from catalog._cluster.members import KnownAgents
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.identity import OtherCluster
 from catalog._cluster.status import AgentStatus
-from catalog.errors import CatalogError, StartError
+from catalog.errors import QuorumError, StartError
 from quorumkit._tasks.outage import Outage
-from rumor import ResolveError, resolve, seed_text
+from rumor import resolve, seed_text
 
 RETRY_SECONDS: Final = 0.25
 """Pause between two attempts."""
@@ -134,13 +134,13 @@ async def other_cluster(
     for seed in seeds:
         try:
             addresses = await resolve(seed)
-        except ResolveError:
+        except OSError:
             continue
         for address in addresses[:ASKED_MAX]:
             try:
                 with trio.fail_after(ANSWER_SECONDS):
                     info = await connections.call(address, AgentStatus.info)
-            except (CatalogError, trio.TooSlowError) as error:
+            except (QuorumError, trio.TooSlowError) as error:
                 if isinstance(error.__cause__, OtherCluster):
                     return (
                         f"the agent at {seed_text(seed)} is not joined: {error.__cause__}. Check "

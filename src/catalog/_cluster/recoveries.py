@@ -15,7 +15,7 @@ import trio
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.rpc.connections import DIAL_SECONDS_MAX, Connections
 from catalog._cluster.status import AgentStatus
-from catalog.errors import CatalogError
+from catalog.errors import QuorumError
 from quorumkit._net.addresses import Address
 from quorumkit._net.cluster_ids import succeeds
 
@@ -64,7 +64,7 @@ def _choose(agents: KnownAgents, random: Random, *, tell: bool) -> list[Address]
 
 async def _call_all(connections: Connections, addresses: list[Address], seconds: float) -> None:
     async def call(address: Address) -> None:
-        with trio.move_on_after(seconds), suppress(CatalogError):
+        with trio.move_on_after(seconds), suppress(QuorumError):
             await connections.call(address, AgentStatus.info)
 
     async with trio.open_nursery() as nursery:

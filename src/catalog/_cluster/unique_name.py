@@ -16,7 +16,7 @@ from attrs import frozen
 import rumor
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.status import AgentStatus
-from catalog.errors import AgentFailed, CatalogError, StartError
+from catalog.errors import AgentFailed, QuorumError, StartError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.cluster_ids import succeeds
 
@@ -57,7 +57,7 @@ class UniqueName:
         try:
             with trio.fail_after(ANSWER_SECONDS):
                 info = await self.connections.call(address, AgentStatus.info)
-        except (CatalogError, trio.TooSlowError):
+        except (QuorumError, trio.TooSlowError):
             return False  # it is gone, or the address belongs to another cluster now
         if info.name != self.gossip.name or info.instance == self.status.instance:
             return False

@@ -19,7 +19,7 @@ import rumor
 from catalog._cluster.log import log_event
 from catalog._node.servers.servers import Servers
 from catalog._registry.coordinates import Coordinate, Coordinates
-from catalog.errors import CatalogError
+from catalog.errors import QuorumError
 
 UPDATE_SECONDS: Final = 15.0
 """The least time between two updates of a node's coordinate, as in Consul."""
@@ -47,7 +47,7 @@ async def send_coordinates(
         if sent is None or _distance_moved(sent, here) > threshold:
             try:
                 await servers().do(Coordinates.update, (here,))
-            except CatalogError as error:
+            except QuorumError as error:
                 text = "the coordinate of this node was not updated: %(error)s"
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:

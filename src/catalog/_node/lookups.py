@@ -34,7 +34,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Pairs, Services, Tags, readable
 from catalog._registry.services.values import GOSSIP, RAFT, NodeCheck, NodeView, View
-from catalog.errors import CatalogError, NoServers, Unavailable
+from catalog.errors import NoServers, QuorumError, Unavailable
 from catalog.limits import NAME_CHARS_MAX
 
 if TYPE_CHECKING:
@@ -369,7 +369,7 @@ class Lookups:
             await trio.sleep(RETRY_SECONDS)
 
     async def _wait_available(self, read: Read, mode: Consistency) -> None:
-        with suppress(CatalogError, ValueError):  # a refusal is an answer, too
+        with suppress(QuorumError, ValueError):  # a refusal is an answer, too
             await self._wait_raft(read, ReadOptions(mode))
         self._unavailable_reads.discard(mode)
 

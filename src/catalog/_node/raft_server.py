@@ -20,7 +20,7 @@ from catalog._cluster.rpc.slots import Slots
 from catalog._node.servers.copies import QueryCache
 from catalog._node.servers.route import Handle, Route
 from catalog._node.servers.servers import Servers, nothing
-from catalog.errors import CatalogError, NoLeader, Unavailable
+from catalog.errors import NoLeader, QuorumError, Unavailable
 
 CLIENTS_MAX: Final = 2048
 """Connections of agents and programs to the replica. `quorum` accepts no more than this."""
@@ -187,7 +187,7 @@ class _ReplicaRoute(Route):
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
         return self._replica
 
-    def _fallback_error(self, error: Unavailable) -> CatalogError:  # noqa: ARG002 - see `Route`
+    def _fallback_error(self, error: Unavailable) -> QuorumError:  # noqa: ARG002 - see `Route`
         return NoLeader(self._describe_outage())
 
 
@@ -195,7 +195,7 @@ async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> fl
     """Run the leader's work. A fault in it would otherwise end one leader after the other."""
     try:
         seconds = await work()
-    except CatalogError:
+    except QuorumError:
         raise  # the work is repeated
     except Exception:  # noqa: BLE001 - it is logged with its traceback
         text = "the leader's work failed, and is repeated in %(seconds)g s"

@@ -30,7 +30,7 @@ from catalog._node.servers.servers import Servers
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import NodeView
 from catalog._registry.sessions.part import Sessions
-from catalog.errors import CatalogError, Refused
+from catalog.errors import QuorumError, Refused
 from quorumkit._net.cluster_ids import split_id
 
 RECONCILE_SECONDS: Final = 60.0
@@ -120,7 +120,7 @@ class Reconciler:
 
     async def _write_all(self, operations: list[Operation]) -> None:
         """Send commands at once. Raise the first error, so that the comparison is repeated."""
-        errors: list[CatalogError] = []
+        errors: list[QuorumError] = []
 
         async def write(operation: Operation) -> None:
             command, *arguments = operation
@@ -129,7 +129,7 @@ class Reconciler:
             except Refused as error:
                 text = "reconciliation: %(error)s"
                 log_event(INFO, "reconcile_refused", text, error=error.detail)
-            except CatalogError as error:
+            except QuorumError as error:
                 errors.append(error)
 
         async with trio.open_nursery() as nursery:

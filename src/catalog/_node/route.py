@@ -22,7 +22,7 @@ from catalog._cluster.rpc.network import REGISTRY, join_streams
 from catalog._cluster.rpc.offers import call_of, offered
 from catalog._cluster.rpc.serving import Accept
 from catalog._node.servers.route import Handle, Route, open_client
-from catalog.errors import CatalogError, NoLeader, ServersNeeded, Unavailable
+from catalog.errors import NoLeader, QuorumError, ServersNeeded, Unavailable
 from quorumkit._net.addresses import Address, format_address, parse_address
 
 if TYPE_CHECKING:  # a client names `HomeRoute.diagnose`, and should not load a server for that
@@ -123,7 +123,7 @@ class HomeRoute(Route):
         else:
             raise Unreachable(NO_SERVER)
 
-    def _fallback_error(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> QuorumError:
         """A server that has a leader again had none during the call."""
         return NoLeader(error.reason) if self._server() else super()._fallback_error(error)
 

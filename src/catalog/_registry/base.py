@@ -14,7 +14,7 @@ from catalog._registry.indexes import Indexes
 from catalog._registry.kept import Holders, KeptTable
 from catalog._registry.listing import TableListing
 from catalog._registry.settings import Settings
-from catalog.errors import PermissionDenied
+from catalog.errors import Denied
 from quorum.batteries import Table
 
 
@@ -40,11 +40,11 @@ class BaseRegistry(quorum.Guarded):
     def _allows(self, call: quorum.Call) -> bool:
         owner = reduce(getattr, call.path, self)
         if call.is_command and isinstance(owner, Table):
-            raise PermissionDenied("only the commands of a registry may write to its tables")
+            raise Denied("only the commands of a registry may write to its tables")
         try:
             validate(call.arguments)
         except (TypeError, ValueError) as error:
-            raise PermissionDenied(f"an argument is invalid: {error}") from None
+            raise Denied(f"an argument is invalid: {error}") from None
         self.tokens._check(call, lambda: _required_permissions(call, owner))  # noqa: SLF001 - hidden from clients
         return True
 
@@ -67,4 +67,4 @@ def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
     try:
         return needs_of(call.method, owner, call.arguments)
     except ValueError as error:  # the caller's mistake, which is no error in the server's log
-        raise PermissionDenied(f"an argument is invalid: {error}") from None
+        raise Denied(f"an argument is invalid: {error}") from None

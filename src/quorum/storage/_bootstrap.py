@@ -28,8 +28,7 @@ def init(directory: str | Path) -> None:
     every start: losing the disk would then create a second cluster. The other servers use `join`.
 
     Raises:
-        AlreadyBootstrapped: the directory already belongs to a cluster; nothing was changed.
-        ConfigError: the path is empty.
+        ConfigError: the path is empty, or already belongs to a cluster; nothing was changed.
         StorageError: a server is using the directory, or its journal is corrupt.
         OSError: the directory is not writable.
 

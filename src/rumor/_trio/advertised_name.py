@@ -25,7 +25,7 @@ from quorumkit._net.addresses import WILDCARDS, format_address, is_localhost
 from quorumkit._net.listeners import ANY_IPV6
 from quorumkit._tasks.outage import Outage
 from rumor._core.messages import Address, is_member_host
-from rumor._seeds import ResolveError, resolve
+from rumor._seeds import resolve
 
 log = logging.getLogger("rumor")
 
@@ -50,7 +50,7 @@ class AdvertisedName:
         name = format_address(self._name)
         try:
             found = await resolve(self._name)
-        except ResolveError as error:
+        except OSError as error:
             if self._outage.failed(str(error), trio.current_time()):
                 text = "%(advertise)s, which this agent advertises, cannot be resolved: %(error)s"
                 log_event(

@@ -27,12 +27,10 @@ from rumor._core.messages import Address, Coordinate, Name
 from rumor._core.record_set import record_size
 from rumor._errors import (
     ConfigError,
-    EventTooLarge,
     NotFailed,
     Overloaded,
     ProtocolError,
-    QueryInvalid,
-    RecordsTooLarge,
+    TooLarge,
 )
 from rumor._seeds import Seed, check_seed
 from rumor._trio.driver import Driver
@@ -167,7 +165,7 @@ class Agent(Driver):
     async def set_meta(self, meta: Mapping[str, str]) -> None:
         """Replace the metadata of this member.
 
-        Raises :class:`~rumor.MetaTooLarge` if the metadata exceeds 512 bytes when encoded.
+        Raises :class:`~rumor.TooLarge` if the metadata exceeds 512 bytes when encoded.
         """
         self._check_open()
         self._step(MetaChanged(encode_meta(meta)))
@@ -179,7 +177,7 @@ class Agent(Driver):
         Returns immediately; the change spreads by gossip. All members drop the record when this
         member fails, leaves or restarts.
 
-        Raises :class:`~rumor.RecordsTooLarge` if the key is not 1 to 512 bytes long, or if this
+        Raises :class:`~rumor.TooLarge` if the key is not 1 to 512 bytes long, or if this
         member's keys and values, plus 16 bytes per record, would exceed ``records_bytes_max``.
         """
         self._check_open()
@@ -188,11 +186,11 @@ class Agent(Driver):
         try:
             check_record_key(key)
         except ProtocolError as error:
-            raise RecordsTooLarge(str(error)) from error
+            raise TooLarge(str(error)) from error
         mine = self._swim.records.get(self.name)
         size = record_size(key, value) if mine is None else mine.size_with(key, value)
         if size > (limit := self._config.records_bytes_max):
-            raise RecordsTooLarge(
+            raise TooLarge(
                 f"the records of {self.name} would take {size} bytes, and the limit is {limit}: "
                 f"shorten or delete some"
             )
@@ -221,7 +219,7 @@ class Agent(Driver):
         :class:`~rumor.EventsLost`. An agent that has not joined its cluster yet sends the event
         after joining.
 
-        Raises :class:`~rumor.EventTooLarge` if the name exceeds 64 bytes or the payload 512 bytes,
+        Raises :class:`~rumor.TooLarge` if the name exceeds 64 bytes or the payload 512 bytes,
         and :class:`~rumor.Overloaded` if too many events are queued.
         """
         self._check_open()
@@ -229,7 +227,7 @@ class Agent(Driver):
         try:
             event = BroadcastRequested(call_id, check_event_name(name), check_payload(payload))
         except ProtocolError as error:
-            raise EventTooLarge(str(error)) from error
+            raise TooLarge(str(error)) from error
         if await self._wait_for_call(self._start_call(event, call_id), call_id) == 0:
             raise Overloaded("too many events wait to be sent: try again")
 
@@ -256,13 +254,13 @@ class Agent(Driver):
             relays: how many other members relay each answer, at most 8; for lossy networks.
             timeout: how long to collect answers, in seconds. The default scales with cluster size.
 
-        Raises :class:`~rumor.QueryInvalid` if a limit is exceeded, and :class:`~rumor.Overloaded`
+        Raises :class:`~rumor.TooLarge` if a limit is exceeded, and :class:`~rumor.Overloaded`
         while too many queries are open or too many events are queued. In both cases the query was
         not sent.
 
         """
         if name.startswith(RESERVED):
-            raise QueryInvalid(f"names that begin with {RESERVED!r} are reserved")
+            raise ValueError(f"names that begin with {RESERVED!r} are reserved")
         event = query_requested(
             next(self._call_ids),
             self._swim.members[self.name],

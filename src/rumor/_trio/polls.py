@@ -12,7 +12,7 @@ from attrs import frozen
 
 from rumor._core.events import QueryRequested
 from rumor._core.messages import Name, Peer, Query
-from rumor._errors import ProtocolError, QueryInvalid
+from rumor._errors import ProtocolError, TooLarge
 from rumor.wire._encoding import encoded_fields
 from rumor.wire._fields import NATURAL_MAX, check_answer, gossip_item
 
@@ -104,13 +104,13 @@ class Question:
     async def answer(self, payload: bytes = b"") -> None:
         """Answer the query. Only the first answer counts, and only until the query times out.
 
-        Raises :class:`~rumor.QueryInvalid` if the payload exceeds 768 bytes, and
+        Raises :class:`~rumor.TooLarge` if the payload exceeds 768 bytes, and
         :class:`~rumor.AgentClosed` if the agent was closed.
         """
         try:
             self._reply(self._query, check_answer(payload))
         except ProtocolError as error:
-            raise QueryInvalid(f"{error}: shorten the answer") from error
+            raise TooLarge(f"{error}: shorten the answer") from error
         await trio.lowlevel.checkpoint()
 
 
@@ -126,9 +126,9 @@ def query_requested(
     relays: int = 0,
     timeout: float | None = None,
 ) -> QueryRequested:
-    """Return the event for a user's query, or raise :class:`~rumor.QueryInvalid`."""
+    """Validate a user's query, and return its event."""
     if isinstance(names, str):
-        raise QueryInvalid(f"names={names!r} must be a list of names")
+        raise TypeError(f"names={names!r} must be a list of names")
     event = QueryRequested(
         tag=tag,
         name=name,
@@ -145,9 +145,9 @@ def query_requested(
         event.tags,
     )
     if timeout is not None and not 0 < timeout <= TIMEOUT_MAX:
-        raise QueryInvalid(f"timeout={timeout} is not within 0 to {TIMEOUT_MAX} s")
+        raise ValueError(f"timeout={timeout} is not within 0 to {TIMEOUT_MAX} s")
     try:
         gossip_item(encoded_fields(whole))
     except ProtocolError as error:
-        raise QueryInvalid(str(error)) from error
+        raise TooLarge(str(error)) from error
     return event

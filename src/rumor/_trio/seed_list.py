@@ -14,7 +14,7 @@ from quorumkit._tasks.outage import Outage
 from rumor._core.events import SeedResolved
 from rumor._core.messages import Address, Name, Peer
 from rumor._errors import JoinFailed
-from rumor._seeds import ResolveError, Seed, resolve, seed_checksum, seed_text
+from rumor._seeds import Seed, resolve, seed_checksum, seed_text
 from rumor._trio.stream_transport import StreamTransport
 
 log = logging.getLogger("rumor")
@@ -67,7 +67,7 @@ class SeedList:
         self._resolving[checksum] = None
         try:
             found = await resolve(self._seeds[checksum])
-        except ResolveError as error:
+        except OSError as error:
             found = self._addresses.get(checksum, [])
             self._lookup_errors[checksum] = str(error)
         else:

@@ -121,8 +121,8 @@ class Sealer:
     def open(self, packet: bytes, source: Address) -> OpenedPacket:
         """Open a datagram.
 
-        Raises :class:`~rumor.NotAuthentic` if no key of ours fits, and its subclass
-        :class:`~rumor.Replayed` if it is a recording.
+        Raises `NotAuthentic` if no key of ours fits, and its subclass
+        `Replayed` if it is a recording.
         """
         if not packet or packet[0] != VERSION:
             raise NotAuthentic("not sealed")
@@ -201,7 +201,7 @@ class Sealer:
         return nonce + self._keyring.encrypt(nonce, body, self._associated_data(purpose, binding))
 
     def open_frame(self, sealed: bytes, *, purpose: bytes, binding: bytes) -> bytes:
-        """Open a frame, or raise :class:`~rumor.NotAuthentic`."""
+        """Open a frame, or raise `NotAuthentic`."""
         nonce, rest = sealed[:NONCE_BYTES], memoryview(sealed)[NONCE_BYTES:]
         return self._keyring.decrypt(nonce, rest, self._associated_data(purpose, binding))
 

@@ -14,10 +14,10 @@ import quorum
 from catalog import (
     WRITE,
     AccessConfig,
+    Denied,
     Holder,
     KeptTable,
     Need,
-    PermissionDenied,
     Refused,
     RowLost,
     needs,
@@ -378,7 +378,7 @@ async def test_a_renewal_is_logged_only_with_the_holders_secret(autojump_clock):
         await trio.sleep(1)
         before = raft.applied_index
         for command in (Holders.renew, Holders.release):
-            with pytest.raises(PermissionDenied):
+            with pytest.raises(Denied):
                 await anonymous.do(command, "a guess")
         assert before == raft.applied_index
 

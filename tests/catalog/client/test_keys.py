@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, PermissionDenied
+from catalog import AccessConfig, Denied
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog._registry.keys.values import KeyChange
@@ -79,5 +79,5 @@ async def test_a_subscription_gives_all_keys_and_then_each_change(autojump_clock
             assert await anext(keys) == KeyChange(index, "mine/a", await app.get("mine/a"))
             index = await app.delete("mine/a")
             assert await anext(keys) == KeyChange(index, "mine/a", None)
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await anext(aiter(app.subscribe_keys("")))

@@ -98,7 +98,7 @@ async def test_a_single_server_bootstraps_while_others_wait_to_join(nursery, eve
     servers.start("b")
 
     async def is_waiting() -> bool:
-        with suppress(catalog.CatalogError):
+        with suppress(catalog.QuorumError):
             async with catalog.connect(servers.addresses["b"]) as operator:
                 return "waits for a cluster" in (await operator.info())["state"]
         return False
@@ -267,7 +267,7 @@ async def test_only_operators_of_a_guarded_class_manage_its_servers():
     async with catalog.open_replica(config, Board()), catalog.connect(config.bind) as client:
         for token in ("", "guess", "faulty"):
             for call in calls:
-                with pytest.raises(catalog.PermissionDenied, match="only operators may call"):
+                with pytest.raises(catalog.Denied, match="only operators may call"):
                     await client.with_token(token).call(*call)
 
         assert len((await client.call(Operator.health)).servers) == len(await client.members()) == 1

@@ -18,7 +18,7 @@ from catalog import (
     BaseRegistry,
     Caller,
     ConfigError,
-    PermissionDenied,
+    Denied,
     ProtocolError,
     Registry,
     connect,
@@ -102,7 +102,7 @@ async def test_leader_tasks_run_on_the_leader():
     config = server(acl=AccessConfig(enabled=True, default_policy="deny"))
     async with open_catalog(config, Jobs(), on_leader=[work]) as agent:
         await done.wait()
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await agent.do(Jobs.add)
 
 
@@ -145,7 +145,7 @@ async def test_the_first_call_waits_until_access_control_is_in_force():
     async with open_catalog(server(acl=acl), Jobs()) as agent:
         assert 1 == await agent.with_token("root").do(Jobs.add)
     async with open_catalog(server(acl=acl), Jobs()) as agent, connect(agent.address, Jobs) as user:
-        with pytest.raises(PermissionDenied, match="lacks"):
+        with pytest.raises(Denied, match="lacks"):
             await user.read_stale(Jobs.count)
 
 

@@ -151,7 +151,7 @@ def test_an_expected_error_hides_no_other_one_in_its_group(simulate):
     ("simulator", "error"),
     [
         (of_quorum, quorum.ConfigError),
-        (of_rumor, rumor.MetaTooLarge),
+        (of_rumor, rumor.TooLarge),
         (of_catalog, catalog.ConfigError),
     ],
 )

@@ -27,10 +27,10 @@ from rumor import (
     JoinFailed,
     Left,
     MembershipEvent,
-    MetaTooLarge,
     NotFailed,
     Recovered,
     Suspected,
+    TooLarge,
     Updated,
     open_agent,
 )
@@ -155,7 +155,7 @@ async def test_new_metadata_reaches_the_others(clock: Clock, open_port: OpenPort
         await b.set_meta({"version": "2"})
         assert dict(b.members["n1"].meta) == {"version": "2"}
         event = await until(events, Updated, "n1")
-        with pytest.raises(MetaTooLarge):
+        with pytest.raises(TooLarge):
             await b.set_meta({"version": "x" * 600})
 
         assert isinstance(event, Updated)

@@ -12,10 +12,10 @@ import trio.testing
 from rumor import (
     AgentClosed,
     Config,
-    EventTooLarge,
     Health,
     Overloaded,
     Subscription,
+    TooLarge,
     UserEvent,
     open_agent,
 )
@@ -68,9 +68,9 @@ async def test_an_event_that_cannot_be_sent_is_refused(
         open_agent("a", seeds=[b.address], config=config, open_port=port) as a,
     ):
         for name, payload in (("", b""), ("x" * 65, b""), ("x", b"x" * 513)):
-            with pytest.raises(EventTooLarge, match="bytes"):
+            with pytest.raises(TooLarge, match="bytes"):
                 await a.broadcast(name, payload)
-        with pytest.raises(EventTooLarge, match="bytes, not of str"):
+        with pytest.raises(TooLarge, match="bytes, not of str"):
             await a.broadcast("x", "text")  # type: ignore[arg-type]
         await a.broadcast("x" * 64, b"x" * 512)
         await a.broadcast("x")

@@ -19,7 +19,6 @@ from rumor import (
     Keyring,
     KeysIncomplete,
     ProtocolError,
-    QueryInvalid,
     Suspected,
     UserEvent,
     open_agent,
@@ -209,7 +208,7 @@ async def test_key_operations_need_a_keyring_and_a_key(autojump_clock: Clock) ->
     async with open_agent("plain", open_port=port) as plain:
         with pytest.raises(ConfigError, match="no keyring"):
             _ = plain.keys
-        with pytest.raises(QueryInvalid, match="reserved"):
+        with pytest.raises(ValueError, match="reserved"):
             async with plain.query(KEYS_QUERY, b"i" + NEW):
                 pass
     async with open_agent("sealed", open_port=port, keyring=Keyring(OLD)) as sealed:

@@ -16,8 +16,8 @@ from rumor import (
     AgentClosed,
     Config,
     Overloaded,
-    QueryInvalid,
     Question,
+    TooLarge,
     open_agent,
 )
 from rumor._config import Tuning
@@ -132,7 +132,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
             ("x", b"", {"tags": {"a": 1}}),
         ]
         for name, payload, options in nonsense:
-            with pytest.raises(QueryInvalid):
+            with pytest.raises(TypeError if options == {"names": "ann"} else ValueError):
                 async with agent.query(name, payload, **options):
                     pass
         async with agent.query("first"):
@@ -143,7 +143,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
             async for event in events:
                 if isinstance(event, Question):
                     assert (event.origin, event.name, event.payload) == ("a", "third", b"")
-                    with pytest.raises(QueryInvalid, match="768"):
+                    with pytest.raises(TooLarge, match="768"):
                         await event.answer(b"x" * 769)
                     await event.answer(b"yes")
                     break

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 
-from rumor import RecordChanged, RecordsTooLarge, open_agent
+from rumor import RecordChanged, TooLarge, open_agent
 from rumor._config import RECORDS_BYTES_MAX
 from rumor.testing import MemoryNetwork
 
@@ -40,6 +40,6 @@ async def test_the_records_of_a_member_have_a_limit() -> None:
         await ann.publish("a", half)
         await ann.publish("a", half + b"!")
         for key, value in (("b", half), ("k" * 513, b"")):
-            with pytest.raises(RecordsTooLarge, match="bytes"):
+            with pytest.raises(TooLarge, match="bytes"):
                 await ann.publish(key, value)
         assert ["a"] == list(ann.records()["ann"])

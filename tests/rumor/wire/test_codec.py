@@ -52,7 +52,7 @@ from rumor._core.messages import (
     Version,
 )
 from rumor._core.record_set import RecordChange, RecordDelta, RecordVersion
-from rumor._errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
+from rumor._errors import ConfigError, ForeignCluster, ProtocolError, TooLarge
 from rumor.wire._codec import LENGTH_BYTES, OFFER, Wire, decode_meta, encode, encode_meta, label
 from rumor.wire._fields import NATURAL_MAX
 
@@ -377,7 +377,7 @@ def test_metadata_round_trips_in_any_order() -> None:
 def test_metadata_has_a_limit() -> None:
     """512 bytes when encoded pass, 513 do not."""
     encode_meta({"k": "v" * 506})
-    with pytest.raises(MetaTooLarge, match="513 bytes"):
+    with pytest.raises(TooLarge, match="513 bytes"):
         encode_meta({"k": "v" * 507})
 
 

@@ -23,7 +23,7 @@ from attrs import evolve, fields, frozen
 
 import catalog
 import quorum
-from catalog import AgentConfig, CatalogError, ReadOptions, Refused, Registry
+from catalog import AgentConfig, QuorumError, ReadOptions, Refused, Registry
 from catalog._cluster.config.access import AccessConfig
 from quorum._objects.commands import command_or_none
 from tests.simulation.registry.extremes import Extremes
@@ -138,7 +138,7 @@ async def _send(
             )
             try:
                 await send(method, **arguments)
-            except (CatalogError, Refused, ValueError) as error:
+            except (QuorumError, Refused, ValueError) as error:
                 outcomes[type(error).__name__] += 1
                 is_raised = isinstance(error, quorum.CommandFailed)
                 if is_raised and not isinstance(error, Refused | ValueError):

@@ -22,7 +22,7 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, Status, TtlCheck
+from catalog import AccessConfig, AgentConfig, Catalog, QuorumError, Service, Status, TtlCheck
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from tests.simulation.registry import chaos
@@ -46,7 +46,7 @@ CALM_SECONDS: Final = 20.0
 OUTAGE_SECONDS: Final = 35.0
 
 Find = Callable[[str], Awaitable[bool]]
-"""Returns whether a service has an instance in use; raises `CatalogError` if that is not known."""
+"""Returns whether a service has an instance in use; raises `QuorumError` if that is not known."""
 
 
 def run(
@@ -181,7 +181,7 @@ class Users:
             begun, was_dead, must_answer = trio.current_time(), name in self.dead, self.must_answer
             try:
                 found = await find(name)
-            except CatalogError as error:
+            except QuorumError as error:
                 self._counts[f"{way}: failed"] += 1
                 if needs_no_server or (must_answer and way != "stranger"):
                     raise Violation(
@@ -213,7 +213,7 @@ class Users:
 
 async def _until_done(step: Callable[[], Awaitable[object]]) -> None:
     while True:
-        with suppress(CatalogError):
+        with suppress(QuorumError):
             await step()
             return
         await trio.sleep(0.5)

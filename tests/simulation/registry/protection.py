@@ -21,7 +21,7 @@ from uuid import UUID
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, AgentConfig, CatalogError, PermissionDenied, Service
+from catalog import AccessConfig, AgentConfig, Denied, QuorumError, Service
 from catalog.operator import AccessServer, AgentStatus
 from catalog.parts import Policy, Token, Tokens
 from tests.simulation.registry import chaos
@@ -173,9 +173,9 @@ class Operator:
                 try:
                     await job(agent)
                     del self._jobs[agent.site.id]
-                except PermissionDenied as error:
+                except Denied as error:
                     raise Violation("LockedOut", f"{job} at {agent.site.id}: {error}") from None
-                except CatalogError:
+                except QuorumError:
                     pass
             await trio.sleep(0.1)
 
@@ -189,7 +189,7 @@ async def _expect_denials(agent: Agent) -> None:
         ("Bootstrap", partial(agent.call, AccessServer.bootstrap)),
     )
     for promise, attempt in attempts:
-        with suppress(PermissionDenied):
+        with suppress(Denied):
             await attempt()
             raise Violation(promise, f"{agent.site.id} allows {attempt}")
 
@@ -199,7 +199,7 @@ async def _try_unauthorized_access(agent: Agent) -> None:
     while not (agent.site.is_server or agent.node.agents.servers):
         await agent.node.agents.wait_change()
     while True:
-        with suppress(CatalogError):
+        with suppress(QuorumError):
             await _expect_denials(agent)
         await trio.sleep(3.0)
 
@@ -221,7 +221,7 @@ async def _create_and_use(token: Token, agent: Agent) -> None:
 
 async def _wait_for_copy(token: Token, agent: Agent) -> None:
     while True:
-        with suppress(PermissionDenied):
+        with suppress(Denied):
             await agent.with_token(token.secret).get("color")
             return
         await trio.sleep(0.5)

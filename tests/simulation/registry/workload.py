@@ -27,7 +27,7 @@ from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.values import ChangeKind, Instance, Service, View
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
-from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.errors import QuorumError, Refused, Unavailable
 from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site
@@ -111,7 +111,7 @@ class Workload:
                     index = await agent.register(service)
                     if not agent.leaving:
                         self.observer.acknowledged(node, service, index, there=True)
-            except CatalogError:
+            except QuorumError:
                 self.observer.counts["registrations that waited"] += 1
 
     def follower(self, name: str) -> Callable[[Agent], Awaitable[None]]:
@@ -181,7 +181,7 @@ class Workload:
                     await self._read_stale(agent, key)
                 else:
                     await self._wait(agent, key)
-            except CatalogError:
+            except QuorumError:
                 self.observer.counts["questions unanswered"] += 1
 
     async def _read(self, agent: Agent, key: str) -> KeyValue | None:
@@ -204,7 +204,7 @@ class Workload:
             await agent.put(key, json.dumps(values).encode(), cas=cas)
         except (Refused, Unavailable):
             return  # it never happened
-        except (CatalogError, trio.Cancelled):
+        except (QuorumError, trio.Cancelled):
             # A process that is killed may have sent it.
             self.history.append(Operation(key, invoked, inf, number, None))
             self.observer.counts["writes of unknown fate"] += 1
@@ -245,7 +245,7 @@ class Workload:
             if not self.stopped:
                 try:
                     await self._lock(agent, agent.random.choice(LOCKS))
-                except CatalogError:
+                except QuorumError:
                     self.observer.counts["locks failed"] += 1
 
     async def _lock(self, agent: Agent, key: str) -> None:

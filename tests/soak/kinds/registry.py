@@ -9,9 +9,9 @@ from pathlib import Path
 from uuid import uuid4
 
 import catalog.blocking
-from catalog import PermissionDenied, Service
+from catalog import Service
 from catalog.operator import AccessServer, AgentStatus
-from quorum import ProposalError
+from quorum import Denied, ProposalError
 from quorum.blocking import connect
 from tests.soak.kinds.kind import ROOT, Kind, Run, replace_once, uvicorn_command
 from tests.soak.load import Batch, Orders
@@ -84,11 +84,11 @@ class Registry(Kind):
                     "bootstrap a token": partial(anonymous.call, AccessServer.bootstrap),
                 }
                 for what, attempt in attempts.items():
-                    with suppress(PermissionDenied):
+                    with suppress(Denied):
                         attempt()
                         raise Failure(f"A caller without a token can {what} at {machine}.")
                 anonymous.with_token(APPLICATION_TOKEN).lookup("warehouse")
-        except PermissionDenied as error:
+        except Denied as error:
             raise Failure(f"{machine} denies the application's token: {error}") from None
         except ProposalError as error:
             raise NotYet(f"{machine} does not answer: {error}") from None

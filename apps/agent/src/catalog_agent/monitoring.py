@@ -10,7 +10,7 @@ import trio
 from attrs import evolve
 from cattrs import Converter
 
-from catalog import Catalog, CatalogError, ProtocolError
+from catalog import Catalog, ProtocolError, QuorumError
 from catalog.operator import Operator, ServerHealth
 from catalog_agent.features.history import OverviewReport, Overviews, poll_overview
 from quorumkit import format_address
@@ -40,7 +40,7 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
     """Return the result of `load_overview` for a report that has arrived."""
     health: dict[str, ServerHealth] = {}
     if report.operator and report.leader is not None:
-        with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):
+        with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(QuorumError):
             found = await catalog.call(Operator.health)
             health = {one.name: one for one in found.servers}
             # The leader also knows the servers that are alive but do not keep up.

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import trio
 
-from catalog import BaseCatalog, Indeterminate, PermissionDenied, ProtocolError, Unavailable
+from catalog import BaseCatalog, Denied, Indeterminate, ProtocolError, Unavailable
 from catalog_agent.features.restores import CHUNK_BYTES, RESTORE_BYTES_MAX, Restores
 from quorum.backup import Backup
 from quorum.errors import StorageError
@@ -120,7 +120,7 @@ async def _wait_for_last_restore(catalog: BaseCatalog) -> int:
     """Return the index of the last restore when the servers answer again; 0 if they do not say."""
     log.warning("waiting up to %.0f s for the servers to load the snapshot", LOAD_SECONDS_MAX)
     # The snapshot may lack the token that has restored it.
-    with trio.move_on_after(LOAD_SECONDS_MAX), suppress(PermissionDenied):
+    with trio.move_on_after(LOAD_SECONDS_MAX), suppress(Denied):
         while True:
             with suppress(Unavailable):
                 return await catalog.read(Restores.last)

@@ -11,7 +11,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import PermissionDenied
+from catalog import Denied
 from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
 from catalog_agent.features.events import UserEvents
@@ -72,5 +72,5 @@ async def test_a_wait_returns_no_event_after_a_revocation(
 
     index = (await user.call(UserEvents.list)).index
     nursery.start_soon(revoke)
-    with suppress(PermissionDenied):
+    with suppress(Denied):
         assert () == (await user.call(UserEvents.list, after=index, wait=20.0)).events

@@ -10,7 +10,7 @@ import trio
 from attrs import evolve
 
 import rumor
-from catalog import PermissionDenied
+from catalog import Denied
 from catalog.operator import AccessServer
 from catalog.parts import Token, Tokens
 from catalog.testing import open_cluster
@@ -41,7 +41,7 @@ async def test_the_configured_management_token_survives_a_restore(autojump_clock
     async with cluster_with(acl) as cluster:
         server = cluster.nodes["s1"]
         await snapshots.restore(server.with_token(ROOT), backup)
-        with pytest.raises(PermissionDenied, match="bootstrap no longer allowed"):
+        with pytest.raises(Denied, match="bootstrap no longer allowed"):
             await server.call(AccessServer.bootstrap)
         await trio.sleep(0.1)
         assert await server.with_token(ROOT).get("a")

@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 from dns.rcode import Rcode
 
-from catalog import PermissionDenied, Service
+from catalog import Denied, Service
 from catalog.testing import open_cluster
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
@@ -67,7 +67,7 @@ async def test_a_prepared_query_says_that_its_instances_are_hidden(
     root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
     await root.register(Service(registered))
     await root.do(Queries.set, PreparedQuery("id", QueryService("web"), "any-web"))
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         result_of(await caller.call(QueryExecution.execute, "any-web"))
     server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
     response = await server.respond(dns.message.make_query("any-web.query.consul", "A").to_wire())
@@ -88,9 +88,9 @@ async def test_a_missing_permission_is_not_a_missing_service(
         await agent.with_token(ROOT).register(Service("web", replication=replication))
     secret = await make_token(agent, rules) if rules else ""
     caller = agent.with_token(secret)
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await caller.lookup("web")
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await anext(aiter(caller.subscribe("web")))
     server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
     response = await server.respond(dns.message.make_query("web.service.consul", "A").to_wire())

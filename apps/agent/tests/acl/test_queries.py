@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 import rumor
-from catalog import PermissionDenied, Service
+from catalog import Denied, Service
 from catalog.operator import Wan
 from catalog_agent.features.queries import (
     Failover,
@@ -34,7 +34,7 @@ async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
     assert [one.service.name for one in result.instances] == ["web"]
     assert reader not in repr(result)
     assert () == (await agent.read(Queries.all)).value
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await agent.read(Queries.get, query.id)
 
 

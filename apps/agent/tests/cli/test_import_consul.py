@@ -13,7 +13,7 @@ import trustme
 from attrs import evolve
 from starlette.responses import Response
 
-from catalog import PermissionDenied, Status
+from catalog import Denied, Status
 from catalog._cluster.config.access import AccessConfig
 from catalog._registry.access.part import Tokens
 from catalog.testing import open_cluster
@@ -100,7 +100,7 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
     app = node.with_token(SECRET)
     assert f"{SECRET[:-1]}0" == (await app.read(Tokens.inspect)).token.accessor
     assert 2**64 - 1 == (await app.get("app/config")).flags
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await app.get("leader")
     (instance,) = (await root.call(QueryExecution.execute, "nearest-db")).value.instances
     assert ("10.0.0.7", Status.WARNING) == (instance.address, instance.status)

@@ -11,7 +11,7 @@ from attrs import Factory, define, evolve, frozen
 
 import quorum
 from apps.agent.tests.backups import add, backup_of, chunks_of, restore
-from catalog import Holder, KeptTable, Node, PermissionDenied, Refused, Service, TtlCheck
+from catalog import Denied, Holder, KeptTable, Node, Refused, Service, TtlCheck
 from catalog._cluster.callers import Access
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Mode
@@ -148,7 +148,7 @@ def test_only_a_management_token_restores_and_access_control_stays_on(old, new):
     assert mode == new.read(Tokens.mode)
 
     new.token = ""
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         restore(new, old)
 
 

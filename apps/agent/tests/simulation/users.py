@@ -8,7 +8,7 @@ import dns.message
 import trio
 from dns.rcode import Rcode
 
-from catalog import Catalog, CatalogError, Refused
+from catalog import Catalog, QuorumError, Refused
 from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.features.events import UserEvents
@@ -49,7 +49,7 @@ class AgentWorkload(WanWorkload):
                     is_there = True
                     continue
                 result = (await agent.call(QueryExecution.execute, "anywhere")).value
-            except (CatalogError, Refused):
+            except (QuorumError, Refused):
                 self.borders.counts["queries unanswered"] += 1
                 continue
             assert result is not None
@@ -64,7 +64,7 @@ class AgentWorkload(WanWorkload):
             there = agent.random.choice(list(self.borders.observers))
             try:
                 await agent.at(there).call(UserEvents.fire, "note", there.encode())
-            except CatalogError:
+            except QuorumError:
                 self.borders.counts["events not told"] += 1
 
     async def listen(self, agent: Agent) -> None:
@@ -110,5 +110,5 @@ async def _dns(server: DnsServer, name: str) -> bool:
     query = dns.message.make_query(f"{name.title()}.service.consul", "A", id=1)
     code = dns.message.from_wire(await server.respond(query.to_wire()) or b"").rcode()
     if code is Rcode.SERVFAIL:
-        raise CatalogError("SERVFAIL")
+        raise QuorumError("SERVFAIL")
     return code is Rcode.NOERROR

@@ -155,7 +155,7 @@ async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str
         except Exception as errors:  # noqa: BLE001 - it is logged with its traceback
             error = first_error(errors)
             if outage.failed(str(error), trio.current_time()):
-                expected = isinstance(error, catalog.CatalogError)
+                expected = isinstance(error, catalog.QuorumError)
                 text = "trying again after an error: %(error)s"
                 log_event(WARNING, "balancer_waits", text, error=str(error), exc_info=not expected)
             report(str(error))

@@ -258,9 +258,9 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
         nursery.start_soon(follower.use_own_instances)
         await follower.answered.wait()  # or a faster, distant data centre would get requests
         while True:
-            with suppress(catalog.CatalogError):  # the old map is good enough
+            with suppress(catalog.QuorumError):  # the old map is good enough
                 await follower.read_datacenters(nursery)
-            with suppress(catalog.CatalogError):
+            with suppress(catalog.QuorumError):
                 await follower.read_distances()
             follower.publish()
             await trio.sleep(MAP_SECONDS)
@@ -312,7 +312,7 @@ class _ServiceFollower:
         with trio.move_on_after(CACHE_AFTER_SECONDS):
             await self.answered.wait()
         while True:
-            with suppress(catalog.CatalogError):  # the subscription reports errors
+            with suppress(catalog.QuorumError):  # the subscription reports errors
                 copy = await self.client.lookup(
                     self.balancer.service,
                     healthy=False,
@@ -333,7 +333,7 @@ class _ServiceFollower:
             await trio.sleep(OUTAGE_POLL_SECONDS)
             if self.answered.is_set() or self.instances[""] or self.knows_distant():
                 return
-            with suppress(catalog.CatalogError):  # the subscription reports errors
+            with suppress(catalog.QuorumError):  # the subscription reports errors
                 here = f"{(await self.client.call(AgentStatus.info)).name}/"
                 if not all(one.name.startswith(here) for one in self.balancer.endpoints):
                     return  # it knows more, from before a new token or a `fork`

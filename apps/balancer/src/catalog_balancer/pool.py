@@ -27,7 +27,7 @@ from typing import Any, Final, Literal
 from attrs import define, field, frozen
 from attrs.validators import ge, gt, in_, instance_of, optional
 
-from catalog import CatalogError
+from catalog import QuorumError
 from catalog_balancer.outliers import Failure, Health, OutlierDetector
 from quorumkit import format_address
 
@@ -49,7 +49,7 @@ HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
 """A host name. The last label is not a number, or it would be an IP address."""
 
 
-class NoInstance(CatalogError):
+class NoInstance(QuorumError):
     """No instance of a service can be used, so the request was not sent."""
 
 

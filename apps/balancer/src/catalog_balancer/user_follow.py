@@ -68,6 +68,6 @@ class UserFollow:
         return self._function(facade, balancer)
 
 
-def _cancelled_error(error: Ended) -> catalog.CatalogError:
+def _cancelled_error(error: Ended) -> catalog.QuorumError:
     """Return the error for the calls of a function that goes on after it was cancelled."""
     return (catalog.Indeterminate if error.in_doubt else catalog.NoServers)(error.reason)

@@ -36,7 +36,7 @@ from catalog._cluster.rpc.errors import ConnectionLost, Unreachable, error_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
-from catalog.errors import CatalogError, NoServers
+from catalog.errors import NoServers, QuorumError
 from quorumkit._dialer import Dialer, DialError, on_trio
 from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
 from quorumkit._errors import first_error, reason_of
@@ -317,7 +317,7 @@ class Connections:
     async def _run_connection(self, address: Address) -> None:
         try:
             stream, hello = await self._dial(address, RPC_PURPOSE, "")
-        except CatalogError as error:
+        except QuorumError as error:
             self._attempts[address].error = error
             return
         finally:

@@ -32,12 +32,12 @@ CODES: Final[dict[str, type[Exception]]] = {
     "without-result": errors.AppliedWithoutResult,
     "not-registered": errors.NotRegistered,
     "no-token": errors.TokenNotFound,
-    "denied": errors.PermissionDenied,
+    "denied": errors.Denied,
     "servers-needed": errors.ServersNeeded,
     "access-disabled": errors.AccessDisabled,
     "bad-request": errors.ProtocolError,
     "bad-value": ValueError,
-    "failed": errors.CatalogError,
+    "failed": errors.QuorumError,
 }
 """The most specific classes come first. A code never changes its meaning."""
 REFUSED: Final = "refused:"
@@ -68,4 +68,4 @@ def error_of(failure: Frame) -> Exception:
         return errors.CallRefused(text, failure.label.removeprefix(REFUSED))
     if failure.label == "bad-request" and text.startswith(NOT_UPGRADED):
         return errors.NotUpgraded(text.removeprefix(NOT_UPGRADED))
-    return CODES.get(failure.label, errors.CatalogError)(text)
+    return CODES.get(failure.label, errors.QuorumError)(text)

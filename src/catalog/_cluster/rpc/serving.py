@@ -33,7 +33,7 @@ from catalog._cluster.rpc.errors import failure_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, HandshakeAborted, Hello, refuse
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, Offers
 from catalog._cluster.turns import take_turn
-from catalog.errors import CatalogError, Overloaded, ProtocolError
+from catalog.errors import Overloaded, ProtocolError, QuorumError
 from quorumkit._errors import first_error
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import peer_host
@@ -60,7 +60,7 @@ PROGRESS_SECONDS: Final = 1.0
 Answer: TypeAlias = Callable[[AgentCall], Awaitable[Any]]
 Accept: TypeAlias = Callable[[], Awaitable[trio.abc.Stream]]
 StreamHandler: TypeAlias = Callable[[Hello, Accept], Awaitable[None]]
-"""Gets the caller's `Hello`. It raises a `CatalogError` to refuse, or accepts the stream."""
+"""Gets the caller's `Hello`. It raises a `QuorumError` to refuse, or accepts the stream."""
 
 
 class Serving:
@@ -100,7 +100,7 @@ class Serving:
                 await self._dispatch_stream(
                     stream, hello, host, _Calls(self, answer, offers, hello).run
                 )
-        except* (*TRANSPORT_ERRORS, CatalogError) as group:
+        except* (*TRANSPORT_ERRORS, QuorumError) as group:
             self._log_closed(host, first_error(group))
 
     async def _dispatch_stream(
@@ -120,7 +120,7 @@ class Serving:
                 raise ProtocolError(f"this agent has no streams for {hello.purpose[:64]!r}")
             with self._count_connection(hello, host):
                 await handler(hello, accept)
-        except CatalogError as error:
+        except QuorumError as error:
             if not is_accepted:
                 await refuse(stream, error)
             raise
@@ -249,4 +249,4 @@ def _failure_frame(call: Frame, error: Exception) -> Frame:
     except LookupError:
         text = "a call of %(method)s failed"
         log_event(ERROR, "request_failed", text, method=call.label, exc_info=error)
-        return failure_of(call.number, CatalogError(f"the agent failed to answer: {error!r:.200}"))
+        return failure_of(call.number, QuorumError(f"the agent failed to answer: {error!r:.200}"))

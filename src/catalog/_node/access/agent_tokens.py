@@ -19,7 +19,7 @@ from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.saved_files import SavedFile
 from catalog._cluster.log import log_event
 from catalog._cluster.rpc.offers import offered
-from catalog.errors import DISABLED, AccessDisabled, CatalogError
+from catalog.errors import DISABLED, AccessDisabled, QuorumError
 
 FILE: Final = "tokens.json"
 
@@ -95,7 +95,7 @@ class AgentTokens:
     @offered()
     @needs(Need("agent", WRITE))
     async def set(self, _caller: Caller, purpose: AgentToken, secret: str) -> None:
-        """Set and save a token, or clear it with "". Raises `CatalogError` if saving fails."""
+        """Set and save a token, or clear it with "". Raises `QuorumError` if saving fails."""
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)
         AccessConfig(agent=secret)  # it must be valid as a setting
@@ -108,7 +108,7 @@ class AgentTokens:
             async with self._save_lock:  # or an older set of tokens could replace a newer one
                 await trio.to_thread.run_sync(self._file.save, dict(self._saved_tokens))
         except OSError as error:
-            raise CatalogError(
+            raise QuorumError(
                 f"{self._file} cannot be written: {error}. The token is in use until this agent "
                 f"stops: correct the cause, and set it again"
             ) from error

@@ -33,7 +33,7 @@ from catalog._registry.access.authorizer import Authorizer, CheckedCaller, permi
 from catalog._registry.access.rules import Rule
 from catalog._registry.access.values import MANAGEMENT, Bearer
 from catalog._registry.base import BaseRegistry
-from catalog.errors import NO_TOKEN, AccessDisabled, CatalogError, TokenNotFound
+from catalog.errors import NO_TOKEN, AccessDisabled, QuorumError, TokenNotFound
 
 T = TypeVar("T")
 
@@ -112,7 +112,7 @@ class AccessControl:
             while True:
                 if self.enforcement.value.enabled and self.enforcement.gossip_services:
                     for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
-                        with suppress(CatalogError):
+                        with suppress(QuorumError):
                             await self._token_cache.find(secret)
                 await trio.sleep(PREPARE_SECONDS)
 
@@ -159,7 +159,7 @@ class AccessControl:
     def _restart_reads(self) -> None:
         """Apply a new mode to the reads that wait, which may otherwise take minutes."""
         for scope, (call, needs) in self._in_flight.items():
-            with suppress(CatalogError, ValueError):  # the subject of the call may be gone
+            with suppress(QuorumError, ValueError):  # the subject of the call may be gone
                 if not _is_write(call, needs()):
                     scope.cancel()
 

@@ -22,7 +22,7 @@ from catalog._cluster.config.saved_files import SavedFile
 from catalog._node.servers.servers import Servers
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Bearer
-from catalog.errors import CatalogError, StartError, TokenNotFound, Unavailable
+from catalog.errors import QuorumError, StartError, TokenNotFound, Unavailable
 
 FILE: Final = "permissions.json"
 TOKENS_MAX: Final = 1024
@@ -153,7 +153,7 @@ class KnownTokens:
 
     async def _watch(self, secret: str, watched: _WatchedToken) -> None:
         results = self._servers.with_token(secret).watch(Tokens.resolve)
-        with watched.scope, suppress(CatalogError):  # the next use of the token asks again
+        with watched.scope, suppress(QuorumError):  # the next use of the token asks again
             try:
                 while watched.listeners or trio.current_time() < watched.used_at + IDLE_SECONDS:
                     with trio.move_on_after(IDLE_SECONDS):

@@ -169,7 +169,7 @@ class RecordPublisher:
             self._sizes.pop(key, None)
             self._names.pop(key, None)
         for chars in (TEXT_CHARS_MAX, 0):
-            with suppress(rumor.RecordsTooLarge):
+            with suppress(rumor.TooLarge):
                 await self._put(key, self._build_record(key, chars))
                 return True
         return False

@@ -17,7 +17,7 @@ import trio
 from catalog._cluster.log import log_event
 from catalog._node.local.registrations import Claim, LocalState, Registration
 from catalog._registry.services.values import GOSSIP
-from catalog.errors import CatalogError
+from catalog.errors import QuorumError
 
 MayRegister: TypeAlias = Callable[[str, str], Awaitable[bool]]
 """Takes the name of a service and the secret of a token."""
@@ -65,7 +65,7 @@ class TokenReview:
         for service, token in sorted(pending):
             try:
                 is_permitted = await self._may_register(service, token)
-            except CatalogError:
+            except QuorumError:
                 continue  # gossip services must outlast an outage of the servers
             if is_permitted:
                 pending.remove((service, token))

@@ -20,10 +20,10 @@ from catalog._node.local.owners import REREGISTER_SECONDS
 from catalog._node.local.registrations import NODE, LocalState
 from catalog._node.local.sync_interval import SyncInterval
 from catalog._node.local.writer import NodeWriter
-from catalog.errors import CatalogError, Overloaded, PermissionDenied, ProtocolError
+from catalog.errors import Denied, Overloaded, ProtocolError, QuorumError
 from quorumkit._tasks.outage import Outage
 
-REFUSALS: Final = (PermissionDenied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
+REFUSALS: Final = (Denied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
 """The errors by which one registration is refused. The last three mean that it cannot be sent."""
 
 
@@ -102,7 +102,7 @@ class AntiEntropy:
         is_starting = now < self._started_at + REREGISTER_SECONDS
         try:
             await self._writes.commit()
-        except CatalogError as error:
+        except QuorumError as error:
             if is_starting or self._outage.failed(type(error).__name__, now):
                 text = "changes on this node do not reach the catalog: %(error)s"
                 log_event(INFO if is_starting else WARNING, "sync_failed", text, error=str(error))
@@ -163,7 +163,7 @@ class AntiEntropy:
         ]
         new_keys = set(keys_to_write) - self._catalog_keys
         self._catalog_keys.update(keys_to_write)
-        failures: list[CatalogError] = []
+        failures: list[QuorumError] = []
 
         async def write(key: str) -> None:
             try:
@@ -175,7 +175,7 @@ class AntiEntropy:
                 else:
                     self._local.changed[key] = None
                     self.write_soon()
-            except CatalogError as error:
+            except QuorumError as error:
                 failures.append(error)
 
         async with trio.open_nursery() as nursery:

@@ -23,7 +23,7 @@ from catalog._node.servers.options import ReadOptions
 from catalog._registry.calls import Reply
 from catalog._registry.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog._registry.services.values import NodeView
-from catalog.errors import CatalogError, NotRegistered
+from catalog.errors import NotRegistered, QuorumError
 
 ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""
@@ -111,7 +111,7 @@ class CheckRunner:
                 reply = await self._registrar.read_alias_target(
                     check.node, check_id, ReadOptions(after=after, wait=ALIAS_SECONDS)
                 )
-            except CatalogError:
+            except QuorumError:
                 await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
                 continue
             after = reply.index

@@ -9,7 +9,7 @@ import trio
 
 from catalog._node.local.persistence import CONFIRM_SECONDS, SAVE_SECONDS, RegistrationFiles
 from catalog._node.local.registrations import LocalState
-from catalog.errors import CatalogError
+from catalog.errors import QuorumError
 
 
 class Saver:
@@ -30,7 +30,7 @@ class Saver:
         """Return when the registrations are on the agent's disk as they are now.
 
         Raises:
-            CatalogError: they cannot be written; they are written with the next change.
+            QuorumError: they cannot be written; they are written with the next change.
 
         """
         files, wanted = self.files, self._version
@@ -43,7 +43,7 @@ class Saver:
             try:
                 await trio.to_thread.run_sync(files.save, saved)
             except OSError as error:
-                raise CatalogError(
+                raise QuorumError(
                     f"{files.path} cannot be written: {error}. The change is in effect until this "
                     f"agent stops, and lost after its next start: correct the cause, and repeat "
                     f"the request"
@@ -55,7 +55,7 @@ class Saver:
         local, files, confirmed = self.local, self.files, -inf
         try:
             while files is not None:
-                with suppress(CatalogError):  # the next request that changes something reports it
+                with suppress(QuorumError):  # the next request that changes something reports it
                     await self.save()
                 await trio.sleep(SAVE_SECONDS)
                 now = trio.current_time()

@@ -23,7 +23,7 @@ from catalog._registry.calls import Reply
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import UNKNOWN_NODE, Services
 from catalog._registry.services.values import NodeView
-from catalog.errors import PermissionDenied, Refused, TokenNotFound
+from catalog.errors import Denied, Refused, TokenNotFound
 
 AGENT: Final = ""
 """Stands for the agent's own token."""
@@ -86,7 +86,7 @@ class NodeWriter:
         known = self._local.in_raft(key)
         try:
             index = await self._write_as(known.token if known else AGENT, key)
-        except PermissionDenied as denial:
+        except Denied as denial:
             if self.is_registering(key) or not (
                 index := await self._retry_with_other_tokens(key, denial)
             ):
@@ -120,10 +120,10 @@ class NodeWriter:
             tokens.append(AGENT)
         known = self._local.registrations.get(key)
         for token in () if known and known.token and not known.accepted else tokens:
-            with suppress(PermissionDenied):
+            with suppress(Denied):
                 return await self._write_as(token, key)
         if self._is_critical_or_terminating(key):
-            with suppress(PermissionDenied):
+            with suppress(Denied):
                 await self.servers().do(Services.deregister_service, self._local.node.name, key)
                 text = "service %(service)r is out of use and has no valid token, so it is removed"
                 log_event(INFO, "service_abandoned", text, service=key)

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 import quorum
-from catalog.errors import CatalogError, NoLeader, NoPath, NoServers, ServersNeeded, Unavailable
+from catalog.errors import NoLeader, NoPath, NoServers, QuorumError, ServersNeeded, Unavailable
 from quorumkit._errors import reason_of
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
@@ -75,18 +75,18 @@ class Route:
         """
         return None
 
-    async def explain(self, error: Unavailable) -> CatalogError:
+    async def explain(self, error: Unavailable) -> QuorumError:
         """Return the error for the user, such as `NoLeader` with what is known of the voters."""
         with trio.move_on_after(DIAGNOSIS_SECONDS):
             try:
                 await self._diagnose()
             except (NoLeader, NoServers, NoPath, ServersNeeded) as reason:
                 return reason
-            except CatalogError:
+            except QuorumError:
                 pass  # the first error says more
         return self._fallback_error(error)
 
-    def _fallback_error(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> QuorumError:
         return NoServers(reason_of(error))
 
     async def _fail_fast(self) -> None:
@@ -108,7 +108,7 @@ class _RemoteRoute(Route):
             self._has_failed = False
         return await super().handle(stale=stale)
 
-    async def explain(self, error: Unavailable) -> CatalogError:
+    async def explain(self, error: Unavailable) -> QuorumError:
         self._has_failed = True
         return await super().explain(error)
 
@@ -116,7 +116,7 @@ class _RemoteRoute(Route):
         with suppress(NoLeader):  # they may be holding an election
             await self._diagnose()
 
-    def _fallback_error(self, error: Unavailable) -> CatalogError:
+    def _fallback_error(self, error: Unavailable) -> QuorumError:
         return NoPath(f"no server of that data centre has answered: {reason_of(error)}")
 
 
@@ -167,7 +167,7 @@ async def open_client(
     async def open_or_fail(address: str) -> trio.abc.Stream:
         try:
             return await open_stream(address)
-        except CatalogError as error:  # after any other class, its watches might give up
+        except QuorumError as error:  # after any other class, its watches might give up
             raise ConnectionError(reason_of(error)) from error
 
     async with quorum.connect(

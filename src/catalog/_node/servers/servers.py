@@ -42,11 +42,11 @@ from catalog.errors import (
     DISABLED,
     AccessDisabled,
     CallRefused,
-    CatalogError,
+    Denied,
     NoServers,
     Overloaded,
-    PermissionDenied,
     ProtocolError,
+    QuorumError,
     Refused,
     TokenNotFound,
     Unavailable,
@@ -109,7 +109,7 @@ class Servers:
         """Apply a command exactly once, and return its result."""
         try:
             result: T = await self._call("do", command, args, kwargs)
-        except PermissionDenied as denial:
+        except Denied as denial:
             if command not in NO_OP_RESULTS or not is_no_op(denial):
                 raise
             result = await NO_OP_RESULTS[command](self.read, *args, **kwargs)
@@ -170,7 +170,7 @@ class Servers:
                 return int(await handle.with_token(self.token or "").backup(path))
             await self.read(BaseRegistry.check_operator)
             return int(await handle.server.backup(path))
-        except (Unavailable, PermissionDenied, quorum.Stopped) as error:
+        except (Unavailable, Denied, quorum.Stopped) as error:
             raise await _translate_error(error, route, writes=False) from error
 
     def following(
@@ -237,7 +237,7 @@ class Servers:
             except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
                 if call_kind == "do" and error.in_doubt:
                     raise quorum.Indeterminate(error.reason) from error
-            except (Unavailable, PermissionDenied, quorum.Stopped) as error:
+            except (Unavailable, Denied, quorum.Stopped) as error:
                 if not attempt and call_kind == "read" and _was_paused(error, handle, route):
                     continue
                 if primary := _redirect_to_primary(error, self):
@@ -259,7 +259,7 @@ class Servers:
 
     async def wait_copied(self, accessor: str) -> None:
         """Wait, for a limited time, until this secondary data centre has a copy of a token."""
-        with trio.move_on_after(COPY_SECONDS), suppress(CatalogError):  # the token exists anyway
+        with trio.move_on_after(COPY_SECONDS), suppress(QuorumError):  # the token exists anyway
             while True:
                 with suppress(TokenNotFound):
                     await self.read(Tokens.resolve, accessor)
@@ -316,7 +316,7 @@ class Results(AsyncIterator[T], Generic[T]):
                 if route.is_closed:
                     raise NoServers("this agent or client is closed") from error
                 await trio.sleep(RETRY_SECONDS)
-            except PermissionDenied as error:
+            except Denied as error:
                 if (primary := _redirect_to_primary(error, self._servers)) is None:
                     raise _translate_denial(error) from error
                 self._servers, self._watch = primary, None
@@ -455,7 +455,7 @@ def _translate_denial(error: Exception) -> Exception:
         return AccessDisabled(DISABLED)
     if code == ErrorCode.UNKNOWN_TOKEN or isinstance(error, TokenNotFound):
         return TokenNotFound(str(error))
-    return with_code(PermissionDenied(str(error)), code, argument)
+    return with_code(Denied(str(error)), code, argument)
 
 
 def _has_method(registry_type: type, qualified_name: str) -> bool:

@@ -19,7 +19,7 @@ from catalog._registry.access.audit import Audit, Request
 from catalog._registry.access.filtering import visible
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import ANONYMOUS, Bearer
-from catalog.errors import PermissionDenied
+from catalog.errors import Denied
 from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._event_log import one_line
 
@@ -83,7 +83,7 @@ class CheckedCaller(Caller):
         # In report-only mode, a permission that is not enforced must not mask one that is.
         if enforced := self.missing(filter(self._enforces, wanted)):
             end = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
-            denial = PermissionDenied(f"Permission denied: {self._describe_denial(enforced)}{end}")
+            denial = Denied(f"Permission denied: {self._describe_denial(enforced)}{end}")
             raise with_code(denial, ErrorCode.NO_OP) if enforced == ANY_WRITE else denial
         if self._report is not None:
             self._report(self._describe_denial(need))
@@ -163,7 +163,7 @@ class Authorizer:
         return expires is not None and expires <= self.wall_clock()
 
     def check(self, request: Request, caller: CheckedCaller, wanted: Sequence[Need]) -> None:
-        """Raise `PermissionDenied` unless the caller may make a request; log the decision."""
+        """Raise `Denied` unless the caller may make a request; log the decision."""
         decision = "denied"
         try:
             caller.require(*wanted)

@@ -18,12 +18,12 @@ from catalog._cluster.rpc.errors import ConnectionLost, Unreachable
 from catalog._cluster.rpc.handshake import MAGIC, Handshake, Hello
 from catalog._cluster.rpc.offers import call_of
 from catalog.errors import (
-    CatalogError,
     NoLeader,
     NoPath,
     NoServers,
     Overloaded,
     ProtocolError,
+    QuorumError,
     Refused,
 )
 from quorumkit._net.versions import Versions
@@ -86,13 +86,13 @@ async def test_errors_keep_their_class_and_text(connections, address, caplog):
         await fail("outage")
     with pytest.raises(Refused, match="not today") as refused:
         await fail("refusal")
-    with pytest.raises(CatalogError, match="a fault of ours"):
+    with pytest.raises(QuorumError, match="a fault of ours"):
         await fail("fault")
-    with pytest.raises(CatalogError):
+    with pytest.raises(QuorumError):
         await fail("type")
 
     assert found("k") == await connections.call(address, Desk.get, "k")
-    assert ("closed", True) == (refused.value.code, isinstance(refused.value, CatalogError))
+    assert ("closed", True) == (refused.value.code, isinstance(refused.value, QuorumError))
     assert "a fault of ours" in caplog.text
 
 

@@ -8,7 +8,6 @@ import quorum
 from catalog._cluster.rpc.channel import FAILURE, Frame
 from catalog._cluster.rpc.errors import ConnectionLost, Unreachable, error_of, failure_of
 from catalog.errors import (
-    CatalogError,
     Indeterminate,
     NoLeader,
     NoServers,
@@ -16,6 +15,7 @@ from catalog.errors import (
     NotUpgraded,
     Overloaded,
     ProtocolError,
+    QuorumError,
     SessionLost,
 )
 from quorumkit._errors import reason_of
@@ -35,7 +35,7 @@ from quorumkit._errors import reason_of
         (ProtocolError("x"), ProtocolError),
         (NotUpgraded("x"), NotUpgraded),
         (ValueError("x"), ValueError),
-        (SessionLost("x"), CatalogError),
+        (SessionLost("x"), QuorumError),
     ],
 )
 def test_errors_arrive_as_the_nearest_class(error, arrives):
@@ -54,7 +54,7 @@ def test_an_unexpected_exception_has_no_code():
 
 def test_an_unknown_code_is_still_an_error():
     """A newer agent may know more of them."""
-    assert CatalogError is type(error_of(Frame(FAILURE, 1, "from-the-future", b"x")))
+    assert QuorumError is type(error_of(Frame(FAILURE, 1, "from-the-future", b"x")))
 
 
 def test_not_upgraded_keeps_the_code_that_0_9_knows():

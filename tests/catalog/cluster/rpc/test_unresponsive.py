@@ -13,7 +13,7 @@ from catalog._cluster.rpc.handshake import Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import call_of
 from catalog._cluster.rpc.serving import Serving
-from catalog.errors import CatalogError, Indeterminate, NoServers
+from catalog.errors import Indeterminate, NoServers, QuorumError
 from tests.catalog.cluster.rpc.desk import Desk, found, serve
 
 LARGE = bytes(600_000)
@@ -34,7 +34,7 @@ async def test_calls_time_out_if_the_peer_reads_nothing(pair, autojump_clock):
     errors = []
 
     async def call() -> None:
-        with pytest.raises(CatalogError) as caught:
+        with pytest.raises(QuorumError) as caught:
             await connection.call("Desk.get", LARGE)
         errors.append(type(caught.value))
 

@@ -26,7 +26,7 @@ from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
 from catalog._registry.steps import PutKey, ReadKey
 from catalog._registry.transactions import Aborted, Transactions
-from catalog.errors import AccessDisabled, PermissionDenied, Refusal, TokenNotFound
+from catalog.errors import AccessDisabled, Denied, Refusal, TokenNotFound
 from tests.catalog.node.access.conftest import ROOT, create
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -48,7 +48,7 @@ async def test_a_refusal_names_the_token_by_its_accessor_and_the_missing_permiss
     """The text is Consul's, and never contains the secret."""
     token = await create(agent, READ_A)
 
-    with pytest.raises(PermissionDenied) as error:
+    with pytest.raises(Denied) as error:
         await agent.with_token(token.secret).put("a/b", b"1")
 
     assert str(error.value) == (
@@ -59,7 +59,7 @@ async def test_a_refusal_names_the_token_by_its_accessor_and_the_missing_permiss
 
 async def test_without_a_token_the_anonymous_one_decides(agent):
     """The refusal says so, because many forget to present theirs."""
-    with pytest.raises(PermissionDenied) as error:
+    with pytest.raises(Denied) as error:
         await agent.read(Tokens.tokens)
 
     assert str(error.value) == (
@@ -121,7 +121,7 @@ async def test_a_batch_runs_only_its_permitted_commands(agent, root):
     async def put(key: str) -> None:
         try:
             await user.put(key, b"")
-        except PermissionDenied:
+        except Denied:
             denied.add(key)
 
     async with trio.open_nursery() as nursery:
@@ -134,7 +134,7 @@ async def test_a_batch_runs_only_its_permitted_commands(agent, root):
 
 async def test_arguments_that_break_the_permission_function_are_reported_as_invalid(root, caplog):
     """Otherwise anybody could fill the server's log with errors, and would not learn the reason."""
-    with pytest.raises(PermissionDenied, match="an argument is invalid: a transaction has 1 to"):
+    with pytest.raises(Denied, match="an argument is invalid: a transaction has 1 to"):
         await root.read(Transactions.read, ())
 
     assert "check has raised" not in caplog.text
@@ -166,7 +166,7 @@ async def test_a_prefix_is_deleted_only_with_permission_for_everything_below(age
     rules = {"key_prefix": {"a/": {"policy": "write"}, "a/private/": {"policy": "deny"}}}
     user = await user_with(agent, rules)
 
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await user.do(Keys.delete, "a/", recurse=True)
     await user.do(Keys.delete, "a/public/", recurse=True)
 
@@ -177,10 +177,10 @@ async def test_the_case_of_a_service_name_gives_no_other_permissions(agent, root
     await root.register(Service("web"))
     user = await user_with(agent, {**rules, "service_prefix": {"": {"policy": "write"}}})
 
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         async with user.subscribe("WEB") as web:
             await anext(web)
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await user.register(Service("Web", "other"))
 
 
@@ -189,7 +189,7 @@ async def test_a_service_id_is_reused_only_with_permission_for_its_former_name(a
     await root.register(Service("web", "1"))
     user = await user_with(agent, {"service": {"db": {"policy": "write"}}})
 
-    with pytest.raises(PermissionDenied, match="web"):
+    with pytest.raises(Denied, match="web"):
         await user.register(Service("db", "1"))
 
 
@@ -212,12 +212,12 @@ async def test_a_session_belongs_to_its_node(agent, root, eventually):
 
     session = SessionRecord(str(uuid4()), "n1")
     user = await user_with(agent, {"session": {"n2": {"policy": "write"}}})
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await user.do(Sessions.create, session)
     await eventually(has_node)
     await root.do(Sessions.create, session)
 
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await user.do(Sessions.destroy, session.id)
     assert () == (await user.read(Sessions.all)).value
 
@@ -251,15 +251,15 @@ async def test_secrets_are_shown_only_to_those_who_may_write_them(agent, root, m
 async def test_snapshots_and_keys_of_gossip_have_permissions_of_their_own(agent, tmp_path):
     """A snapshot contains all secrets."""
     user = await user_with(agent, {"operator": "write", "acl": "read"})
-    with pytest.raises(PermissionDenied, match="acl:write"):
+    with pytest.raises(Denied, match="acl:write"):
         await user.backup(tmp_path / "backup")
-    with pytest.raises(PermissionDenied, match="keyring:read"):
+    with pytest.raises(Denied, match="keyring:read"):
         await user.call(Membership.change_keys)
 
 
 async def test_the_first_token_cannot_be_created_twice(agent):
     """The management token of the configuration counts."""
-    with pytest.raises(PermissionDenied, match=r"no longer allowed \(reset index: \d+\)"):
+    with pytest.raises(Denied, match=r"no longer allowed \(reset index: \d+\)"):
         await agent.call(AccessServer.bootstrap)
 
 
@@ -270,7 +270,7 @@ async def test_an_explanation_names_rule_and_policy(agent):
 
     assert allowed.startswith('allowed by key_prefix "a/" { policy = "read" } of policy')
     assert denied == "denied by the default policy"
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await agent.read(Tokens.resolve, bearer.accessor)
 
 
@@ -287,7 +287,7 @@ async def test_key_permissions_do_not_allow_writing_tokens(agent, make_token):
     """The permission to write keys says nothing about tokens."""
     secret = await make_token(agent, {"key_prefix": {"": {"policy": "write"}}})
     async with connect(agent.address, token=secret) as client:
-        with pytest.raises(PermissionDenied, match="acl:write"):
+        with pytest.raises(Denied, match="acl:write"):
             await client.do(Tokens.set_token, Token(str(uuid4()), "x"))
 
 
@@ -305,7 +305,7 @@ async def test_report_only_mode_logs_what_it_would_deny(agent, caplog):
     assert "Keys.names would be denied" in caplog.text
     assert "Keys.get would be denied: its token does not exist" in caplog.text
     assert "register would be denied: its token does not exist" in caplog.text
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await agent.read(Tokens.tokens)
 
 

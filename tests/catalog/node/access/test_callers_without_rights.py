@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 import quorum
-from catalog import Aborted, Node, PermissionDenied, Registry
+from catalog import Aborted, Denied, Node, Registry
 from catalog.parts import (
     Coordinates,
     DestroySession,
@@ -54,7 +54,7 @@ async def test_commands_that_change_nothing_are_answered_without_an_entry(
         outcome = await reader.transact([DestroySession(UNKNOWN), RegisterNode(NODE)])
         assert [[one.node for one in part.values] for part in outcome.parts] == [[], [NODE]]
         assert not (await reader.do(Transactions.apply, (ExpectAbsent("taken"),))).ok
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await reader.do(Coordinates.update, ())
 
     assert server.node.raft.statistics().last_index - before < 5  # the agents' own work
@@ -64,7 +64,7 @@ async def test_a_real_change_is_never_mistaken_for_a_no_op(autojump_clock, clust
     """The cases include a comparison, and a name that quotes the denial of a no-op."""
     unauthorized, tricky = cluster.nodes["c1"], Node("a lacks permission '*:write'", "10.0.0.8")
     for node, cas in ((evolve(NODE, address="10.0.0.8"), None), (NODE, 1), (tricky, None)):
-        with pytest.raises(PermissionDenied, match="node:write"):
+        with pytest.raises(Denied, match="node:write"):
             await unauthorized.do(Services.register_node, node, cas=cas)
         with pytest.raises(Aborted, match="node:write"):
             await unauthorized.transact([RegisterNode(node, cas=cas)])
@@ -77,7 +77,7 @@ async def test_only_a_caller_with_a_write_permission_gets_a_session(agent, monke
     monkeypatch.setattr("quorum._remote.service.new_session_id", new_id)
     async with quorum.connect([agent.address], Registry) as client:
         sessions = client.part(lambda registry: registry.sessions)
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await sessions.do(Sessions.destroy, UNKNOWN)
         assert not new_id.called
 

@@ -13,7 +13,7 @@ import trio
 from attrs import Factory, define, evolve, frozen
 
 import quorum
-from catalog import AccessConfig, PermissionDenied
+from catalog import AccessConfig, Denied
 from catalog._cluster.callers import MANAGE, READ, WRITE, Caller, Need, needs
 from catalog._cluster.rpc.offers import offered
 from catalog._node.servers.options import ReadOptions
@@ -99,7 +99,7 @@ async def permitted(registry) -> set[str]:
     calls += [partial(registry.read, one) for one in (Notes.exists, Notes.all)]
     found = set()
     for call in (*calls, partial(registry.call, AgentPart.ask)):
-        with suppress(PermissionDenied):
+        with suppress(Denied):
             await call()
             found.add(call.args[0].__name__)
     return found
@@ -125,7 +125,7 @@ async def test_a_method_without_declared_permissions_needs_its_feature_permissio
 async def test_a_denial_names_the_feature(autojump_clock):
     """An operator learns which rule is missing."""
     async with protected() as cluster:
-        with pytest.raises(PermissionDenied, match="'notes:write' on \"red\""):
+        with pytest.raises(Denied, match="'notes:write' on \"red\""):
             await cluster.nodes["c1"].do(Notes.add_for_team, Note("a", "red"))
 
 
@@ -136,7 +136,7 @@ async def test_a_command_can_need_one_name_only(autojump_clock):
         red = await grant(agent, {"notes/red": "write"})
 
         await red.do(Notes.add_for_team, Note("a", "red"))
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await red.do(Notes.add_for_team, Note("b", "blue"))
 
         assert (await agent.with_token(ROOT).read(Notes.all)).value == (Note("a", "red"),)
@@ -162,7 +162,7 @@ async def test_a_subscription_needs_the_feature_and_gets_only_visible_rows(autoj
         root = agent.with_token(ROOT)
         for note in (Note("a", "red"), Note("b", "blue")):
             await root.do(Notes.add, note)
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await anext((await grant(agent, {"notes/red": "read"})).watch(Notes.all))
         notes = (await grant(agent, {"notes": "read", "notes/blue": "deny"})).watch(Notes.all)
 
@@ -182,7 +182,7 @@ async def test_a_query_does_not_inherit_public_access_from_another(autojump_cloc
 
     async with open_cluster(Derived, servers=1, configure=partial(evolve, acl=DENY)) as cluster:
         for agent in cluster.nodes.values():
-            with pytest.raises(PermissionDenied, match="acl:write"):
+            with pytest.raises(Denied, match="acl:write"):
                 await (await grant(agent, {"notes": "read"})).read(Notes.all)
 
 
@@ -190,7 +190,7 @@ async def test_a_query_does_not_inherit_public_access_from_another(autojump_cloc
 async def test_report_only_mode_never_masks_a_permission_for_tokens(autojump_clock):
     """The first missing permission is only reported, and the second one is still enforced."""
     async with protected(evolve(DENY, report_only=True)) as cluster:
-        with pytest.raises(PermissionDenied, match="acl:write"):
+        with pytest.raises(Denied, match="acl:write"):
             await cluster.nodes["c1"].read(Notes.reveal)
 
 
@@ -225,7 +225,7 @@ async def test_a_new_leader_decides_by_the_whole_log(autojump_clock, monkeypatch
     async def intrude(agent) -> None:
         if not started.is_set():
             return
-        with pytest.raises(PermissionDenied, match="notes:write"):
+        with pytest.raises(Denied, match="notes:write"):
             await agent.do(Notes.delete)
         denied.append(agent)
 
@@ -269,7 +269,7 @@ async def test_report_only_mode_protects_tables_and_built_in_methods(autojump_cl
             (unauthorized.part(attrgetter("rows")), Table.scan),
             (unauthorized, BaseRegistry.check_operator),
         ):
-            with pytest.raises(PermissionDenied, match="lacks permission 'acl:write'"):
+            with pytest.raises(Denied, match="lacks permission 'acl:write'"):
                 await part.read(query)
 
 

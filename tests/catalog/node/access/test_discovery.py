@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, Node, PermissionDenied, Service
+from catalog import AccessConfig, Denied, Node, Service
 from catalog.operator import Membership
 from catalog.parts import (
     DeregisterService,
@@ -75,9 +75,9 @@ async def test_enforcement_denies_a_subscription_to_an_empty_service(
             await anext(db)
             await trio.sleep(1)
             await root.do(Tokens.set_enforcement, ENFORCED)
-            with trio.fail_after(2), pytest.raises(PermissionDenied):
+            with trio.fail_after(2), pytest.raises(Denied):
                 await anext(db)
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             await consumer.lookup("db")
 
 
@@ -145,5 +145,5 @@ async def test_the_rules_decide_whether_an_empty_lookup_is_denied(autojump_clock
         with_future_nodes = await make_token(root, READS_DB | READS_RACK)
         for agent in (root, await cluster.start("c1")):
             assert () == (await agent.with_token(with_future_nodes).lookup("db")).instances
-            with pytest.raises(PermissionDenied):
+            with pytest.raises(Denied):
                 await agent.with_token(without_nodes).lookup("db")

@@ -7,7 +7,7 @@ import json
 import pytest
 from attrs import evolve
 
-from catalog import PermissionDenied, Service, connect
+from catalog import Denied, Service, connect
 from catalog._cluster.config.access import AccessConfig
 from catalog._node.lookups import Lookups
 from catalog.errors import TokenNotFound
@@ -33,7 +33,7 @@ async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, mak
         client.with_token(await make_token(agent, NODES | {"service": {"web": {"policy": one}}}))
         for one in ("write", "read", "deny")
     ]
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await reader.register(WEB)
     await writer.register(WEB)
 

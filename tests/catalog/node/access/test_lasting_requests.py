@@ -9,7 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, ChangeKind, Node, PermissionDenied, Service
+from catalog import AccessConfig, ChangeKind, Denied, Node, Service
 from catalog._node.lookups import Lookups
 from catalog._node.servers.options import CURRENT, ReadOptions
 from catalog._registry.access.part import Tokens
@@ -58,11 +58,11 @@ async def test_no_blocking_query_returns_a_change_after_a_revocation(
         index = (await read(CURRENT)).index
         try:
             results.append(await read(ReadOptions(after=index, wait=20.0)))
-        except PermissionDenied as error:
+        except Denied as error:
             results.append(error)
 
     async def lock() -> None:
-        with pytest.raises(PermissionDenied):
+        with pytest.raises(Denied):
             async with user.lock("lock"):
                 pass
 
@@ -93,13 +93,13 @@ async def test_an_idle_subscription_learns_of_a_revocation(
         await anext(changes)
         await trio.sleep(1)
         await root.do(*revocation)
-        with trio.fail_after(10), pytest.raises(PermissionDenied):
+        with trio.fail_after(10), pytest.raises(Denied):
             await anext(changes)
 
 
 async def test_with_token_replaces_the_previous_token(autojump_clock, root):
     """A catalog that is narrowed to a weak token does not keep the strong one."""
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await root.with_token("unknown").put("key", b"")
 
 

@@ -18,7 +18,7 @@ from uuid import uuid4
 import pytest
 from attrs import asdict, define, evolve
 
-from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
+from catalog import AccessConfig, Agent, Catalog, Denied, QuorumError, connect
 from catalog._node.access.server import AccessServer
 from catalog._node.local.registrar import Registrar
 from catalog._registry.access.part import Tokens
@@ -120,8 +120,8 @@ async def outcome_of(one: Case, catalog: Any) -> tuple[bool, str]:
     """Return whether a call was denied, and the response."""
     try:
         found = await one.send(catalog)
-    except (CatalogError, Refused, ValueError) as error:
-        return isinstance(error, PermissionDenied), str(error)
+    except (QuorumError, Refused, ValueError) as error:
+        return isinstance(error, Denied), str(error)
     return False, repr(asdict(Reply(found, 0)))  # `repr` alone leaves out secrets
 
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AccessConfig, PermissionDenied, Service, Status, TtlCheck
+from catalog import AccessConfig, Denied, Service, Status, TtlCheck
 from catalog._cluster.status import AgentStatus
 from catalog._node.access import known_tokens
 from catalog._node.access.agent_tokens import AgentToken, AgentTokens
@@ -232,7 +232,7 @@ async def test_cached_tokens_keep_working_while_no_server_answers(autojump_clock
     await trio.sleep(5)
 
     await user(cluster, "c1", "seen").call(AgentStatus.inspect)
-    with pytest.raises(PermissionDenied, match="service:write"):
+    with pytest.raises(Denied, match="service:write"):
         await user(cluster, "c1", "seen").register(Service("web"))
     with pytest.raises(Unavailable):
         await user(cluster, "c1", "unseen").call(AgentStatus.inspect)
@@ -246,14 +246,14 @@ async def test_the_recovery_token_operates_its_agent_without_servers(autojump_cl
     """It may do nothing else."""
     await cluster.crash("s1")
     await user(cluster, "c1", "mend").call(AgentStatus.inspect)
-    with pytest.raises(PermissionDenied, match="agent-recovery"):
+    with pytest.raises(Denied, match="agent-recovery"):
         await user(cluster, "c1", "mend").register(Service("web"))
 
 
 async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autojump_clock):
     """Its end could give the service the definition of another owner."""
     await user(cluster, "c1", ROOT).register(Service("web"))
-    with pytest.raises(PermissionDenied):
+    with pytest.raises(Denied):
         await cluster.nodes["c1"].call(Registrar.hold, "web", "1")
 
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from catalog import PermissionDenied
+from catalog import Denied
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState, Node, Service
@@ -57,7 +57,7 @@ async def test_removing_a_name_gives_no_access_to_a_case_variant(
         await root.do(Services.set_node_health, "Vault", Status.PASSING)
 
     for some in ([own], steps):
-        with suppress(PermissionDenied, Refused):
+        with suppress(Denied, Refused):
             await sender.transact(some)
 
     view = (await root.read(Services.node, "Vault")).value

@@ -16,7 +16,7 @@ from catalog._node.local.registrar import Registrar
 from catalog._registry.services.checks import Status, TcpCheck, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Service
-from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered
+from catalog.errors import Indeterminate, NoLeader, NotRegistered, QuorumError
 from catalog.limits import META_VALUE_CHARS_MAX
 from catalog.testing import open_cluster
 from tests.catalog.node.local.unreliable import Catalog, KnownAgents, registrar_for
@@ -254,7 +254,7 @@ async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_cl
     """The service is there until the agent stops, and the error says so."""
     registrar = registrar_for(catalog, tmp_path / "d")
     (tmp_path / "d").write_text("a file where the directory should be")
-    with pytest.raises(CatalogError, match="cannot be written"):
+    with pytest.raises(QuorumError, match="cannot be written"):
         await registrar.register(ANYONE, Service("web"))
 
     assert ["web"] == list(registrar.local.services)

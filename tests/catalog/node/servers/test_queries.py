@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from catalog import NoPath, PermissionDenied, ProtocolError, ReadOptions
+from catalog import Denied, NoPath, ProtocolError, ReadOptions
 from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
@@ -30,7 +30,7 @@ async def test_fields_with_the_names_of_options_are_ordinary_fields(autojump_clo
 @pytest.mark.parametrize("name", ["c1", "s1"])
 async def test_a_server_runs_the_validators_of_the_arguments(autojump_clock, cluster, name):
     """A client that skips them cannot get an invalid value in."""
-    with pytest.raises((PermissionDenied, TypeError), match="must be >= 1"):
+    with pytest.raises((Denied, TypeError), match="must be >= 1"):
         await cluster.nodes[name].do(Jobs.put, evolve_unchecked(Job("a"), name=""))
 
 

@@ -21,7 +21,7 @@ from typing import Self
 from attrs import define, evolve
 
 import rumor
-from catalog import AgentConfig, CatalogError
+from catalog import AgentConfig, QuorumError
 from catalog._cluster.membership import Membership
 from catalog._node.wan.route import Wan
 from quorumkit._net.addresses import format_address
@@ -269,7 +269,7 @@ async def join_wrongly(site: Site, other: str) -> None:
     """Confuse LAN and WAN addresses when joining."""
     agent = site.agent
     assert isinstance(agent, Agent)
-    with suppress(CatalogError):
+    with suppress(QuorumError):
         await agent.call(Membership.join_gossip, (format_address(address_of("s1", other)),))
-    with suppress(CatalogError):
+    with suppress(QuorumError):
         await agent.call(Wan.join, (format_address(address_of("s1")),))

@@ -9,7 +9,7 @@ from typing import ClassVar
 import trio
 from attrs import define, field
 
-from catalog import Catalog, CatalogError, Registry, Unavailable
+from catalog import Catalog, QuorumError, Registry, Unavailable
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
 from rumor._core.effects import Failed
@@ -77,7 +77,7 @@ class WanWorkload:
         with trio.move_on_after(seconds):
             try:
                 await ask(catalog, f"any-{next(self._numbers)}", site.name)
-            except CatalogError as error:
+            except QuorumError as error:
                 result = repr(error)
             else:
                 self.borders.counts[f"answers expected: {promise}"] += 1
@@ -111,7 +111,7 @@ class WanWorkload:
                 await agent.at(there).put(mark, b"")
             except Unavailable:
                 self.borders.fates[mark] = Fate.NOTHING
-            except CatalogError:
+            except QuorumError:
                 pass
             else:
                 self.borders.fates[mark] = Fate.DONE

@@ -95,7 +95,7 @@ async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
         async with via.connect() as client:
             try:
                 token = await client.call(AccessServer.bootstrap)
-            except catalog.PermissionDenied as error:
+            except catalog.Denied as error:
                 raise Failure(
                     f"{error}. If all management tokens are lost, write this index into the file "
                     f"acl-bootstrap-reset in the leader's data directory, and repeat the command"

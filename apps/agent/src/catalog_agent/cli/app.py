@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 from cyclopts import App, CycloptsError, Group, Parameter
 
-from catalog import CatalogError, NoLeader
+from catalog import NoLeader, QuorumError
 from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
 from quorumkit import first_error, reason_of
 
@@ -134,7 +134,7 @@ def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
         error = first_error(problem)
         if isinstance(error, Failure | BrokenPipeError):
             raise error from None
-        if not isinstance(error, CatalogError | OSError | ValueError | TypeError):
+        if not isinstance(error, QuorumError | OSError | ValueError | TypeError):
             raise
         text = sentence(error)
         can_be_stale = "stale" in bound.signature.parameters and "stale" not in bound.arguments

@@ -103,7 +103,7 @@ class Local:
                     token=token,
                 )
                 client = await stack.enter_async_context(opening)
-            except* (catalog.CatalogError, OSError, ValueError) as errors:
+            except* (catalog.QuorumError, OSError, ValueError) as errors:
                 raise _connection_failure(first_error(errors), found.agent) from None
             if filtered and not token and (await client.call(AgentStatus.info)).needs_token:
                 sys.stderr.write(ANONYMOUS_HINT)

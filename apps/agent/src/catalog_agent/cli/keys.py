@@ -165,7 +165,7 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
         for some in _batches(entries):
             try:
                 await client.transact(some)
-            except catalog.CatalogError as error:
+            except catalog.QuorumError as error:
                 raise Failure(
                     f"{written} of {len(entries)} keys were written, then: {reason_of(error)}; it "
                     f"does no harm to import them all again"

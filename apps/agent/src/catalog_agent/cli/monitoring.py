@@ -110,7 +110,7 @@ async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
             with trio.fail_after(3 * WAIT_SECONDS):
                 overview = await _load_next(client, overview)
             notice = ""
-        except (catalog.CatalogError, trio.TooSlowError) as error:
+        except (catalog.QuorumError, trio.TooSlowError) as error:
             notice = f"OUTDATED: {reason_of(error) or 'no agent answers'}"
 
 
@@ -124,7 +124,7 @@ async def _load_next(client: catalog.Catalog, overview: dict[str, Any]) -> dict[
 async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
     """Return what each registry can tell, whichever parts it has."""
     info, health = await client.call(AgentStatus.info), None
-    with trio.move_on_after(WAIT_SECONDS), suppress(catalog.CatalogError):  # it needs a permission
+    with trio.move_on_after(WAIT_SECONDS), suppress(catalog.QuorumError):  # it needs a permission
         health = await client.call(Operator.health, stale=True)
     servers = health.servers if health else ()
     return {

@@ -9,7 +9,7 @@ import trio
 from attrs import evolve
 
 import catalog
-from catalog import CatalogError, NotRegistered
+from catalog import NotRegistered, QuorumError
 from catalog_agent.cli.config_file import RELOADED, Settings
 from quorumkit import reason_of
 
@@ -50,7 +50,7 @@ class Configured:
     async def _register(self, service: catalog.Service) -> str:
         try:
             await self._catalog(service.id).register(service, keep=False)
-        except CatalogError as error:
+        except QuorumError as error:
             line = f"service {service.id} is not registered yet: {reason_of(error)}"
             if line != self._pending.get(service.id):
                 waits = isinstance(error, catalog.Unavailable | catalog.Indeterminate)
@@ -65,7 +65,7 @@ class Configured:
         try:
             with suppress(NotRegistered):  # a user has deregistered it
                 await self._catalog(service_id).deregister(service_id)
-        except CatalogError as error:
+        except QuorumError as error:
             return f"service {service_id} is not deregistered yet: {reason_of(error)}"
         return f"service {service_id} is deregistered"
 

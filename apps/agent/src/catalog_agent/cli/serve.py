@@ -249,7 +249,7 @@ class Run:
             if number in RELOAD_SIGNALS and self.path is not None:
                 try:
                     log.info("reloaded: %s", "; ".join(await self._reload()))
-                except (catalog.CatalogError, ValueError) as error:
+                except (catalog.QuorumError, ValueError) as error:
                     log.error("not reloaded: %s", error)  # noqa: TRY400 - it is all there is to say
                 continue
             if not self.opened or self._stop.is_set():

@@ -105,7 +105,7 @@ class Cluster:
             try:
                 async with catalog.connect(agent.address, cluster=self.name):
                     return
-            except (catalog.CatalogError, OSError):
+            except (catalog.QuorumError, OSError):
                 await trio.sleep(LISTEN_LOOK_SECONDS)
 
     def launch(self, agent: AgentProcess) -> None:
@@ -148,7 +148,7 @@ class Cluster:
         """Return the server that says now that it leads; the polled states may be out of date."""
         while True:
             leader = await self.wait_leader()
-            with contextlib.suppress(catalog.CatalogError, OSError):
+            with contextlib.suppress(catalog.QuorumError, OSError):
                 async with catalog.connect(leader.address) as client:
                     self._record_state(leader, await client.call(AgentStatus.info))
                 if leader is self.leader():
@@ -163,7 +163,7 @@ class Cluster:
     async def wait_edge(self) -> None:
         """Wait until the client agent responds and knows all servers."""
         while True:
-            with contextlib.suppress(catalog.CatalogError, OSError):
+            with contextlib.suppress(catalog.QuorumError, OSError):
                 async with catalog.connect(self.edge.address) as client:
                     if len(await client.members()) > self.size:
                         return
@@ -183,7 +183,7 @@ class Cluster:
                         with trio.fail_after(ANSWER_SECONDS):
                             self._record_state(agent, await client.call(AgentStatus.info))
                         await trio.sleep(POLL_SECONDS)
-            except (catalog.CatalogError, OSError, trio.TooSlowError):
+            except (catalog.QuorumError, OSError, trio.TooSlowError):
                 await trio.sleep(POLL_SECONDS)
 
     def _record_state(self, agent: AgentProcess, info: AgentInfo) -> None:

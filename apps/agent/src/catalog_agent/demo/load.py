@@ -95,7 +95,7 @@ class Writer:
                         await self._write(client, f"demo/{self.name}/{number:06}")
                         number += 1
                         await trio.sleep(PAUSE_SECONDS)
-            except (catalog.CatalogError, OSError, trio.TooSlowError):
+            except (catalog.QuorumError, OSError, trio.TooSlowError):
                 self.ledger.retries += 1
                 turn += 1
                 await trio.sleep(RETRY_SECONDS)

@@ -81,7 +81,7 @@ class PartitionStory:
         for name, address in addresses.items():
             while name not in self._agents:
                 await trio.sleep(LOOK_SECONDS)
-                with suppress(catalog.CatalogError, OSError):
+                with suppress(catalog.QuorumError, OSError):
                     connection = catalog.connect(address, cluster=cluster)
                     self._agents[name] = await stack.enter_async_context(connection)
         self.scene.agent = next(iter(addresses.values()))

@@ -81,7 +81,7 @@ async def _main(options: Options) -> int:
                 nursery.start_soon(interrupt, signals)
                 await _run_scenario(options, scene, supervisor)
                 nursery.cancel_scope.cancel()
-        except* (ChildDied, Failure, catalog.CatalogError, OSError, httpx.HTTPError) as group:
+        except* (ChildDied, Failure, catalog.QuorumError, OSError, httpx.HTTPError) as group:
             scene.fail(sentence(first_error(group)))
         finally:
             supervisor.close()

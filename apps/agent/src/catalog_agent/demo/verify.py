@@ -32,7 +32,7 @@ async def count_lost(
         datacenter: where they were written, if not where the agent is.
 
     Raises:
-        catalog.CatalogError: a key could not be read, in some attempts.
+        catalog.QuorumError: a key could not be read, in some attempts.
 
     """
     todo = iter(written.items())
@@ -66,7 +66,7 @@ async def _get(there: Catalog, key: str) -> bytes | None:
     for attempt in range(1, ATTEMPTS_MAX + 1):
         try:
             found = await there.get(key)
-        except catalog.CatalogError:  # reading twice does no harm
+        except catalog.QuorumError:  # reading twice does no harm
             if attempt == ATTEMPTS_MAX:
                 raise
             await trio.sleep(RETRY_SECONDS)

@@ -21,8 +21,8 @@ from dns.rdatatype import RdataType
 from catalog import (
     Catalog,
     Consistency,
+    Denied,
     Instance,
-    PermissionDenied,
     ReadOptions,
     Status,
     Unavailable,
@@ -179,7 +179,7 @@ class Resolver:
             client: the address of the client.
 
         Raises:
-            CatalogError: no server could answer.
+            QuorumError: no server could answer.
 
         """
         zone = self._zone
@@ -231,7 +231,7 @@ class Resolver:
         )
         instances = answer.instances
         if not instances and answer.partial:
-            raise PermissionDenied(f"Permission denied: the nodes of {name!r} are hidden")
+            raise Denied(f"Permission denied: the nodes of {name!r} are hidden")
         if not instances:
             return None
         prepared = self._prepare(

@@ -25,7 +25,7 @@ from attrs import evolve, frozen
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, CatalogError, StartError, Unavailable
+from catalog import Catalog, QuorumError, StartError, Unavailable
 from catalog.lowlevel import CALLER_ADDRESS, parse_address, take_turn
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import DatagramSocket, Query
@@ -183,7 +183,7 @@ class DnsServer:
             return question.refusal
         try:
             return await self._find(question, client)
-        except CatalogError as error:
+        except QuorumError as error:
             name = question.query.question[0].name
             log.info("dns: no response for %s: %s", name, error)
             return Rcode.SERVFAIL

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from catalog import Catalog, CatalogError
+from catalog import Catalog, QuorumError
 from catalog.operator import Role
 from catalog.parts import Lookups
 
@@ -40,7 +40,7 @@ class Watchdog:
             now = trio.current_time()
             late = {scope: name for scope, (due, name) in self._lookups.items() if due <= now}
             if late:
-                with suppress(CatalogError):  # the lookups have their own deadlines
+                with suppress(QuorumError):  # the lookups have their own deadlines
                     await self._cancel_if_no_servers(late)
         self._is_running = False
 

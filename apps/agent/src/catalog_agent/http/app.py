@@ -16,7 +16,7 @@ from urllib.parse import parse_qs, quote
 import trio
 from attrs import evolve
 
-from catalog import Catalog, CatalogError, Refused
+from catalog import Catalog, QuorumError, Refused
 from catalog.lowlevel import take_turn
 from catalog_agent.http import (
     acl_policies,
@@ -295,7 +295,7 @@ class App:
             response = await (handler(call) if is_buffered else self._uploads.handle(handler, call))
         except HttpError as error:
             response = error_response(error)
-        except (CatalogError, Refused, ValueError, TypeError) as error:
+        except (QuorumError, Refused, ValueError, TypeError) as error:
             response = error_response(http_error_of(error))
         except Exception as error:
             text = f"internal error: {type(error).__name__}, see the log"

@@ -10,14 +10,14 @@ from typing import Final
 
 from catalog import (
     AccessDisabled,
-    CatalogError,
+    Denied,
     Indeterminate,
     NoLeader,
     NoPath,
     NoServers,
     NotRegistered,
     Overloaded,
-    PermissionDenied,
+    QuorumError,
     Refusal,
     Refused,
     ServersNeeded,
@@ -44,10 +44,10 @@ class HttpError(Exception):
         """Details that clients do not expect in the text; they are sent as a header."""
 
 
-def http_error_of(error: CatalogError | Refused | ValueError | TypeError) -> HttpError:
+def http_error_of(error: QuorumError | Refused | ValueError | TypeError) -> HttpError:
     """Return the error response for an error of the registry."""
     match error:
-        case PermissionDenied():
+        case Denied():
             return HttpError(403, reason_of(error))
         case AccessDisabled():
             return HttpError(401, reason_of(error))
@@ -69,7 +69,7 @@ def http_error_of(error: CatalogError | Refused | ValueError | TypeError) -> Htt
             return HttpError(500, f"outcome unknown: {reason_of(error)}")
         case NotRegistered():
             return HttpError(404, reason_of(error))
-        case CatalogError():
+        case QuorumError():
             return HttpError(500, reason_of(error))
         case _:
             return HttpError(400, reason_of(error))

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from catalog import CatalogError
+from catalog import QuorumError
 from catalog.operator import AgentStatus
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
@@ -57,7 +57,7 @@ async def _while_permitted(
                 arrived.append(lines.receive_nowait())
         try:
             await call.catalog.call(AgentStatus.inspect)
-        except CatalogError:
+        except QuorumError:
             return
         if arrived:
             yield b"".join(arrived)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from catalog import PermissionDenied
+from catalog import Denied
 from catalog.lowlevel import is_no_op
 from catalog_agent.features.queries import Queries, QueryExecution
 from catalog_agent.http.bodies import read_fields
@@ -40,7 +40,7 @@ async def delete(call: HttpRequest) -> Response:
     """Delete a query; it is not an error if it does not exist."""
     try:
         await call.catalog.do(Queries.delete, call.name("query", missing=MISSING))
-    except PermissionDenied as denial:
+    except Denied as denial:
         if not is_no_op(denial):
             raise
     return Response()

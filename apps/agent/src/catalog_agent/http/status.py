@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog import CatalogError, NoPath
+from catalog import NoPath, QuorumError
 from catalog.operator import AgentStatus, Operator, Peer
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.responses import Response
@@ -34,6 +34,6 @@ async def _peers(call: HttpRequest) -> tuple[Peer, ...]:
         report = await call.catalog.call(Operator.peers, stale=True)
     except NoPath:
         raise
-    except CatalogError:
+    except QuorumError:
         return ()
     return report.peers

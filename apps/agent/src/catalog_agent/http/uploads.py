@@ -11,7 +11,7 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from catalog import Agent, CatalogError
+from catalog import Agent, QuorumError
 from catalog.lowlevel import ANONYMOUS
 from catalog_agent.http.bodies import BODY_BYTES_MAX
 from catalog_agent.http.endpoint import Handler, HttpRequest
@@ -60,7 +60,7 @@ class Uploads:
 
 async def _has_valid_token(call: HttpRequest) -> bool:
     if call.options.token and isinstance(agent := call.site.catalog, Agent):
-        with suppress(CatalogError):  # the handler reports it
+        with suppress(QuorumError):  # the handler reports it
             caller = await agent.node.access.caller(call.options.token)
             return caller.accessor not in ("", ANONYMOUS.accessor)
     return False

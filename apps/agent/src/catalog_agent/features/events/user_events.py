@@ -67,7 +67,7 @@ class UserEvents:
         event = Event(event_id, name, payload, node, service, tag)
         try:
             await self._gossip.broadcast(event.name, event.to_payload())
-        except rumor.EventTooLarge as error:
+        except rumor.TooLarge as error:
             raise ValueError(f"the event is too large: {error}") from error
         except rumor.Overloaded as error:
             raise Overloaded(error.reason) from error

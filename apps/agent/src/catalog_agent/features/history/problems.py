@@ -16,7 +16,7 @@ import trio
 from attrs import define
 
 import rumor
-from catalog import CatalogError, Status
+from catalog import QuorumError, Status
 from catalog.lowlevel import Servers
 from catalog_agent.features.history.part import History
 from catalog_agent.features.history.values import AGENT_PROBLEMS_MAX, Problem
@@ -71,7 +71,7 @@ class ProblemReports:
         report = self._gossip.name, round(self._started_at * 1000), problems[:AGENT_PROBLEMS_MAX]
         try:
             return await self._servers().do(History.report_agent, *report)
-        except (CatalogError, ValueError) as error:  # the servers may lack the history
+        except (QuorumError, ValueError) as error:  # the servers may lack the history
             log.debug("the problems of this agent were not reported: %s", error)
             return False
 

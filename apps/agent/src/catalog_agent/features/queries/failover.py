@@ -21,11 +21,11 @@ from attrs import evolve
 from catalog import (
     READ,
     Caller,
-    CatalogError,
+    Denied,
     Instance,
     Need,
     NoPath,
-    PermissionDenied,
+    QuorumError,
     ReadOptions,
     Reply,
     needs,
@@ -124,10 +124,10 @@ def _query_summary(query: PreparedQuery) -> PreparedQuery:
 
 
 def result_of(reply: Reply[QueryResult | None]) -> QueryResult | None:
-    """Return the result of a query; raise `PermissionDenied` if all instances are hidden."""
+    """Return the result of a query; raise `Denied` if all instances are hidden."""
     result = reply.value
     if reply.filtered and result is not None and not result.instances:
-        raise PermissionDenied(
+        raise Denied(
             "Permission denied: the token may not read the instances of this query; it needs "
             "'service:read' on their name, and 'node:read' on their nodes"
         )
@@ -211,6 +211,6 @@ async def _with_timeout(where: str, ask: Callable[[], Awaitable[T]]) -> T | None
     try:
         with trio.fail_after(TRY_SECONDS_MAX):
             return await ask()
-    except (CatalogError, trio.TooSlowError) as error:
+    except (QuorumError, trio.TooSlowError) as error:
         log.info("a prepared query goes on without an answer from %s: %.500s", where, error)
         return None
