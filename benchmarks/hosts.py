@@ -127,4 +127,4 @@ class Host:
 
     def _route(self, verb: str, others: tuple[Host, ...]) -> None:
         pairs = [pair for other in others for pair in ((self, other), (other, self))]
-        shell(*(f"ip -n {one.name} route {verb} {to.ip}/32 via {HUB}" for one, to in pairs))
+        shell(*(f"ip -n {host.name} route {verb} {to.ip}/32 via {HUB}" for host, to in pairs))

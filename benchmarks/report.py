@@ -66,7 +66,7 @@ def main(argv: list[str] | None = None) -> None:
     if unknown := set(options.names) - {table["name"] for table in tables}:
         parser.error(f"{options.page} has no table of {', '.join(sorted(unknown))}")
     failed = []
-    for table in (one for one in tables if one["name"] in options.names or not options.names):
+    for table in (table for table in tables if table["name"] in options.names or not options.names):
         try:
             page = page.replace(table[0], measure(table["command"], quick=options.quick))
         except subprocess.CalledProcessError as error:

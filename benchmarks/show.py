@@ -40,7 +40,7 @@ def spread(samples: Iterable[float]) -> str:
 
 def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> dict[str, Any]:
     """Return the `ratios` of paired runs, their geometric mean `ratio`, and its `ratio_cell`."""
-    ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+    ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
     mean = statistics.geometric_mean(ratios)
     cell = f"{number(mean)} ({interval(ratios)})" if len(ratios) > 1 else number(mean)
     return {"ratios": ratios, "ratio": mean, "ratio_cell": cell}

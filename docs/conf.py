@@ -80,7 +80,9 @@ def as_rst(_: Sphinx, what: str, name: str, _of: Any, _options: Any, lines: list
     found: list[str] = []
     last = ""
     paragraphs = "\n".join(lines).split("\n\n")
-    text = "\n\n".join(indent(one, "    ") if is_code(one) else one for one in paragraphs)
+    text = "\n\n".join(
+        indent(paragraph, "    ") if is_code(paragraph) else paragraph for paragraph in paragraphs
+    )
     for line in text.split("\n"):
         deeper = len(line) - len(line.lstrip()) >= len(last) - len(last.lstrip()) + 4
         if line and deeper and found and not found[-1] and not last.endswith("::"):

@@ -68,7 +68,7 @@ def link_names(app: Sphinx, tree: nodes.document, page: str) -> None:
     if app.env.doc2path(page).suffix != ".md":
         return
     objects = app.env.domains.python_domain.objects
-    kinds = {name: one.objtype for name, one in objects.items() if not one.aliased}
+    kinds = {name: entry.objtype for name, entry in objects.items() if not entry.aliased}
     targets = {name: name for name in kinds if "." in name}
     for pattern, package in PACKAGES.items():
         if re.fullmatch(pattern, page):

@@ -26,7 +26,7 @@ def public_names(module: str) -> dict[str, object]:
     """Return what a module exports, except other modules."""
     found = import_module(module)
     exported = {name: getattr(found, name) for name in sorted(found.__all__)}
-    return {name: one for name, one in exported.items() if not isinstance(one, ModuleType)}
+    return {name: value for name, value in exported.items() if not isinstance(value, ModuleType)}
 
 
 def homes() -> dict[str, dict[str, str]]:
@@ -34,8 +34,8 @@ def homes() -> dict[str, dict[str, str]]:
     first: dict[tuple[str, int], str] = {}
     return {
         module: {
-            name: first.setdefault((name, id(one)), module)
-            for name, one in public_names(module).items()
+            name: first.setdefault((name, id(value)), module)
+            for name, value in public_names(module).items()
         }
         for module in MODULES
     }
@@ -43,8 +43,8 @@ def homes() -> dict[str, dict[str, str]]:
 
 def page(module: str, names: dict[str, str]) -> str:
     """Return a module's page as reStructuredText; `names` has the home of each of its names."""
-    own = {name: one for name, one in public_names(module).items() if names[name] == module}
-    constants = [name for name, one in own.items() if is_constant(one)]
+    own = {name: value for name, value in public_names(module).items() if names[name] == module}
+    constants = [name for name, value in own.items() if is_constant(value)]
     members = ", ".join(name for name in own if name not in constants)
     shared = ", ".join(f"`~{home}.{name}`" for name, home in names.items() if home != module)
     parts = [f"{module}\n{'=' * len(module)}", f".. automodule:: {module}"]
@@ -61,10 +61,10 @@ def page(module: str, names: dict[str, str]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def is_constant(one: object) -> bool:
+def is_constant(value: object) -> bool:
     """Return whether this is a constant or a type alias, which has no docstring of its own."""
-    is_function = callable(one) and inspect.isfunction(inspect.unwrap(one))
-    return not (inspect.isclass(one) or (is_function and one.__doc__))
+    is_function = callable(value) and inspect.isfunction(inspect.unwrap(value))
+    return not (inspect.isclass(value) or (is_function and value.__doc__))
 
 
 def describe_constant(name: str, value: object) -> str:

@@ -154,8 +154,8 @@ class BusLink:
 
     def send(self, sends: Sequence[Send]) -> None:
         """Send messages without blocking. Raft retransmits any that are lost."""
-        for each in sends:
-            self._send(each.to, Packet(Kind.MESSAGE, self._hello(), wire.encode(each.message)))
+        for send in sends:
+            self._send(send.to, Packet(Kind.MESSAGE, self._hello(), wire.encode(send.message)))
 
     async def send_snapshot(
         self, to: str, message: InstallSnapshot, snapshot: StoredSnapshot

@@ -110,7 +110,9 @@ class Cache:
 
     async def _read_members(self) -> None:
         members = (await self.agent.members).values()
-        self.members = {one.name for one in members if one.health in (Health.ALIVE, Health.SUSPECT)}
+        self.members = {
+            member.name for member in members if member.health in (Health.ALIVE, Health.SUSPECT)
+        }
         self._build_ring()
         self._invalidate(*(key for key in self.values if self.owner(key) != self.agent.name))
 

@@ -141,7 +141,7 @@ async def main() -> None:
     for member in (bob, cem):
         contacts = ((ann.address, None),)
         member.step(core.JoinRequested(tag=1, seeds=(0,)), core.SeedResolved(1, 0, contacts))
-    await until(lambda: all(len(each.sees(core.Health.ALIVE)) == 3 for each in members))
+    await until(lambda: all(len(member.sees(core.Health.ALIVE)) == 3 for member in members))
     for member in members:
         print(member.name, "sees", ", ".join(member.sees(core.Health.ALIVE)))
     cem.step(core.LeaveRequested(tag=2))

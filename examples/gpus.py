@@ -53,7 +53,9 @@ class Gpus(BaseRegistry):
     @needs(Need("gpus", READ))
     def free(self, model: str) -> tuple[Worker, ...]:
         """Return the free workers of a model."""
-        return tuple(one for one in self.workers.where("model", model).values() if not one.job)
+        return tuple(
+            worker for worker in self.workers.where("model", model).values() if not worker.job
+        )
 
     @needs(Need("gpus", READ))
     def listed(self) -> tuple[Worker, ...]:

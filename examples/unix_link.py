@@ -75,12 +75,12 @@ class UnixLink:
 
     def send(self, sends: Sequence[Send]) -> None:
         """Queue messages without blocking. Raft retransmits any that are dropped."""
-        for each in sends:
-            if each.to not in self.queues:
-                self.queues[each.to], queued = trio.open_memory_channel[Message](QUEUE_MAX)
-                self.nursery.start_soon(self._send_queued, each.to, queued)
+        for send in sends:
+            if send.to not in self.queues:
+                self.queues[send.to], queued = trio.open_memory_channel[Message](QUEUE_MAX)
+                self.nursery.start_soon(self._send_queued, send.to, queued)
             with suppress(trio.WouldBlock):
-                self.queues[each.to].send_nowait(each.message)
+                self.queues[send.to].send_nowait(send.message)
 
     async def send_snapshot(
         self, to: str, message: InstallSnapshot, snapshot: StoredSnapshot

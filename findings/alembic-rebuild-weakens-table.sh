@@ -38,7 +38,7 @@ with create_engine("sqlite://").connect() as connection:
         warnings.simplefilter("always")
         with Operations(MigrationContext.configure(connection)).batch_alter_table("users") as batch:
             batch.alter_column("age", nullable=False)
-    topic = "the CHECK" if all("CHECK" in str(each.message) for each in caught) else "other things"
+    topic = "the CHECK" if all("CHECK" in str(warning.message) for warning in caught) else "other things"
     print(f"warnings: {len(caught)}, about {topic}")
     for (sql,) in run("SELECT sql FROM sqlite_master WHERE type = 'index' ORDER BY name DESC"):
         print(sql)

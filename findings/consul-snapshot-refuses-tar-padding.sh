@@ -23,7 +23,7 @@ PATH=$folder/env/bin:$PATH
 read -r http raft gossip < <(python3 -c '
 import socket
 listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-print(*(one.getsockname()[1] for one in listeners))')
+print(*(sock.getsockname()[1] for sock in listeners))')
 consul agent -dev -http-port "$http" -server-port "$raft" -serf-lan-port "$gossip" \
     -serf-wan-port -1 -dns-port -1 -grpc-port -1 -hcl 'disable_update_check = true' > log 2>&1 &
 agent=$!

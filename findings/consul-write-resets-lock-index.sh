@@ -31,9 +31,9 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-http, raft, gossip = (one.getsockname()[1] for one in listeners)
-for one in listeners:
-    one.close()
+http, raft, gossip = (sock.getsockname()[1] for sock in listeners)
+for sock in listeners:
+    sock.close()
 
 
 def ask(method, path, body=None):

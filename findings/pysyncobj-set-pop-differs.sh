@@ -29,7 +29,7 @@ from pysyncobj.batteries import ReplSet
 NAMES = {"alpha", "beta", "gamma", "delta", "epsilon"}
 
 number, addresses = int(sys.argv[1]), sys.argv[2:]
-others = [one for one in addresses if one != addresses[number]]
+others = [peer for peer in addresses if peer != addresses[number]]
 replica = ReplSet()
 server = SyncObj(addresses[number], others, consumers=[replica])
 server.waitReady()
@@ -50,7 +50,7 @@ PYTHON
 addresses=$(python3 - <<'PYTHON'
 import socket
 sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
-print(*(f"127.0.0.1:{one.getsockname()[1]}" for one in sockets))
+print(*(f"127.0.0.1:{sock.getsockname()[1]}" for sock in sockets))
 PYTHON
 )
 processes=()

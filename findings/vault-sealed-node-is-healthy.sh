@@ -33,9 +33,9 @@ from queue import Queue
 from threading import Thread
 
 listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
-http, raft, gossip, vault, vault_cluster = (one.getsockname()[1] for one in listeners)
-for one in listeners:
-    one.close()
+http, raft, gossip, vault, vault_cluster = (sock.getsockname()[1] for sock in listeners)
+for sock in listeners:
+    sock.close()
 observations = Queue()
 
 
@@ -62,7 +62,7 @@ class Relay(BaseHTTPRequestHandler):
         call = self.path.removeprefix("/v1/").partition("?")[0]
         if call.endswith("/register"):
             healthy = json.loads(ask("GET", "/v1/health/service/vault?passing")[1])
-            tags = [one["Service"]["Tags"] for one in healthy]
+            tags = [entry["Service"]["Tags"] for entry in healthy]
             observations.put(f"after {call}: healthy={tags}")
         self.send_response(status)
         self.end_headers()

@@ -67,7 +67,7 @@ def open_servers(directory: Path, count: int, settings: str = "") -> Iterator[li
     servers: list[PageAgent] = []
     try:
         for number in range(1, count + 1):
-            join = [one.address for one in servers]
+            join = [server.address for server in servers]
             own = f"server = true\nbootstrap_expect = {count}\njoin = {join}\n"
             servers.append(PageAgent(directory, f"s{number}", own + settings))
         for server in servers:

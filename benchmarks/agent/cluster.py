@@ -209,7 +209,7 @@ class Cluster:
                 servers, key=lambda node: leader not in (at(node.gossip), at(node.raft))
             )
             members = self.ask(self.leader, "operator/raft/configuration")["Servers"]
-            return all(one["Voter"] for one in members) and len(members) == len(servers)
+            return all(member["Voter"] for member in members) and len(members) == len(servers)
 
         self.wait("three voters and a leader", have_agreed)
 

@@ -59,7 +59,13 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--against", metavar="PYTHON", help="another release, instead of Consul")
     options = parser.parse_args(argv)
     patterns = options.only.split(",")
-    if not (names := [one for one in WORKLOADS if any(fnmatch(one, each) for each in patterns)]):
+    if not (
+        names := [
+            workload
+            for workload in WORKLOADS
+            if any(fnmatch(workload, pattern) for pattern in patterns)
+        ]
+    ):
         parser.error(f"no workload matches {options.only!r}")
     build_load_generator()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
@@ -114,7 +120,7 @@ def summary(names: Sequence[str], figures: Figures) -> list[Any]:
     """Return a row for each workload, with the ratio over the rounds that both completed."""
     rows = []
     for name in names:
-        runs = {system: found for (each, system), found in figures.items() if each == name}
+        runs = {system: found for (workload, system), found in figures.items() if workload == name}
         row: dict[str, Any] = {"workload": name, "unit": UNITS[WORKLOADS[name].figure]}
         row |= {system: spread(found.values()) for system, found in runs.items()}
         ours, theirs = runs.get("ours", {}), runs.get("peer", {})

@@ -133,7 +133,7 @@ class Stage:
         async with client.subscribe("web") as web:
             async for news in web:
                 found = news.instances if isinstance(news, catalog.View) else [news.instance]
-                versions = [int(one.service.tags[1][1:]) for one in found]
+                versions = [int(instance.service.tags[1][1:]) for instance in found]
                 self.seen[number] = max([self.seen[number], *versions])
 
     async def _poll(self, port: int, token: str, number: int) -> None:
@@ -153,8 +153,8 @@ class Stage:
         """Return the bytes that this process has received from the agents."""
         total = self.closed_bytes
         for descriptor in Path("/proc/self/fd").iterdir():
-            with suppress(OSError), socket.fromfd(int(descriptor.name), 0, 0) as one:
-                info = one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
+            with suppress(OSError), socket.fromfd(int(descriptor.name), 0, 0) as sock:
+                info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, BYTES_RECEIVED.size)
                 total += BYTES_RECEIVED.unpack(info)[0]
         return total
 
@@ -195,10 +195,10 @@ async def dns(stage: Stage) -> Figures:
 
     async def ask() -> None:
         code = records = 0
-        with trio.socket.socket(type=socket.SOCK_DGRAM) as one, trio.move_on_after(DNS_TIMEOUT):
+        with trio.socket.socket(type=socket.SOCK_DGRAM) as sock, trio.move_on_after(DNS_TIMEOUT):
             query = DNS_QUERY + struct.pack(">2H", DNS_A, 1)
-            await one.sendto(query, ("127.0.0.1", stage.cluster.agent.dns))
-            code, records = struct.unpack_from(">3xB2xH", await one.recv(4096))
+            await sock.sendto(query, ("127.0.0.1", stage.cluster.agent.dns))
+            code, records = struct.unpack_from(">3xB2xH", await sock.recv(4096))
         failures.append(code & 0xF != 0 or not records)
 
     await ask()  # the agent does not know the service yet

@@ -136,12 +136,12 @@ func compile(text string) (p pattern) {
 }
 
 func (p pattern) fill(to []byte, n int64) []byte {
-	for _, one := range p {
-		to = append(to, one.text...)
-		if one.div > 0 {
-			k := n / one.div
-			if one.mod > 0 {
-				k %= one.mod
+	for _, segment := range p {
+		to = append(to, segment.text...)
+		if segment.div > 0 {
+			k := n / segment.div
+			if segment.mod > 0 {
+				k %= segment.mod
 			}
 			to = strconv.AppendInt(to, k, 10)
 		}

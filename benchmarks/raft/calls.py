@@ -312,8 +312,8 @@ async def measure_clients(cluster: Cluster, cmd: str, c: int, **fields: object) 
     for client in clients:
         await client.tell(cmd=cmd, c=1, **fields)
     results = [await client.hear("result") for client in clients]
-    latencies = {key: median(one[key] for one in results) for key in ("p50_ms", "p99_ms")}
-    return {"ops_s": sum(one["ops_s"] for one in results), **latencies}
+    latencies = {key: median(result[key] for result in results) for key in ("p50_ms", "p99_ms")}
+    return {"ops_s": sum(result["ops_s"] for result in results), **latencies}
 
 
 async def measure_side(

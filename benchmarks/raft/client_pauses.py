@@ -65,7 +65,7 @@ def measure(trials: int) -> tuple[list[dict[str, Any]], str]:
                 found.append(_run_isolated(program, fault))
             row: dict[str, Any] = {"fault": fault, "program": program, "trials": trials}
             for kind in KINDS:
-                pauses = [one[kind] for one in found]
+                pauses = [result[kind] for result in found]
                 row |= {kind: statistics.median(pauses), f"{kind}_worst": max(pauses)}
             rows.append(row)
     progress.close()
@@ -92,7 +92,7 @@ def trial(program: str, fault: str, folder: Path) -> dict[str, float]:
         raise Failed(f"no leader was elected: {servers[0].output}")
     leader, *others = sorted(servers, key=_term_as_leader, reverse=True)
     probe = [ETCD_PROBE] if program == "etcd" else [sys.executable, "-u", OUR_PROBE, "probe"]
-    client.start(*probe, *(f"{one.ip}:7000" for one in (leader, *others)))
+    client.start(*probe, *(f"{host.ip}:7000" for host in (leader, *others)))
     if not wait_until(lambda: len(_times(client, "watch")) >= 20, START_SECONDS_MAX):
         raise Failed(f"the client does not work: {client.output}")
     leader, *others = sorted(servers, key=_term_as_leader, reverse=True)  # it may have changed
@@ -113,7 +113,10 @@ def trial(program: str, fault: str, folder: Path) -> dict[str, float]:
 
 def _start_ours(host: Host, servers: Sequence[Host]) -> None:
     host.python(
-        OUR_PROBE, "serve", host.name, ",".join(f"{one.name}={one.ip}:7000" for one in servers)
+        OUR_PROBE,
+        "serve",
+        host.name,
+        ",".join(f"{server.name}={server.ip}:7000" for server in servers),
     )
 
 
@@ -123,7 +126,7 @@ def _start_etcd(host: Host, servers: Sequence[Host]) -> None:
         find_etcd(),
         f"--name={host.name}",
         "--pre-vote",
-        f"--initial-cluster={','.join(f'{one.name}=http://{one.ip}:7001' for one in servers)}",
+        f"--initial-cluster={','.join(f'{peer.name}=http://{peer.ip}:7001' for peer in servers)}",
         f"--listen-peer-urls={peers}",
         f"--initial-advertise-peer-urls={peers}",
         f"--listen-client-urls={clients}",

@@ -80,7 +80,7 @@ async def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
             "median": statistics.median(seconds),
             "worst": max(seconds),
             "timeouts": statistics.median(seconds) / Config.lan().election_timeout,
-            "seconds": [round(each, 3) for each in seconds],
+            "seconds": [round(duration, 3) for duration in seconds],
         }
         for name, seconds in taken.items()
     ]

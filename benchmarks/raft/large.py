@@ -54,7 +54,9 @@ def main(argv: list[str] | None = None) -> None:
         options.numbers, options.records, options.instances = 1000, 300, WRITERS * PER_NODE
     parts: list[Callable[[Progress], Rows]] = []
     if options.what != "registry":
-        parts += [partial(object_rows, one, vars(options)[one]) for one in ("numbers", "records")]
+        parts += [
+            partial(object_rows, kind, vars(options)[kind]) for kind in ("numbers", "records")
+        ]
     if options.what != "object":
         parts.append(partial(registry_rows, max(1, options.instances // PER_NODE)))
     has_consul = options.what != "object" and shutil.which("consul") is not None
@@ -161,7 +163,10 @@ def fill_node(cluster: agents.Cluster, services: int, number: int) -> None:
     write("catalog/register", {"Node": node, "Address": address})
     for start in range(number * PER_NODE, (number + 1) * PER_NODE, PER_TRANSACTION):
         instances = range(start, start + PER_TRANSACTION)
-        write("txn", [step for one in instances for step in steps(node, one % services, one)])
+        write(
+            "txn",
+            [step for instance in instances for step in steps(node, instance % services, instance)],
+        )
 
 
 def steps(node: str, service: int, number: int) -> Iterator[dict[str, Any]]:

@@ -97,7 +97,7 @@ async def mean_latency(agent: str, config: BalancerConfig, callers: int, count: 
 
 def measure(*, quick: bool) -> dict[str, float]:
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in DELAYS]
-    ports = [one.getsockname()[1] for one in listeners]
+    ports = [listener.getsockname()[1] for listener in listeners]
     context = multiprocessing.get_context("spawn")
     context.Process(target=provide, args=[listeners], daemon=True).start()
     for listener in listeners:

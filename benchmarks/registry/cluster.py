@@ -51,16 +51,16 @@ class Registry:
     @property
     def leader(self) -> Agent:
         """The last known leader."""
-        return next(one for one in self.servers if one.node is self.cluster.leader)
+        return next(server for server in self.servers if server.node is self.cluster.leader)
 
     @property
     def followers(self) -> list[Agent]:
         """The servers other than the leader."""
-        return [one for one in self.servers if one.node is not self.cluster.leader]
+        return [server for server in self.servers if server.node is not self.cluster.leader]
 
     def cpu(self) -> float:
         """Seconds of processor time that the servers have used."""
-        return sum(one.node.cpu() for one in self.servers)
+        return sum(server.node.cpu() for server in self.servers)
 
 
 @asynccontextmanager
@@ -95,5 +95,5 @@ async def settle(agents: list[Agent]) -> None:
         for agent in agents:
             async with catalog.connect(agent.address) as client:
                 name = (await client.info())["name"]
-                while name not in {one.node.name for one in await client.nodes()}:  # noqa: ASYNC110
+                while name not in {view.node.name for view in await client.nodes()}:  # noqa: ASYNC110
                     await trio.sleep(0.05)

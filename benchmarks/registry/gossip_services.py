@@ -61,7 +61,7 @@ async def serve(name: str, join: list[str], pipe: Connection) -> None:
                 await agent.register(service(*change))
             else:
                 found = (await agent.lookup("web", healthy=False)).instances
-                pipe.send((sum(one.service.port for one in found), last))
+                pipe.send((sum(instance.service.port for instance in found), last))
 
 
 class Cluster:

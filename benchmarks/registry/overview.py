@@ -220,9 +220,9 @@ def main(argv: list[str] | None = None) -> None:
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
     """Plot each result that has a bound, as a percentage of that bound."""
     groups = {
-        each["figure"]: {"of the bound": 100 * each["value"] / each["bound"]}
-        for each in rows
-        if each["bound"]
+        row["figure"]: {"of the bound": 100 * row["value"] / row["bound"]}
+        for row in rows
+        if row["bound"]
     }
     draw_charts(path, Bars(groups, "Measured, in percent of the bound", "%"))
 

@@ -29,9 +29,12 @@ WEB = Service("web", port=8080, tags=("blue",))
 
 async def registrations(registry: Registry, runs: int) -> list[float]:
     """Time how soon a registration is visible at another agent, in milliseconds."""
-    one, other = registry.clients
+    writing, reading = registry.clients
     taken = []
-    async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
+    async with (
+        catalog.connect(writing.address) as writer,
+        catalog.connect(reading.address) as reader,
+    ):
         for number in range(runs):
             service = Service("seen", id=f"seen-{number}", port=1 + number)
             begun = time.perf_counter()
@@ -45,8 +48,11 @@ async def registrations(registry: Registry, runs: int) -> list[float]:
 
 async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
     """Time how soon a write wakes a blocking query at another agent, in milliseconds."""
-    one, other = registry.clients
-    async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
+    writing, reading = registry.clients
+    async with (
+        catalog.connect(writing.address) as writer,
+        catalog.connect(reading.address) as reader,
+    ):
         index = await writer.put("wake", b"first")
 
         async def change() -> None:
@@ -63,30 +69,33 @@ async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
 
 async def wakes_by_http(registry: Registry, runs: int) -> list[float]:
     """Do the same as `wakes_of_keys`, but through Consul's HTTP API."""
-    one, other = (Browser(each.http) for each in registry.clients)
-    first = await one.ask(Request("PUT", "/v1/kv/wake", b"first"))
+    writer, reader = (Browser(agent.http) for agent in registry.clients)
+    first = await writer.ask(Request("PUT", "/v1/kv/wake", b"first"))
     assert first.status == 200
-    index = (await other.ask(Request("GET", "/v1/kv/wake"))).headers["x-consul-index"]
+    index = (await reader.ask(Request("GET", "/v1/kv/wake"))).headers["x-consul-index"]
 
     async def change() -> None:
-        assert (await one.ask(Request("PUT", "/v1/kv/wake", index.encode()))).status == 200
+        assert (await writer.ask(Request("PUT", "/v1/kv/wake", index.encode()))).status == 200
 
     async def wait() -> None:
         nonlocal index
-        answer = await other.ask(Request("GET", f"/v1/kv/wake?index={index}&wait=60s"))
+        answer = await reader.ask(Request("GET", f"/v1/kv/wake?index={index}&wait=60s"))
         assert answer.status == 200
         index = answer.headers["x-consul-index"]
 
     taken = [await woken(change, wait) for _ in range(runs)]
-    await one.close()
-    await other.close()
+    await writer.close()
+    await reader.close()
     return taken
 
 
 async def wakes_of_services(registry: Registry, runs: int) -> list[float]:
     """Time how soon a change wakes a health query at another agent, in milliseconds."""
-    one, other = registry.clients
-    async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
+    writing, reading = registry.clients
+    async with (
+        catalog.connect(writing.address) as writer,
+        catalog.connect(reading.address) as reader,
+    ):
         await writer.register(WEB)
         index, port = (await reader.lookup("web")).index, WEB.port
 
@@ -207,8 +216,8 @@ async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
         async def subscribe(client: Client, number: int) -> None:
             async with client.subscribe("web") as web:
                 async for _ in web:
-                    for one in web.view.instances:
-                        seen[number] = one.service.port
+                    for instance in web.view.instances:
+                        seen[number] = instance.service.port
 
         for clients in await connections(registry.servers, count, stack):
             for number, client in clients:
@@ -217,7 +226,7 @@ async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
             for port in ports:
                 begun = time.perf_counter()
                 await writer.register(evolve(WEB, port=port))
-                while len(seen) < count or any(one != port for one in seen.values()):  # noqa: ASYNC110
+                while len(seen) < count or any(seen_port != port for seen_port in seen.values()):  # noqa: ASYNC110
                     await trio.sleep(0.005)
                 taken.append(time.perf_counter() - begun)
                 await trio.sleep(0.1)

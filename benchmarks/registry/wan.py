@@ -162,7 +162,7 @@ async def until_given(asked: Datacenter, owner: Datacenter) -> float:
     async with catalog.connect(asked.address) as client:
         while trio.current_time() < began + START_SECONDS:
             found = (await client.call(QueryExecution.execute, "words")).value
-            if found and {one.service.id for one in found.instances} == owner.offers:
+            if found and {instance.service.id for instance in found.instances} == owner.offers:
                 return trio.current_time() - began
             await trio.sleep(LOOK_SECONDS)
     raise SystemExit(f"no provider of {owner.name} was given within {START_SECONDS:.0f} s")

@@ -175,7 +175,7 @@ async def show_summary() -> dict[str, object]:
     return {
         "worker": os.getpid(),
         **app.state.counts,
-        "providers": sorted(each.endpoint.host for each in providers),
+        "providers": sorted(provider.endpoint.host for provider in providers),
     }
 
 

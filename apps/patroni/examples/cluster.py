@@ -160,7 +160,7 @@ class Cluster:
         *self.databases, self.witness = self.machines
         self.primary, self.standby = self.databases
         for machine in self.machines:
-            machine.configure(store, {one.name: one.raft for one in self.machines}, binaries)
+            machine.configure(store, {peer.name: peer.raft for peer in self.machines}, binaries)
         self.acknowledged: list[tuple[float, int, Machine]] = []
         """The time, the row and the machine of each successful insert."""
         self._rows = count()

@@ -106,7 +106,9 @@ def place_orders(machines: list[Machine], confirmed: list[str], stop: Event) -> 
         try:
             web.open(f"http://{choice(machines).web}/orders/{key}", b"", PATIENCE).close()
         except (OSError, HTTPException):
-            if all(process.poll() is not None for each in machines for process in each.processes):
+            if all(
+                process.poll() is not None for machine in machines for process in machine.processes
+            ):
                 return
             time.sleep(0.1)
         else:

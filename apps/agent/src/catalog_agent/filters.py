@@ -109,7 +109,7 @@ class Match:
             return self._compare(value) is not self.negated
         if _is_list(value, fields):
             element = fields[0] if isinstance(fields, list) else None
-            return any(self._accepts(one, element, depth) for one in value or ())
+            return any(self._accepts(item, element, depth) for item in value or ())
         name = self.selector[depth]
         if isinstance(value, Mapping) and name in value:
             return self._accepts(value[name], _field_type(fields, name), depth + 1)
@@ -126,7 +126,7 @@ class Match:
                 return self.operand in found
             case "in":
                 elements = found if isinstance(found, Sequence) else ()
-                return any(_equals(one, self.operand) for one in elements)
+                return any(_equals(element, self.operand) for element in elements)
             case "empty":
                 return not found
             case _:

@@ -42,7 +42,7 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
     if report.operator and report.leader is not None:
         with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(QuorumError):
             found = await catalog.call(Operator.health)
-            health = {one.name: one for one in found.servers}
+            health = {server.name: server for server in found.servers}
             # The leader also knows the servers that are alive but do not keep up.
             tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
             report = evolve(report, failure_tolerance=tolerance)
@@ -55,30 +55,30 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
 
 def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[dict[str, Any]]:
     """Describe the servers; figures that only the leader knows may be `None`."""
-    last = max((one.last_index or 0 for one in health.values()), default=0)
+    last = max((server.last_index or 0 for server in health.values()), default=0)
     found = []
     for node in report.nodes:
         if node.role != "server":
             continue
-        one = health.get(node.name)
+        server = health.get(node.name)
         if node.health in ("failed", "left"):
             role = node.health
         elif node.name == report.leader:
             role = "leader"
         elif report.leader is None:
             role = "electing"
-        elif one is not None and not one.healthy:
+        elif server is not None and not server.healthy:
             role = "unhealthy"
         else:
-            role = "follower" if one is None or one.voter else "learner"
+            role = "follower" if server is None or server.voter else "learner"
         found.append(
             {
                 "name": node.name,
                 "role": role,
-                "voter": one.voter if one else not health and role != "left",
-                "term": report.term if role == "leader" and report.term else one and one.term,
-                "lag": last - one.last_index if one and one.last_index else None,
-                "contact": one and one.contact,
+                "voter": server.voter if server else not health and role != "left",
+                "term": report.term if role == "leader" and report.term else server and server.term,
+                "lag": last - server.last_index if server and server.last_index else None,
+                "contact": server and server.contact,
             }
         )
     return found

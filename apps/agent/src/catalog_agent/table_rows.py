@@ -58,10 +58,10 @@ def for_json(value: Any) -> Any:
         case bytes():
             return base64.b64encode(value).decode()
         case Mapping():
-            return {str(for_json(key)): for_json(one) for key, one in value.items()}
+            return {str(for_json(key)): for_json(item) for key, item in value.items()}
         case set() | frozenset():
             return sorted(map(for_json, value), key=str)
         case Sequence():
-            return [for_json(one) for one in value]
+            return [for_json(item) for item in value]
         case _:
             return str(value)

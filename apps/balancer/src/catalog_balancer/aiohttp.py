@@ -94,7 +94,7 @@ class _Transports:
         transport = connection.transport
         if transport is not None and transport not in self._loops:
             known = list(self._loops.items())
-            self._loops = {one: loop for one, loop in known if not one.is_closing()}
+            self._loops = {other: loop for other, loop in known if not other.is_closing()}
             self._loops[transport] = EventLoop()
         return await send(connection)
 

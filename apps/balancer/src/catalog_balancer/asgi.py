@@ -92,7 +92,7 @@ class Registered:
         if service.id == service.name:
             parts = (service.name, service.address, str(service.port))
             service = evolve(service, id="-".join(filter(None, parts)))
-        if not any(isinstance(one, catalog.TtlCheck) for one in service.checks):
+        if not any(isinstance(check, catalog.TtlCheck) for check in service.checks):
             check = catalog.TtlCheck(
                 TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
             )
@@ -124,7 +124,11 @@ class Registered:
         """After SIGTERM, tell each client not to use its connection again."""
         is_leaving = self._registration is not None and self._registration.is_leaving
         if is_leaving and message["type"] == "http.response.start":
-            kept = [one for one in message.get("headers", ()) if one[0].lower() != b"connection"]
+            kept = [
+                header
+                for header in message.get("headers", ())
+                if header[0].lower() != b"connection"
+            ]
             message = {**message, "headers": [*kept, (b"connection", b"close")]}
         await send(message)
 
@@ -315,8 +319,10 @@ class _Listeners:
 
         async def create_server(*arguments: Any, **options: Any) -> Any:
             server = await original(*arguments, **options)
-            is_at_port = any(one.getsockname()[1:2] == (self._port,) for one in server.sockets)
-            self._others = [one for one in self._others if one.sockets]  # those are not closed
+            is_at_port = any(sock.getsockname()[1:2] == (self._port,) for sock in server.sockets)
+            self._others = [
+                other for other in self._others if other.sockets
+            ]  # those are not closed
             (self._at_port if is_at_port else self._others).append(server)
             return server
 
@@ -332,8 +338,8 @@ class _Listeners:
             loop = server.get_loop()
             # asyncio drops a connection that is accepted in the step in which its server closes.
             if isinstance(loop, asyncio.SelectorEventLoop):
-                for one in server.sockets or ():
-                    loop.remove_reader(one.fileno())
+                for sock in server.sockets or ():
+                    loop.remove_reader(sock.fileno())
             loop.call_soon(server.close)
 
 

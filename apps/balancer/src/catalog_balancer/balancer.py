@@ -94,7 +94,9 @@ class Balancer:
             before, self._addresses = self._addresses, pool.addresses()
             if before and not self._addresses:
                 has_failed = any(
-                    one.problem not in ("", DRAINING) for one in endpoints if one.address in before
+                    endpoint.problem not in ("", DRAINING)
+                    for endpoint in endpoints
+                    if endpoint.address in before
                 )
                 self._emptied_at = -inf if has_failed else time.monotonic()
             for address in before - self._addresses:
@@ -173,8 +175,8 @@ class Balancer:
 
     def _disconnect_if_gone(self, address: str) -> None:
         if address not in self._addresses and address not in self._in_flight:
-            for one in self._connected:
-                one.disconnect(self, address)
+            for client in self._connected:
+                client.disconnect(self, address)
 
 
 class Pick:

@@ -49,13 +49,13 @@ _tasks: set[asyncio.Task[None]] = set()
 
 def _agent(address: str | Iterable[str] | None) -> str:
     addresses = address_list(address or os.environ.get("CATALOG_AGENT") or DEFAULT_AGENT)
-    for one in addresses:
-        if not isinstance(one, str):
+    for given in addresses:
+        if not isinstance(given, str):
             raise catalog.ConfigError(
-                f"address must be a text of the form host:port, not {one!r:.100}"
+                f"address must be a text of the form host:port, not {given!r:.100}"
             )
         try:
-            parse_address(one)
+            parse_address(given)
         except ValueError as error:
             raise catalog.ConfigError(f"address must be host:port: {error}") from error
     return ",".join(addresses)

@@ -100,7 +100,7 @@ class Balancers:
     ) -> None:
         self._access = AgentAccess(agent, trust, token, secret, registry_type)
         self._config = config or BalancerConfig()
-        self._configs = {name.lower(): one for name, one in (services or {}).items()}
+        self._configs = {name.lower(): settings for name, settings in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)
         self._follow: Follow = self._user_follow or follow_service
         self._by_process: dict[int, _Watcher] = {}
@@ -183,7 +183,7 @@ class _Watcher:
         with self._lock:
             if target not in self.balancers:
                 if len(self.balancers) >= SERVICES_MAX:
-                    self._release(min(self.balancers, key=lambda one: self.balancers[one].used_at))
+                    self._release(min(self.balancers, key=lambda key: self.balancers[key].used_at))
                 balancer = self._released_balancers.pop(target, balancer)
                 balancer.on_use = None
                 self.balancers = {**self.balancers, target: balancer}
@@ -203,7 +203,7 @@ class _Watcher:
     def _release(self, target: _Target) -> None:
         """Stop following a service until its balancer is used again; the caller has the lock."""
         balancer = self._released_balancers[target] = self.balancers[target]
-        self.balancers = {key: one for key, one in self.balancers.items() if key != target}
+        self.balancers = {key: kept for key, kept in self.balancers.items() if key != target}
         balancer.update(())  # this closes its connections
         balancer.on_use = partial(self.add, target, balancer)
         if self._background is not None:
@@ -251,7 +251,9 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     """Follow a service of the standard registry, in all data centres, until cancelled."""
     follower = _ServiceFollower(await _client_for(client, balancer.datacenter), balancer)
     follower.is_remote = follower.client is not client
-    follower.inherited = [one.row for one in balancer.endpoints if one.priority and one.row]
+    follower.inherited = [
+        endpoint.row for endpoint in balancer.endpoints if endpoint.priority and endpoint.row
+    ]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(follower.subscribe, "")
         nursery.start_soon(follower.use_agent_copy)
@@ -335,19 +337,19 @@ class _ServiceFollower:
                 return
             with suppress(catalog.QuorumError):  # the subscription reports errors
                 here = f"{(await self.client.call(AgentStatus.info)).name}/"
-                if not all(one.name.startswith(here) for one in self.balancer.endpoints):
+                if not all(endpoint.name.startswith(here) for endpoint in self.balancer.endpoints):
                     return  # it knows more, from before a new token or a `fork`
                 own = await _local_instances(self.client, self.balancer.service)
                 is_news = own or self.balancer.endpoints  # the last one may have left
                 if is_news and not self.answered.is_set() and not self.instances[""]:
-                    self.balancer.update(_endpoint(one, 0, 0.0) for one in own)
+                    self.balancer.update(_endpoint(instance, 0, 0.0) for instance in own)
                     _report_outage(
                         self.balancer, "no server has answered, so these are the agent's own"
                     )
 
     def knows_distant(self) -> bool:
         """Return whether the balancer has instances of data centres that `client` does not ask."""
-        return any(one.priority > self.is_remote for one in self.balancer.endpoints)
+        return any(endpoint.priority > self.is_remote for endpoint in self.balancer.endpoints)
 
     async def report_outages(self, subscription: catalog.Subscription) -> None:
         """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""
@@ -366,34 +368,38 @@ class _ServiceFollower:
             return
         here = (await self.client.call(AgentStatus.info)).datacenter
         datacenters = await self.client.call(Wan.datacenters)
-        for name in (one.name for one in datacenters if one.name != here):
+        for name in (datacenter.name for datacenter in datacenters if datacenter.name != here):
             if name not in self.instances:  # its servers may be down, so begin with what is known
-                known = (one for one in self.inherited if one.node.datacenter == name)
+                known = (
+                    instance for instance in self.inherited if instance.node.datacenter == name
+                )
                 self.instances[name] = tuple(known)
                 nursery.start_soon(keep_trying, partial(self.subscribe, name), lambda _: None)
             self.instances[name] = self.instances.pop(name)
 
     async def read_distances(self) -> None:
-        nodes = {one.node.name for one in self.instances[""]}
+        nodes = {instance.node.name for instance in self.instances[""]}
         if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
             return
         me = (await self.client.call(AgentStatus.info)).name
         reply = await self.client.read_stale(Coordinates.find)
-        places = {one.node: one for one in reply.value}
+        places = {coordinate.node: coordinate for coordinate in reply.value}
         if me in places:
             distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
-            self.distances = {name: one for name, one in distances.items() if isfinite(one)}
+            self.distances = {
+                name: distance for name, distance in distances.items() if isfinite(distance)
+            }
 
     def publish(self) -> None:
         nearest = min(self.distances.values(), default=0.0)  # for nodes without a coordinate
         self.balancer.update(
             _endpoint(
-                one,
+                instance,
                 priority + self.is_remote,
-                0.0 if priority else self.distances.get(one.node.name, nearest),
+                0.0 if priority else self.distances.get(instance.node.name, nearest),
             )
             for priority, instances in enumerate(self.instances.values())
-            for one in instances
+            for instance in instances
         )
 
 
@@ -403,7 +409,9 @@ async def _local_instances(client: catalog.Catalog, name: str) -> list[catalog.I
     node = catalog.Node(info.name, parse_address(info.address)[0])
 
     def states(service_id: str | None) -> tuple[CheckState, ...]:
-        return tuple(one.state for one in checks if (one.service and one.service.id) == service_id)
+        return tuple(
+            check.state for check in checks if (check.service and check.service.id) == service_id
+        )
 
     return [
         catalog.Instance(node, service, None, states(service.id), 0, 0, states(None))

@@ -72,11 +72,11 @@ class _Transport:
         return self._proxy_transports[proxy]
 
     def _bypasses_proxy(self, url: Any) -> bool:
-        entries = [one.strip() for one in self._proxies.get("no", "").split(",")]
-        hosts = (one.removeprefix(f"{url.scheme}://").removeprefix("all://") for one in entries)
+        entries = [entry.strip() for entry in self._proxies.get("no", "").split(",")]
+        hosts = (entry.removeprefix(f"{url.scheme}://").removeprefix("all://") for entry in entries)
         exempt = {"no": ",".join(hosts)}
         return "*" in entries or any(
-            proxy_bypass_environment(one, exempt) for one in (url.host, url.netloc.decode())
+            proxy_bypass_environment(host, exempt) for host in (url.host, url.netloc.decode())
         )
 
     def _begin_exchange(self, balancer: Balancer, request: Any) -> Exchange:

@@ -118,77 +118,79 @@ class OutlierDetector:
         """Replace the instances."""
         self.instances = instances
         self._last_error_at = {
-            one: self._last_error_at[one] for one in instances if one in self._last_error_at
+            health: self._last_error_at[health]
+            for health in instances
+            if health in self._last_error_at
         }
         self._limit_ejections()
 
-    def succeeded(self, one: Health, *, started: float, now: float) -> None:
+    def succeeded(self, health: Health, *, started: float, now: float) -> None:
         """Record the success of an attempt that began at `started`."""
-        self._count_result(one, SUCCESS)
+        self._count_result(health, SUCCESS)
         self._last_error_at.clear()
-        one.consecutive = 0
-        one.unanswered -= one.unanswered / REQUEST_VOLUME
-        if one.ejected and started >= one.changed_at:
-            self.restore(one)
-            one.changed_at = now
+        health.consecutive = 0
+        health.unanswered -= health.unanswered / REQUEST_VOLUME
+        if health.ejected and started >= health.changed_at:
+            self.restore(health)
+            health.changed_at = now
 
     def failed(
-        self, one: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
+        self, health: Health, failure: Failure, *, is_probe: bool, has_reserve: bool, now: float
     ) -> None:
         """Record a failure; `has_reserve` is true if some instances get no requests so far."""
-        self._count_result(one, ERROR)
+        self._count_result(health, ERROR)
         if failure is Failure.SERVER_ERROR:
-            self._last_error_at[one] = now
-        one.consecutive += 1
-        one.unanswered += ((failure is Failure.NO_ANSWER) - one.unanswered) / REQUEST_VOLUME
-        if one.ejected:
+            self._last_error_at[health] = now
+        health.consecutive += 1
+        health.unanswered += ((failure is Failure.NO_ANSWER) - health.unanswered) / REQUEST_VOLUME
+        if health.ejected:
             if is_probe:
-                self._eject(one, failure, 2 * one.duration, now)
-        elif self._is_outlier(one, failure, has_reserve=has_reserve):
-            relapsed = now - one.changed_at < INTERVAL_SECONDS
-            one.harm = (self._total - one.total_before).rate
-            one.served = one.consecutive < one.own.errors
-            self._eject(one, failure, 2 * one.duration if relapsed else 0.0, now)
+                self._eject(health, failure, 2 * health.duration, now)
+        elif self._is_outlier(health, failure, has_reserve=has_reserve):
+            relapsed = now - health.changed_at < INTERVAL_SECONDS
+            health.harm = (self._total - health.total_before).rate
+            health.served = health.consecutive < health.own.errors
+            self._eject(health, failure, 2 * health.duration if relapsed else 0.0, now)
         self._undo_ineffective_ejections()
 
-    def fails_alone(self, one: Health, now: float) -> bool:
+    def fails_alone(self, health: Health, now: float) -> bool:
         """Return whether no other instance has responded with an error since the last success.
 
         Old errors do not count, because an instance without requests cannot show its recovery.
         """
         since = now - self._ejection_max
-        return all(other is one or at < since for other, at in self._last_error_at.items())
+        return all(other is health or at < since for other, at in self._last_error_at.items())
 
     def excuse(self, failed: Collection[Health]) -> None:
         """Undo the ejections by a request that has failed at several instances which had worked."""
-        if len(failed) > 1 and all(one.consecutive == 1 for one in failed):
-            for one in failed:
-                self.restore(one)
-                one.duration = 0.0
+        if len(failed) > 1 and all(health.consecutive == 1 for health in failed):
+            for health in failed:
+                self.restore(health)
+                health.duration = 0.0
 
-    def restore(self, one: Health) -> None:
+    def restore(self, health: Health) -> None:
         """End an ejection, if there is one."""
-        if one.ejected:
-            one.ejected, one.own, self.changed = None, Counts(), True
+        if health.ejected:
+            health.ejected, health.own, self.changed = None, Counts(), True
 
-    def _count_result(self, one: Health, result: Counts) -> None:
-        if one.own.results >= REQUEST_VOLUME and not one.ejected:
-            one.own = Counts()
-        if result.errors and not one.own.results and not one.ejected:
-            one.total_before = self._total
-        if result.errors or one.own.results or one.ejected:
-            one.own += result
+    def _count_result(self, health: Health, result: Counts) -> None:
+        if health.own.results >= REQUEST_VOLUME and not health.ejected:
+            health.own = Counts()
+        if result.errors and not health.own.results and not health.ejected:
+            health.total_before = self._total
+        if result.errors or health.own.results or health.ejected:
+            health.own += result
         self._total += result
 
-    def _peer_counts(self, one: Health) -> Counts:
+    def _peer_counts(self, health: Health) -> Counts:
         """Return the results of the other instances during the comparison of this one."""
-        return self._total - one.total_before - one.own
+        return self._total - health.total_before - health.own
 
-    def _is_outlier(self, one: Health, failure: Failure, *, has_reserve: bool) -> bool:
-        own, others = one.own, self._peer_counts(one)
+    def _is_outlier(self, health: Health, failure: Failure, *, has_reserve: bool) -> bool:
+        own, others = health.own, self._peer_counts(health)
         if (
             failure is Failure.NO_ANSWER
-            and self._median_failure_rate(one) ** one.consecutive <= CHANCE
+            and self._median_failure_rate(health) ** health.consecutive <= CHANCE
         ):
             return True
         if own.errors < CONSECUTIVE_FAILURES:
@@ -196,45 +198,47 @@ class OutlierDetector:
         if failure is Failure.SERVER_ERROR and self._ejection_budget() < 1:
             return False
         if others.errors == others.results:  # only an ejection can show if the reserve does better
-            return has_reserve and one.consecutive >= CONSECUTIVE_FAILURES
+            return has_reserve and health.consecutive >= CONSECUTIVE_FAILURES
         g = 2 * (own.log_likelihood + others.log_likelihood - (own + others).log_likelihood)
         return own.rate >= others.rate + RATE_MARGIN and g >= SIGNIFICANCE
 
-    def _median_failure_rate(self, one: Health) -> float:
+    def _median_failure_rate(self, health: Health) -> float:
         """Return the median rate of missing answers at the other instances that are in use."""
         rates = sorted(
-            other.unanswered for other in self.instances if other is not one and not other.ejected
+            other.unanswered
+            for other in self.instances
+            if other is not health and not other.ejected
         )
         return rates[(len(rates) - 1) // 2] if rates else 0.0
 
-    def _eject(self, one: Health, failure: Failure, duration: float, now: float) -> None:
-        one.ejected, self.changed = failure, True
-        one.duration = min(max(duration, self._ejection), self._ejection_max)
-        one.changed_at, one.probe_at = now, now + one.duration
-        one.own, one.total_before = Counts(), self._total
+    def _eject(self, health: Health, failure: Failure, duration: float, now: float) -> None:
+        health.ejected, self.changed = failure, True
+        health.duration = min(max(duration, self._ejection), self._ejection_max)
+        health.changed_at, health.probe_at = now, now + health.duration
+        health.own, health.total_before = Counts(), self._total
         self._limit_ejections()
 
     def _ejection_budget(self) -> int:
         """Return the number of further instances that their answers may eject."""
-        reasons = [one.ejected for one in self.instances]
+        reasons = [health.ejected for health in self.instances]
         answering = len(reasons) - reasons.count(Failure.NO_ANSWER)
         return answering // 2 - reasons.count(Failure.SERVER_ERROR)
 
     def _limit_ejections(self) -> None:
-        ejected = [one for one in self.instances if one.ejected is Failure.SERVER_ERROR]
-        for one in ejected[: max(0, -self._ejection_budget())]:
-            self.restore(one)
+        ejected = [health for health in self.instances if health.ejected is Failure.SERVER_ERROR]
+        for health in ejected[: max(0, -self._ejection_budget())]:
+            self.restore(health)
 
     def _undo_ineffective_ejections(self) -> None:
         """End the ejections since which the others fail as often as all instances did before.
 
         Then the error is common to all, or the others are overloaded without that instance.
         """
-        in_use = (one.consecutive for one in self.instances if not one.ejected)
+        in_use = (health.consecutive for health in self.instances if not health.ejected)
         all_fail = min(in_use, default=0) >= CONSECUTIVE_FAILURES
-        for one in self.instances:
-            if one.ejected is Failure.SERVER_ERROR:
-                others = self._peer_counts(one)
-                limit = one.harm if one.served else 1 - RATE_MARGIN
+        for health in self.instances:
+            if health.ejected is Failure.SERVER_ERROR:
+                others = self._peer_counts(health)
+                limit = health.harm if health.served else 1 - RATE_MARGIN
                 if all_fail or (others.errors >= CONSECUTIVE_FAILURES and others.rate >= limit):
-                    self.restore(one)
+                    self.restore(health)

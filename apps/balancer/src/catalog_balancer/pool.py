@@ -173,12 +173,12 @@ class _Rotation:
 
     def __init__(self, choices: Sequence[_State]) -> None:
         self.choices = choices
-        unit = gcd(*(one.endpoint.weight for one in choices))
-        self._bounds = list(accumulate(one.endpoint.weight // unit for one in choices))
+        unit = gcd(*(state.endpoint.weight for state in choices))
+        self._bounds = list(accumulate(state.endpoint.weight // unit for state in choices))
         self.cycle = self._bounds[-1] if choices else 1
         steps = count(round(GOLDEN_RATIO * self.cycle))
         self._step = next(step for step in steps if gcd(step, self.cycle) == 1)
-        self._places = {one: place for place, one in enumerate(choices)}
+        self._places = {state: place for place, state in enumerate(choices)}
 
     def at(self, turn: int) -> _State:
         return self.choices[bisect(self._bounds, turn * self._step % self.cycle)]
@@ -224,12 +224,12 @@ class Pool:
                 self._outliers.restore(state.health)  # the registry has seen it recover
             state.endpoint = endpoint
         names = Counter(name for name, _, _ in self._states)
-        for (name, _, _), one in self._states.items():
-            one.hashed = f"{name}\0{one.endpoint.address if names[name] > 1 else ''}".encode()
+        for (name, _, _), other in self._states.items():
+            other.hashed = f"{name}\0{other.endpoint.address if names[name] > 1 else ''}".encode()
         self._usable = [
-            one for one in self._states.values() if not self._why_unusable(one.endpoint)
+            other for other in self._states.values() if not self._why_unusable(other.endpoint)
         ]
-        self._outliers.update([one.health for one in self._usable])
+        self._outliers.update([other.health for other in self._usable])
         self._rotation_until = -inf
 
     def start(self, *, now: float, key: str | bytes | None = None) -> Attempt | None:
@@ -252,15 +252,17 @@ class Pool:
         self, earlier: Collection[Attempt], *, now: float, key: str | bytes | None = None
     ) -> Attempt | str:
         """Choose another instance for a request that has failed, or return why there is none."""
-        tried = {one.state for one in earlier}
-        left = [one for one in self._usable if one not in tried]
-        failed = {one.endpoint.address for one in earlier}  # several IDs may have one address
+        tried = {attempt.state for attempt in earlier}
+        left = [state for state in self._usable if state not in tried]
+        failed = {
+            attempt.endpoint.address for attempt in earlier
+        }  # several IDs may have one address
         choices = self._filter(
-            [one for one in left if one.endpoint.address not in failed] or left, now
+            [state for state in left if state.endpoint.address not in failed] or left, now
         )
         self._refill_retry_budget(now, 0.0)
         if not choices or len(earlier) >= self.config.attempts_max:
-            self._outliers.excuse([one.health for one in tried])
+            self._outliers.excuse([state.health for state in tried])
             if choices:
                 return f"it has had its {self.config.attempts_max} attempts"
             return "no other instance is left"
@@ -311,16 +313,16 @@ class Pool:
 
     def addresses(self) -> set[str]:
         """Return the addresses of usable instances with the required tags and metadata."""
-        return {one.endpoint.address for one in self._usable}
+        return {state.endpoint.address for state in self._usable}
 
     def explain(self) -> str:
         """Return, for each instance, why it was not used or how it failed."""
         reasons = [
-            f"{one.endpoint.name} at {one.endpoint.address}: {why}"
-            for one in self._states.values()
+            f"{state.endpoint.name} at {state.endpoint.address}: {why}"
+            for state in self._states.values()
             if (
-                why := self._why_unusable(one.endpoint)
-                or (one.failure if one.health.consecutive else "")
+                why := self._why_unusable(state.endpoint)
+                or (state.failure if state.health.consecutive else "")
             )
         ]
         if len(reasons) > REASONS_MAX:
@@ -331,14 +333,14 @@ class Pool:
         """Return the statistics of every instance."""
         return tuple(
             EndpointStatistics(
-                one.endpoint,
-                one.requests,
-                one.failures,
-                one.in_flight,
-                None if one.measured_at == -inf else one.latency,
-                ejected=one.health.ejected is not None,
+                state.endpoint,
+                state.requests,
+                state.failures,
+                state.in_flight,
+                None if state.measured_at == -inf else state.latency,
+                ejected=state.health.ejected is not None,
             )
-            for one in self._states.values()
+            for state in self._states.values()
         )
 
     def _why_unusable(self, endpoint: Endpoint) -> str:
@@ -360,7 +362,7 @@ class Pool:
     def _rebuild_rotation(self, now: float) -> None:
         choices = self._filter(self._usable, now)
         waiting = [
-            one.health.probe_at for one in self._usable if not _is_selectable(one.health, now)
+            state.health.probe_at for state in self._usable if not _is_selectable(state.health, now)
         ]
         self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
         self._has_fallbacks = len(choices) + len(waiting) < len(self._usable)
@@ -368,11 +370,15 @@ class Pool:
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
         """Apply the filters 2 to 4."""
-        left = [one for one in usable if _is_selectable(one.health, now)] or usable
-        priority = min((one.endpoint.priority for one in left), default=0)
-        left = [one for one in left if one.endpoint.priority == priority]
-        limit = min((one.endpoint.distance for one in left), default=0)
-        return [one for one in left if one.endpoint.distance <= limit + self.config.distance_margin]
+        left = [state for state in usable if _is_selectable(state.health, now)] or usable
+        priority = min((state.endpoint.priority for state in left), default=0)
+        left = [state for state in left if state.endpoint.priority == priority]
+        limit = min((state.endpoint.distance for state in left), default=0)
+        return [
+            state
+            for state in left
+            if state.endpoint.distance <= limit + self.config.distance_margin
+        ]
 
     def _begin_attempt(
         self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
@@ -435,8 +441,8 @@ def _is_selectable(health: Health, now: float) -> bool:
 def _pick_by_hash(choices: Sequence[_State], key: bytes) -> _State:
     """Choose by weighted rendezvous hashing (Schindelhauer and Schomaker, 2005)."""
 
-    def score(one: _State) -> float:
-        digest = blake2b(one.hashed + key, digest_size=6).digest()
-        return -one.endpoint.weight / log((int.from_bytes(digest) + 0.5) / 2**48)
+    def score(state: _State) -> float:
+        digest = blake2b(state.hashed + key, digest_size=6).digest()
+        return -state.endpoint.weight / log((int.from_bytes(digest) + 0.5) / 2**48)
 
     return max(choices, key=score)

@@ -21,7 +21,7 @@ def place_order(_request: HttpRequest, key: UUID) -> HttpResponse:
 
 def place_orders(request: HttpRequest) -> HttpResponse:
     """Store a list of orders in one transaction."""
-    orders = [Order(key=each["key"], note=each["note"]) for each in json.load(request)]
+    orders = [Order(key=order["key"], note=order["note"]) for order in json.load(request)]
     try:
         Order.objects.bulk_create(orders)
     except OperationalError as error:

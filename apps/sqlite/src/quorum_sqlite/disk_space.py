@@ -86,7 +86,7 @@ class DiskAwareMachine(PagesAndSchedules):
     def _sync_bytes(self) -> int:
         changes = self.file.changes
         waiting = sum(
-            each.file.unwritten for each in (*changes.closed, changes.recent, self._staged)
+            frames.file.unwritten for frames in (*changes.closed, changes.recent, self._staged)
         )
         return PAGE * waiting + HEADER_BYTES
 

@@ -55,7 +55,9 @@ def write_records(descriptor: int, records: Mapping[int, bytes], size: int) -> N
     """Write records of this size at their positions, with one call for those that are adjacent."""
     for _, run in groupby(enumerate(sorted(records)), lambda pair: pair[1] - pair[0]):
         positions = [position for _, position in run]
-        write_all(descriptor, b"".join([records[each] for each in positions]), positions[0] * size)
+        write_all(
+            descriptor, b"".join([records[position] for position in positions]), positions[0] * size
+        )
 
 
 class FrameFile:

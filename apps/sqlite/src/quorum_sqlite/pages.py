@@ -194,7 +194,7 @@ class PageFile:
             stored = _read(self._checksums, range(1), count * size)[0] if count else b""
             checksums = bytearray(stored.ljust(count * size, b"\0"))
         for frames in closed:
-            for number in (each for each in frames if each < count):
+            for number in (number for number in frames if number < count):
                 if reads_pages:
                     page_checksum = checksum(number, frames[number])
                 else:
@@ -241,7 +241,7 @@ class PageFile:
 
     def forget(self, copied: Frames) -> None:
         """Read these pages from the database file from now on. Older views keep the frames."""
-        closed = tuple(each for each in self.changes.closed if each is not copied)
+        closed = tuple(other for other in self.changes.closed if other is not copied)
         self.changes = self.changes._replace(closed=closed)
 
 

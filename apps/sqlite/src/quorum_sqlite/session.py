@@ -243,7 +243,9 @@ class Session:
                 pages = dict(zip(numbers, view.read_many(numbers), strict=True))
             if self._dirty_pages:
                 pages |= {
-                    each: self._dirty_pages[each] for each in numbers if each in self._dirty_pages
+                    page_number: self._dirty_pages[page_number]
+                    for page_number in numbers
+                    if page_number in self._dirty_pages
                 }
             if pages[number] != DAMAGED:
                 return _intact_pages(pages)

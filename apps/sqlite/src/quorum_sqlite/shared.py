@@ -169,13 +169,13 @@ class SharedPages:
 
     def drop_unpinned(self) -> None:
         """Forget the sealed files whose transactions have finished, and the pages kept for them."""
-        self._sealed_files = [each for each in self._sealed_files if each.is_pinned()]
+        self._sealed_files = [file for file in self._sealed_files if file.is_pinned()]
 
     def view(self, shared_id: int, last: int) -> View:
         """Return the state on which a transaction has begun without a request."""
-        for each in (self._current_file, *self._sealed_files):
-            if each is not None and each.id == shared_id:
-                return each.view(last)
+        for file in (self._current_file, *self._sealed_files):
+            if file is not None and file.id == shared_id:
+                return file.view(last)
         raise RequestFailed(
             "The server has restarted during the transaction, which has changed nothing. Repeat it."
         )

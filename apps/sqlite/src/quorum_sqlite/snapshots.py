@@ -84,7 +84,9 @@ class _Snapshot(RawIOBase):
         first = place - len(self._numbers)
         with self._lock:
             if first < 0:
-                pages = [self._staged[each] for each in self._numbers[place : place + PAGES_MAX]]
+                pages = [
+                    self._staged[number] for number in self._numbers[place : place + PAGES_MAX]
+                ]
             else:
                 pages = self._view.read_many(_batch(first, self._view))
         return b"".join(_require_intact(pages))

@@ -234,7 +234,9 @@ class Writer:
             return []
         part, parts = self._progress_of(commit)
         numbers = commit.numbers[part * PART_PAGES_MAX : (part + 1) * PART_PAGES_MAX]
-        changes = {each: differences(machine.page(each), commit.pages[each]) for each in numbers}
+        changes = {
+            number: differences(machine.page(number), commit.pages[number]) for number in numbers
+        }
         return [[Step.WRITE, commit.base, commit.id, commit.count, part, parts, changes]]
 
     def _progress_of(self, commit: Commit) -> tuple[int, int]:

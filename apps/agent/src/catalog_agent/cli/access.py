@@ -75,7 +75,11 @@ class Grants:
         found: list[Identity] = []
         for kind, names in (("service", self.service), ("node", self.node)):
             for name in names:
-                same = [one for one in before if (one.kind, one.name) == (kind, name)]
+                same = [
+                    identity
+                    for identity in before
+                    if (identity.kind, identity.name) == (kind, name)
+                ]
                 found += same or [Identity(kind, name)]
         return tuple(found)
 
@@ -108,19 +112,19 @@ async def tokens(*, via: Local = LOCAL) -> None:
     """List all tokens, without their secrets."""
     async with via.connect() as client:
         found = (await client.read(Tokens.tokens)).value
-        names = {one.id: one.name for one in (await client.read(Tokens.policies)).value}
-        names |= {one.id: f"role {one.name}" for one in (await client.read(Tokens.roles)).value}
+        names = {policy.id: policy.name for policy in (await client.read(Tokens.policies)).value}
+        names |= {role.id: f"role {role.name}" for role in (await client.read(Tokens.roles)).value}
     rows = [
         (
-            one.accessor,
-            _describe_grants(one, names),
-            "never" if one.expires is None else f"in {one.expires - time.time():.0f} s",
-            one.description,
+            token.accessor,
+            _describe_grants(token, names),
+            "never" if token.expires is None else f"in {token.expires - time.time():.0f} s",
+            token.description,
         )
-        for one in found
+        for token in found
     ]
     via.show(
-        [attrs.asdict(evolve_unchecked(one, secret=HIDDEN)) for one in found],
+        [attrs.asdict(evolve_unchecked(token, secret=HIDDEN)) for token in found],
         Table(("accessor", "grants", "expires", "description"), rows),
     )
 
@@ -198,9 +202,11 @@ async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
         found = (await client.read(Tokens.policies, name)).value
     if name and not found and not via.json:
         raise Failure(f"there is no policy {name!r}")
-    listing = Table(("name", "description"), [(one.name, one.description) for one in found])
+    listing = Table(
+        ("name", "description"), [(policy.name, policy.description) for policy in found]
+    )
     via.show(
-        [attrs.asdict(evolve_unchecked(one, rules=())) for one in found],
+        [attrs.asdict(evolve_unchecked(policy, rules=())) for policy in found],
         found[0].text if name and found else listing,
     )
 
@@ -237,9 +243,9 @@ async def roles(*, via: Local = LOCAL) -> None:
     """List all roles."""
     async with via.connect() as client:
         found = (await client.read(Tokens.roles)).value
-        names = {one.id: one.name for one in (await client.read(Tokens.policies)).value}
-    rows = [(one.name, _describe_grants(one, names), one.description) for one in found]
-    via.show([attrs.asdict(one) for one in found], Table(("name", "grants", "description"), rows))
+        names = {policy.id: policy.name for policy in (await client.read(Tokens.policies)).value}
+    rows = [(role.name, _describe_grants(role, names), role.description) for role in found]
+    via.show([attrs.asdict(role) for role in found], Table(("name", "grants", "description"), rows))
 
 
 @acl.command
@@ -370,7 +376,7 @@ def _check_keeps_rights(grants: Grants, old: Token | AccessRole, new: Token | Ac
 def _describe_grants(holder: Token | AccessRole, names: Mapping[str, str]) -> str:
     """List the policies, roles and identities; `names` has the texts for their IDs."""
     links = (*holder.policies, *holder.roles) if isinstance(holder, Token) else holder.policies
-    identities = (f"{one.kind} {one.name}" for one in holder.identities)
+    identities = (f"{identity.kind} {identity.name}" for identity in holder.identities)
     return ", ".join((*(names.get(link, link) for link in links), *identities))
 
 

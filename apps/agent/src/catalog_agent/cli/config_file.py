@@ -118,24 +118,26 @@ class Settings:
         """Return the names of the changed settings that need a restart."""
         mine, theirs = self.config, other.config
         names = [
-            one.name
-            for one in fields(AgentConfig)
-            if getattr(mine, one.name) != getattr(theirs, one.name)
+            field.name
+            for field in fields(AgentConfig)
+            if getattr(mine, field.name) != getattr(theirs, field.name)
         ]
         own = [
-            one.name
-            for one in fields(Settings)
-            if one.name not in ("config", *RELOADED)
-            and getattr(self, one.name) != getattr(other, one.name)
+            field.name
+            for field in fields(Settings)
+            if field.name not in ("config", *RELOADED)
+            and getattr(self, field.name) != getattr(other, field.name)
         ]
         return (*names, *own)
 
 
 OWN: Final = tuple(
-    one.name for one in fields(Settings) if one.name not in ("config", "services", "service_tokens")
+    field.name
+    for field in fields(Settings)
+    if field.name not in ("config", "services", "service_tokens")
 )
 """The names in the file that are not fields of `AgentConfig`."""
-TOP_LEVEL: Final = {*OWN, "service", *(one.name for one in fields(AgentConfig))}
+TOP_LEVEL: Final = {*OWN, "service", *(field.name for field in fields(AgentConfig))}
 
 
 def load_settings(path: Path) -> Settings:
@@ -163,7 +165,7 @@ def load_services(path: Path) -> tuple[Service, ...]:
     try:
         table = tomllib.loads(read_text_file(path))
         services = tuple(
-            _parse_service(one) for one in _tables(table.pop("service", []), "service")
+            _parse_service(entry) for entry in _tables(table.pop("service", []), "service")
         )
         if table or not services:
             raise ConfigError("write one [[service]] or more, and nothing else")
@@ -183,10 +185,10 @@ def parse_settings(text: str) -> Settings:
             table[name] = _with_overrides(usual, table[name], f"[{name}]")
     rest = {name: table.pop(name) for name in OWN if name in table}
     tables = _tables(table.pop("service", []), "service")
-    tokens = [str(one.pop("token", "")) for one in tables]
+    tokens = [str(entry.pop("token", "")) for entry in tables]
     services = tuple(map(_parse_service, tables))
     rest["service_tokens"] = {
-        one.id: token for one, token in zip(services, tokens, strict=True) if token
+        service.id: token for service, token in zip(services, tokens, strict=True) if token
     }
     config = _from_table(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
     settings: Settings = _from_table(
@@ -203,16 +205,18 @@ def change_rules(rules: AutopilotConfig, text: str) -> AutopilotConfig:
 
 def _check_ids(services: tuple[Service, ...]) -> None:
     ids = [service.id for service in services]
-    for twice in (one for one in ids if ids.count(one) > 1):
+    for twice in (service_id for service_id in ids if ids.count(service_id) > 1):
         raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
 
 
 def _parse_service(table: dict[str, Any]) -> Service:
-    checks = [_parse_check(one) for one in _tables(table.pop("check", []), "service.check")]
+    checks = [_parse_check(entry) for entry in _tables(table.pop("check", []), "service.check")]
     if "weights" in table:
         table["weights"] = _from_table(Weights, table["weights"], "weights")
     if isinstance(addresses := table.get("tagged_addresses"), dict):
-        addresses |= {tag: _from_table(ServiceAddress, one, tag) for tag, one in addresses.items()}
+        addresses |= {
+            tag: _from_table(ServiceAddress, entry, tag) for tag, entry in addresses.items()
+        }
     service: Service = _from_table(Service, {**table, "checks": checks}, "[[service]]")
     return service
 
@@ -228,7 +232,7 @@ def _parse_check(table: dict[str, Any]) -> Check:
 
 
 def _tables(value: object, name: str) -> list[dict[str, Any]]:
-    if not isinstance(value, list) or not all(isinstance(one, dict) for one in value):
+    if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
         raise ConfigError(f"write [[{name}]] for each, not {name} = ...")
     return value
 
@@ -244,15 +248,15 @@ def _from_table(
     """Build a value from a table; a table's keys are the value's fields."""
     if not isinstance(table, dict):
         raise ConfigError(f"{where} must be a table")
-    names = {one.name for one in fields(kind) if one.init} - {"tuning"}
+    names = {field.name for field in fields(kind) if field.init} - {"tuning"}
     if unknown := sorted(table.keys() - names):
         advice = _suggest_name(unknown[0], TOP_LEVEL if where == FILE else names)
         raise ConfigError(f"{where} has no setting {unknown[0]!r}; {advice}")
-    for one in fields(kind):
-        if one.name in table:
-            _check_type(one, table[one.name], where)
-        elif one.default is NOTHING and not defaults:
-            raise ConfigError(f"{where} lacks the setting {one.name!r}")
+    for attribute in fields(kind):
+        if attribute.name in table:
+            _check_type(attribute, table[attribute.name], where)
+        elif attribute.default is NOTHING and not defaults:
+            raise ConfigError(f"{where} lacks the setting {attribute.name!r}")
     try:
         return kind(**(defaults or {}) | table)
     except (TypeError, ValueError, rumor.ConfigError) as error:

@@ -196,7 +196,7 @@ def _installed_settings() -> dict[str, Any]:
     agents = [path for path, settings in files.items() if "name" in settings]
     if len(agents) > 1:
         raise Failure(
-            f"{DIRECTORY} configures several agents ({', '.join(one.name for one in agents)}): "
+            f"{DIRECTORY} configures several agents ({', '.join(agent.name for agent in agents)}): "
             f"choose one with --config FILE or {CONFIG_VARIABLE}",
             USAGE,
         )

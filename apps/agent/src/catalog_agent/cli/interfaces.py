@@ -41,7 +41,11 @@ async def start_interfaces(agent: catalog.Agent, settings: Settings, nursery: tr
     """
     for warning in interface_warnings(settings):
         log.warning("%s", warning)
-    binds = [one for one in (settings.http, settings.https and f"https://{settings.https}") if one]
+    binds = [
+        address
+        for address in (settings.http, settings.https and f"https://{settings.https}")
+        if address
+    ]
     try:
         dns = None
         if settings.dns:

@@ -52,7 +52,7 @@ async def get(
     async with via.connect(filtered=recurse) as client:
         if recurse:
             items = await client.items(key, consistency=consistency(stale=stale))
-            lines = [f"{one.key}:{_text(one.value, base64=base64)}" for one in items]
+            lines = [f"{entry.key}:{_text(entry.value, base64=base64)}" for entry in items]
             via.show(
                 list(map(plain.key_value, items)), *([_details(*items)] if detailed else lines)
             )
@@ -146,8 +146,8 @@ async def export(prefix: str = "", /, *, stale: Stale = False, via: Anywhere = A
         items = await client.items(prefix, consistency=consistency(stale=stale))
     print_json(
         [
-            {"key": one.key, "flags": one.flags, "value": _text(one.value, base64=True)}
-            for one in items
+            {"key": entry.key, "flags": entry.flags, "value": _text(entry.value, base64=True)}
+            for entry in items
         ]
     )
 
@@ -175,11 +175,11 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
 
 
 def _details(*items: KeyValue) -> Table:
-    def row(one: KeyValue) -> tuple[object, ...]:
-        indexes = (one.create_index, one.modify_index, one.lock_index)
-        return (one.key, len(one.value), one.flags, *indexes, one.session or "-")
+    def row(entry: KeyValue) -> tuple[object, ...]:
+        indexes = (entry.create_index, entry.modify_index, entry.lock_index)
+        return (entry.key, len(entry.value), entry.flags, *indexes, entry.session or "-")
 
-    return Table(DETAILS, [row(one) for one in items])
+    return Table(DETAILS, [row(entry) for entry in items])
 
 
 def _text(value: bytes, *, base64: bool) -> str:
@@ -213,8 +213,10 @@ def _parse_export(file: str) -> list[PutKey]:
     try:
         found: list[dict[str, Any]] = json.loads(data)
         return [
-            PutKey(one["key"], b64decode(one["value"], validate=True), flags=one.get("flags", 0))
-            for one in found
+            PutKey(
+                entry["key"], b64decode(entry["value"], validate=True), flags=entry.get("flags", 0)
+            )
+            for entry in found
         ]
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise Failure(

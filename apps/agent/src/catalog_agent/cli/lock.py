@@ -40,7 +40,11 @@ END_SECONDS: Final = 5.0
 SIGNALS: Final = (
     *STOP_SIGNALS,
     *RELOAD_SIGNALS,
-    *(one for one in signal.Signals if one.name in ("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTSTP")),
+    *(
+        number
+        for number in signal.Signals
+        if number.name in ("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTSTP")
+    ),
 )
 """The signals that would end or suspend this command, and leave the program without its lock."""
 FIRST_SECONDS: Final = 2.0

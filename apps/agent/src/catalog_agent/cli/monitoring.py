@@ -70,7 +70,7 @@ async def history(
             options, History.events, kind, service, node, search, limit
         )
     events = to_json(found_events.value)
-    rows = [_event(one, "%F %T") for one in events[::-1]]
+    rows = [_event(event, "%F %T") for event in events[::-1]]
     via.show(events, Table(("time", "origin", "event"), rows))
 
 
@@ -130,7 +130,7 @@ async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
     return {
         "datacenter": info.datacenter,
         "time_ms": int(time.time() * 1000),
-        "leader": next((one.name for one in servers if one.leader), info.leader),
+        "leader": next((server.name for server in servers if server.leader), info.leader),
         "knows_leader": health is not None or info.role is not None,
         "failure_tolerance": health and max(0, health.failure_tolerance),
         "members": to_json(await client.members()),
@@ -146,23 +146,23 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     else:
         raft, tables = _standard_registry_view(overview)
     height = min(rows_max, max(map(len, tables)))
-    while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
+    while height > 3 and sum(min(len(rows), height) + 1 for rows in tables) >= rows_max:
         height -= 1
     if (tolerance := overview["failure_tolerance"]) is not None:
         raft += f", failure tolerance: {tolerance}"
     now = _local_time(overview["time_ms"], "%T")
     lines = [f"{overview['datacenter']} at {now}: {raft}"]
-    for one in tables:
-        cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
-        lines += ["", *(one if len(one) <= height else cut)]
+    for rows in tables:
+        cut = [*rows[: height - 1], f"... and {len(rows) - height + 1} more"]
+        lines += ["", *(rows if len(rows) <= height else cut)]
     return lines
 
 
 def _custom_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
     """Return the state of Raft and the tables for a registry without the agent's parts."""
-    problems = {one["name"]: one["problem"] for one in overview["servers"]}
-    members = [one | {"problem": problems.get(one["name"])} for one in overview["members"]]
-    members.sort(key=lambda one: (one["health"] == "alive", one["role"] != "server"))
+    problems = {server["name"]: server["problem"] for server in overview["servers"]}
+    members = [member | {"problem": problems.get(member["name"])} for member in overview["members"]]
+    members.sort(key=lambda member: (member["health"] == "alive", member["role"] != "server"))
     columns, listed = ("name", "address", "health", "role", "problem"), summary(overview["tables"])
     raft = _leader(overview) if overview["knows_leader"] else "the leader is not known here"
     return raft, [
@@ -173,10 +173,10 @@ def _custom_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]
 
 def _standard_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]]]:
     """Return the state of Raft, and the tables of problems, nodes, services and events."""
-    servers = {one["name"]: one for one in overview["servers"]}
-    nodes = [one | servers.get(one["name"], {}) for one in overview["nodes"]]
-    nodes.sort(key=lambda one: (one["status"] == "passing", one["name"] not in servers))
-    problems = [(one["status"], _describe_event(one)) for one in overview["problems"]]
+    servers = {server["name"]: server for server in overview["servers"]}
+    nodes = [node | servers.get(node["name"], {}) for node in overview["nodes"]]
+    nodes.sort(key=lambda node: (node["status"] == "passing", node["name"] not in servers))
+    problems = [(problem["status"], _describe_event(problem)) for problem in overview["problems"]]
     tables = [
         table(("STATUS", "PROBLEM"), problems or [("passing", "none")]),
         table(
@@ -187,7 +187,7 @@ def _standard_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[st
             ("SERVICE", "PASSING", "WARNING", "CRITICAL", "TAGS"),
             _cells(overview["services"], "name", "passing", "warning", "critical", "tags"),
         ),
-        table(("TIME", "ORIGIN", "EVENT"), (_event(one, "%T") for one in overview["events"])),
+        table(("TIME", "ORIGIN", "EVENT"), (_event(event, "%T") for event in overview["events"])),
     ]
     raft = f"{_leader(overview)}, term {overview['term']}"
     return "no servers" if overview["serverless"] else raft, tables
@@ -213,8 +213,8 @@ def _local_time(time_ms: int, pattern: str) -> str:
     return time.strftime(pattern, time.localtime(time_ms / 1000))
 
 
-def _describe_event(one: dict[str, Any]) -> str:
-    return _cell(f"{one['text']}: {one['cause']}" if one["cause"] else one["text"])
+def _describe_event(event: dict[str, Any]) -> str:
+    return _cell(f"{event['text']}: {event['cause']}" if event["cause"] else event["text"])
 
 
 def _cells(rows: Iterable[dict[str, Any]], *names: str) -> list[list[str]]:

@@ -136,7 +136,7 @@ def validate(file: Path, /) -> None:
     settings = load_settings(file)
     config = settings.config
     files = config.tls_ca, config.tls_cert, config.tls_key, config.secret_file
-    absent = [str(one) for one in files if one is not None and not one.exists()]
+    absent = [str(path) for path in files if path is not None and not path.exists()]
     trust = None if absent else config.trust()
     kind = "a server" if config.server else "a client"
     say(f"{file} describes {kind}, {config.name}, with {len(settings.services)} services")

@@ -113,7 +113,10 @@ async def list_events(name: str = "", /, *, via: Anywhere = ANYWHERE) -> None:
     async with via.connect(filtered=True) as client:
         found = (await client.call(UserEvents.list, name)).events
     header = ("clock", "name", "id", "payload")
-    rows = [(one.clock, one.name, one.id, one.payload.decode(errors="replace")) for one in found]
+    rows = [
+        (event.clock, event.name, event.id, event.payload.decode(errors="replace"))
+        for event in found
+    ]
     via.show(
         [dict(zip(header, row, strict=True)) for row in rows], Table(header, rows, "no events")
     )

@@ -132,6 +132,8 @@ def consistency(*, stale: bool) -> catalog.Consistency:
 
 def at_most_one(**given: object) -> None:
     """Raise `Failure` if several of these flags have a value other than `None` and `False`."""
-    flags = [f"--{name}" for name, one in given.items() if one is not None and one is not False]
+    flags = [
+        f"--{name}" for name, value in given.items() if value is not None and value is not False
+    ]
     if len(flags) > 1:
         raise Failure(f"{flags[0]} is not allowed with {flags[1]}; use one of them", USAGE)

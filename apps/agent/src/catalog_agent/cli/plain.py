@@ -60,7 +60,7 @@ def node(value: NodeView) -> dict[str, Any]:
         "datacenter": value.node.datacenter,
         "health": None if value.health is None else _check(value.health),
         "checks": [_check(state) for state in value.checks],
-        "instances": [instance(one) for one in value.instances],
+        "instances": [instance(row) for row in value.instances],
     }
 
 

@@ -28,14 +28,15 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
     async with via.connect(filtered=True) as client:
         if wan:
             known = await client.call(Wan.datacenters)
-            found = tuple(server.member for one in known for server in one.servers)
+            found = tuple(server.member for datacenter in known for server in datacenter.servers)
         else:
             found = await client.members()
     rows = [
-        (one.name, one.address, one.role.value, one.datacenter, one.health.value) for one in found
+        (member.name, member.address, member.role.value, member.datacenter, member.health.value)
+        for member in found
     ]
     header = ("name", "address", "role", "datacenter", "health")
-    via.show([plain.member(one) for one in found], Table(header, rows))
+    via.show([plain.member(member) for member in found], Table(header, rows))
 
 
 async def datacenters(*, via: Local = LOCAL) -> None:
@@ -43,13 +44,13 @@ async def datacenters(*, via: Local = LOCAL) -> None:
     async with via.connect() as client:
         known = await client.call(Wan.datacenters)
     values, rows = [], []
-    for one in known:
-        alive = sum(server.member.health is MemberHealth.ALIVE for server in one.servers)
-        count = len(one.servers)
-        rtt_ms = None if one.distance is None else round(one.distance * 1e3, 3)
-        values.append({"name": one.name, "rtt_ms": rtt_ms, "alive": alive, "servers": count})
+    for datacenter in known:
+        alive = sum(server.member.health is MemberHealth.ALIVE for server in datacenter.servers)
+        count = len(datacenter.servers)
+        rtt_ms = None if datacenter.distance is None else round(datacenter.distance * 1e3, 3)
+        values.append({"name": datacenter.name, "rtt_ms": rtt_ms, "alive": alive, "servers": count})
         rows.append(
-            (one.name, "-" if rtt_ms is None else f"{rtt_ms:.1f} ms", f"{alive} of {count}")
+            (datacenter.name, "-" if rtt_ms is None else f"{rtt_ms:.1f} ms", f"{alive} of {count}")
         )
     via.show(values, Table(("datacenter", "round trip", "servers alive"), rows))
 
@@ -60,16 +61,16 @@ async def nodes(*, via: Anywhere = ANYWHERE) -> None:
         found = await client.nodes()
     rows = [
         (
-            one.node.name,
-            one.node.address,
-            one.node.role.value,
-            node_status(one),
-            " ".join(instance.service.id for instance in one.instances),
+            view.node.name,
+            view.node.address,
+            view.node.role.value,
+            node_status(view),
+            " ".join(instance.service.id for instance in view.instances),
         )
-        for one in found
+        for view in found
     ]
     header = ("node", "address", "role", "node health", "services")
-    via.show([plain.node(one) for one in found], Table(header, rows))
+    via.show([plain.node(view) for view in found], Table(header, rows))
 
 
 async def lookup(
@@ -96,13 +97,13 @@ async def lookup(
         "service": answer.name,
         "index": answer.index,
         "age_s": round(answer.age, 3),
-        "instances": [plain.instance(one) for one in answer.instances],
+        "instances": [plain.instance(instance) for instance in answer.instances],
     }
     if all:
-        rows = [(*instance_row(one), reason(one)) for one in answer.instances]
+        rows = [(*instance_row(instance), reason(instance)) for instance in answer.instances]
         via.show(value, Table((*INSTANCE_HEADER, "reason"), rows, f"no instance of {service}"))
     else:
-        rows = [instance_row(one) for one in answer.instances]
+        rows = [instance_row(instance) for instance in answer.instances]
         via.show(value, Table(INSTANCE_HEADER, rows, f"no healthy instance of {service}"))
 
 
@@ -141,14 +142,17 @@ async def rtt(
             known = await client.call(Wan.datacenters)
             found = [
                 Coordinate.of(server.member.name, server.coordinate)
-                for one in known
-                for server in one.servers
+                for datacenter in known
+                for server in datacenter.servers
                 if server.coordinate is not None
             ]
-            places = {one.node: one for one in found}
+            places = {coordinate.node: coordinate for coordinate in found}
         else:
             other = other or agent.name
-            places = {one.node: one for one in (await client.read(Coordinates.find)).value}
+            places = {
+                coordinate.node: coordinate
+                for coordinate in (await client.read(Coordinates.find)).value
+            }
     for name in (node, other):
         if name not in places:
             raise Failure(f"{name!r} has no coordinate: it does not exist, or has just joined")
@@ -161,15 +165,17 @@ async def rtt(
     )
 
 
-def reason(one: Instance) -> str:
+def reason(instance: Instance) -> str:
     """Return why an instance gets no new clients, as one line."""
-    bad = [output_line(state) for state in one.all_checks if state.status is not Status.PASSING]
-    return "; ".join(["it is draining", *bad] if one.service.terminating else bad)
+    bad = [
+        output_line(state) for state in instance.all_checks if state.status is not Status.PASSING
+    ]
+    return "; ".join(["it is draining", *bad] if instance.service.terminating else bad)
 
 
-def node_status(one: NodeView) -> str:
+def node_status(view: NodeView) -> str:
     """Return the most severe status of a node's own checks; a dash if it has none."""
-    states = one.checks if one.health is None else (one.health, *one.checks)
+    states = view.checks if view.health is None else (view.health, *view.checks)
     return worst(state.status for state in states).value if states else "-"
 
 
@@ -178,8 +184,17 @@ def output_line(state: CheckState) -> str:
     return " ".join((state.output or state.notes).split())[:OUTPUT_CHARS]
 
 
-def instance_row(one: Instance) -> tuple[str, ...]:
+def instance_row(instance: Instance) -> tuple[str, ...]:
     """Return an instance as a row under `INSTANCE_HEADER`."""
-    tags = " ".join(one.service.tags)
-    address = f"{one.address}:{one.service.port}" if one.service.port else one.address
-    return (one.service.id, one.node.name, address, one.status.value, one.service.replication, tags)
+    tags = " ".join(instance.service.tags)
+    address = (
+        f"{instance.address}:{instance.service.port}" if instance.service.port else instance.address
+    )
+    return (
+        instance.service.id,
+        instance.node.name,
+        address,
+        instance.status.value,
+        instance.service.replication,
+        tags,
+    )

@@ -80,7 +80,7 @@ async def register(
                 address=address,
                 port=port,
                 tags=tag,
-                meta=dict(one.split("=", 1) for one in meta),
+                meta=dict(pair.split("=", 1) for pair in meta),
                 checks=_checks(ttl, http, tcp, interval),
                 replication=replication,
             )
@@ -88,8 +88,11 @@ async def register(
     except (TypeError, ValueError) as error:
         raise Failure(sentence(error), USAGE) from None
     async with via.connect(one_agent=True) as client:
-        done = [{"id": one.id, "index": await client.register(one)} for one in described]
-    via.show(done, *(f"{one['id']} is registered at index {one['index']}" for one in done))
+        done = [
+            {"id": definition.id, "index": await client.register(definition)}
+            for definition in described
+        ]
+    via.show(done, *(f"{result['id']} is registered at index {result['index']}" for result in done))
 
 
 @services.command
@@ -146,10 +149,10 @@ async def maint(
 
 async def _list_maintenance(client: catalog.Catalog, service: str, via: Local) -> None:
     found = [
-        (one.service.id if one.service else "", one.state.notes)
-        for one in await client.call(Registrar.checks)
-        if one.state.kind == "maintenance"
-        and (not service or one.service is None or one.service.id == service)
+        (check.service.id if check.service else "", check.state.notes)
+        for check in await client.call(Registrar.checks)
+        if check.state.kind == "maintenance"
+        and (not service or check.service is None or check.service.id == service)
     ]
     rows = [(name or "(the node)", reason) for name, reason in found]
     subject = f"no service with the ID {service}" if service else "nothing"

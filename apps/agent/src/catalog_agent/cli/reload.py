@@ -91,13 +91,15 @@ class Configured:
                 first_values = {name: getattr(new.config.acl, name) for name in FIRST_VALUES}
                 acl = evolve(old.config.acl, **first_values)
                 old = evolve(old, config=evolve(old.config, acl=acl))
-            gone = {one.id for one in old.services} - {one.id for one in new.services}
+            gone = {service.id for service in old.services} - {
+                service.id for service in new.services
+            }
             lines += [await self._deregister(service_id) for service_id in gone]
             self._settings = evolve(old, **{name: getattr(new, name) for name in RELOADED})
-            for one in new.services:
-                same = old.service_tokens.get(one.id) == new.service_tokens.get(one.id)
-                if not same or one not in old.services or one.id in self._pending:
-                    lines.append(await self._register(one))
+            for service in new.services:
+                same = old.service_tokens.get(service.id) == new.service_tokens.get(service.id)
+                if not same or service not in old.services or service.id in self._pending:
+                    lines.append(await self._register(service))
         fixed = old.fixed(new)
         if later := [name for name in fixed if name in AT_START]:
             lines.append(f"used at the next start: {', '.join(later)}")

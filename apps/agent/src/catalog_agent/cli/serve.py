@@ -288,9 +288,9 @@ def _dev_http(flags: Flags) -> str | None:
 
 
 def _from_file(file: Path, flags: Flags) -> Settings:
-    for one in fields(Flags):
-        if getattr(flags, one.name) != one.default:
-            flag = "--" + one.name.replace("_", "-")
+    for attribute in fields(Flags):
+        if getattr(flags, attribute.name) != attribute.default:
+            flag = "--" + attribute.name.replace("_", "-")
             raise Failure(f"{flag} does not go with --config: write it into the file", USAGE)
     try:
         return load_settings(file)

@@ -87,12 +87,12 @@ def _require_session(id: str, found: SessionRecord | None) -> SessionRecord:
 
 
 def _show(via: Anywhere, *sessions: SessionRecord) -> None:
-    rows = [_row(one) for one in sessions]
-    via.show([plain.session(one) for one in sessions], Table(HEADER, rows, "no sessions"))
+    rows = [_row(session) for session in sessions]
+    via.show([plain.session(session) for session in sessions], Table(HEADER, rows, "no sessions"))
 
 
-def _row(one: SessionRecord) -> tuple[object, ...]:
-    ttl = "-" if one.ttl is None else f"{one.ttl:g} s"
-    delay = f"{one.lock_delay:g} s"
-    name = one.name or "-"
-    return (one.id, one.node, name, ttl, one.behaviour.value, delay, one.create_index)
+def _row(record: SessionRecord) -> tuple[object, ...]:
+    ttl = "-" if record.ttl is None else f"{record.ttl:g} s"
+    delay = f"{record.lock_delay:g} s"
+    name = record.name or "-"
+    return (record.id, record.node, name, ttl, record.behaviour.value, delay, record.create_index)

@@ -54,7 +54,7 @@ async def table(
         raise Failure(f"--where is {where!r}, must be FIELD=VALUE", USAGE)
     async with via.connect(filtered=True) as client:
         if not name:
-            found = [asdict(one) for one in await client.read_stale(TableListing.tables)]
+            found = [asdict(table) for table in await client.read_stale(TableListing.tables)]
             via.show(found, summary(found))
             return
         with _suggest_where_if_too_large():
@@ -69,7 +69,10 @@ async def table(
 
 def summary(tables: Sequence[Mapping[str, Any]]) -> Table:
     """Return the list of the tables."""
-    rows = [(one["name"], one["feature"], one["rows"], ",".join(one["indexes"])) for one in tables]
+    rows = [
+        (table["name"], table["feature"], table["rows"], ",".join(table["indexes"]))
+        for table in tables
+    ]
     empty = "there is no table of an application that you may read"
     return Table(("table", "feature", "rows", "indexes"), rows, empty)
 
@@ -108,15 +111,17 @@ def _print(update: dict[str, Any], *, as_json: bool) -> None:
         print_text(_rows(update["rows"]))
     else:
         fields = _fields(update["row"])
-        cells = " ".join(f"{_cell(name)}={_cell(one)}" for name, one in fields.items())
+        cells = " ".join(f"{_cell(name)}={_cell(item)}" for name, item in fields.items())
         print_text(f"{time.strftime('%H:%M:%S')}  {update['kind']:<7}  {cells}")
 
 
 def _rows(rows: Sequence[Any]) -> Table:
     records = [_fields(row) for row in rows]
-    names = list(dict.fromkeys(name for one in records for name in one))
+    names = list(dict.fromkeys(name for record in records for name in record))
     header = [_cell(name) for name in names]
-    return Table(header, [[_cell(one.get(name)) for name in names] for one in records], "no rows")
+    return Table(
+        header, [[_cell(record.get(name)) for name in names] for record in records], "no rows"
+    )
 
 
 def _fields(row: Any) -> dict[str, Any]:

@@ -111,8 +111,10 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Up
         async for update in subscription:
             if isinstance(update, View):
                 value = {"kind": "view", "index": update.index}
-                value["instances"] = [plain.instance(one) for one in update.instances]
-                rows = tuple((*instance_row(one), reason(one)) for one in update.instances)
+                value["instances"] = [plain.instance(instance) for instance in update.instances]
+                rows = tuple(
+                    (*instance_row(instance), reason(instance)) for instance in update.instances
+                )
                 empty = () if rows else (f"no instance of {name} yet",)
                 yield Update(value, empty, (*INSTANCE_HEADER, "reason"), rows, first=True)
                 continue
@@ -134,9 +136,9 @@ async def watch_keys(
                     value = plain.key_change(update)
                     yield Update(value, (_with_timestamp(f"{value['kind']:<7}  {update.key}"),))
                 continue
-            items = [one for one in update if one.key == prefix or not alone]
-            value = {"kind": "view", "keys": [plain.key_value(one) for one in items]}
-            rows = tuple((one.key, len(one.value), one.modify_index) for one in items)
+            items = [entry for entry in update if entry.key == prefix or not alone]
+            value = {"kind": "view", "keys": [plain.key_value(entry) for entry in items]}
+            rows = tuple((entry.key, len(entry.value), entry.modify_index) for entry in items)
             empty = () if rows else (f"no key {prefix} yet",)
             yield Update(value, empty, ("key", "bytes", "index"), rows, first=True)
 
@@ -144,14 +146,14 @@ async def watch_keys(
 async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
     """Yield each event from now on."""
     known = await client.call(UserEvents.list, name)
-    seen = {one.id for one in known.events}
+    seen = {event.id for event in known.events}
     while True:
         known = await _next_change(partial(client.call, UserEvents.list, name), known.index)
-        for one in known.events:
-            if one.id not in seen:
-                text = f"{one.name}  {one.payload.decode(errors='replace')}"
-                yield Update(plain.event(one), (_with_timestamp(text),))
-        seen = {one.id for one in known.events}
+        for event in known.events:
+            if event.id not in seen:
+                text = f"{event.name}  {event.payload.decode(errors='replace')}"
+                yield Update(plain.event(event), (_with_timestamp(text),))
+        seen = {event.id for event in known.events}
 
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
@@ -188,7 +190,7 @@ async def _next_change(read: Callable[[int | None], Awaitable[T]], after: int | 
 def _to_json(kind: str, value: Any) -> Any:
     if kind == "services":
         return {name: list(tags) for name, tags in value.items()}
-    return [plain.node(one) if kind == "nodes" else plain.node_check(one) for one in value]
+    return [plain.node(row) if kind == "nodes" else plain.node_check(row) for row in value]
 
 
 def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, ...], ...]]:
@@ -198,18 +200,19 @@ def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, 
     if kind == "nodes":
         header = ("node", "address", "health", "instances")
         return header, tuple(
-            (one.node.name, one.node.address, node_status(one), len(one.instances)) for one in value
+            (view.node.name, view.node.address, node_status(view), len(view.instances))
+            for view in value
         )
     header = ("node", "service", "check", "status", "output")
     return header, tuple(
         (
-            one.node.name,
-            one.service.id if one.service else "-",
-            one.state.id,
-            one.state.status.value,
-            output_line(one.state),
+            check.node.name,
+            check.service.id if check.service else "-",
+            check.state.id,
+            check.state.status.value,
+            output_line(check.state),
         )
-        for one in value
+        for check in value
     )
 
 

@@ -123,7 +123,7 @@ class Cluster:
 
     def addresses(self) -> list[str]:
         """Return where to reach the agents that should be alive."""
-        return [one.address for one in self.agents if one.alive]
+        return [agent.address for agent in self.agents if agent.alive]
 
     def states(self) -> list[ServerState]:
         """Return the state of each server."""
@@ -131,15 +131,15 @@ class Cluster:
 
     def leader(self) -> AgentProcess | None:
         """Return the server that claims to lead in the newest term, or `None`."""
-        states = [one for one in self.states() if one.role == "leader"]
-        newest = max(states, key=lambda one: one.term, default=None)
+        states = [state for state in self.states() if state.role == "leader"]
+        newest = max(states, key=lambda state: state.term, default=None)
         return None if newest is None else self.servers[newest.name]
 
     async def wait_leader(self) -> AgentProcess:
         """Wait until there is a leader that all running servers know."""
         while True:
             leader = self.leader()
-            roles = [one.role for one in self.states() if one.role != "killed"]
+            roles = [state.role for state in self.states() if state.role != "killed"]
             if leader is not None and roles.count("follower") == len(roles) - 1:
                 return leader
             await self._polled.wait()

@@ -69,14 +69,14 @@ class Counts:
 
 def providers(balancer: Balancer) -> dict[str, Any]:
     """Return the healthy providers, near and distant, the ejected ones, and the failures."""
-    known = {one.endpoint.row.service.id: one for one in balancer.statistics()}
-    healthy = {name: one.endpoint for name, one in known.items() if not one.endpoint.problem}
-    nearest = min((one.priority for one in healthy.values()), default=0)
+    known = {stats.endpoint.row.service.id: stats for stats in balancer.statistics()}
+    healthy = {name: stats.endpoint for name, stats in known.items() if not stats.endpoint.problem}
+    nearest = min((endpoint.priority for endpoint in healthy.values()), default=0)
     return {
-        "providers": [name for name, one in healthy.items() if one.priority == nearest],
-        "reserve": [name for name, one in healthy.items() if one.priority > nearest],
-        "ejected": [name for name, one in known.items() if one.ejected],
-        "errors": {name: one.failures for name, one in known.items() if one.failures},
+        "providers": [name for name, endpoint in healthy.items() if endpoint.priority == nearest],
+        "reserve": [name for name, endpoint in healthy.items() if endpoint.priority > nearest],
+        "ejected": [name for name, stats in known.items() if stats.ejected],
+        "errors": {name: stats.failures for name, stats in known.items() if stats.failures},
     }
 
 

@@ -71,7 +71,7 @@ class Datacenter:
         ):
             async for _ in words:
                 healthy = words.view.select(healthy=True).instances
-                if {one.service.id for one in healthy} == self.offers:
+                if {instance.service.id for instance in healthy} == self.offers:
                     return
 
     async def wait_joined(self, count: int) -> None:
@@ -79,7 +79,7 @@ class Datacenter:
         async with catalog.connect(self.address, wait=True) as client:
             while True:
                 found = await client.call(Wan.datacenters)
-                if [len(one.servers) for one in found] == [self.cluster.size] * count:
+                if [len(datacenter.servers) for datacenter in found] == [self.cluster.size] * count:
                     return
                 await trio.sleep(LOOK_SECONDS)
 

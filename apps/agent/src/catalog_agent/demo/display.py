@@ -54,7 +54,7 @@ class Lines(Display):
 def state_of(scene: Scene) -> str:
     """Return the current state as one line."""
     states = scene.servers.values()
-    roles = ", ".join(f"{one.name} {one.role}" for one in states if one.role != "follower")
+    roles = ", ".join(f"{state.name} {state.role}" for state in states if state.role != "follower")
     return (
         f"({roles}; {scene.acknowledged} writes acknowledged; "
         f"{scene.consumer.calls} calls answered)"

@@ -117,10 +117,10 @@ def _servers(scene: Scene) -> Table:
         table.add_column(name, no_wrap=True)
     for name in ("term", "committed", "applied"):
         table.add_column(name, justify="right", no_wrap=True)
-    for one in scene.servers.values():
-        role = Text(one.role, style=ROLE_STYLES.get(one.role, ""))
-        numbers = (one.term, one.commit, one.applied)
-        table.add_row(one.name, one.address, role, *(f"{number:,}" for number in numbers))
+    for state in scene.servers.values():
+        role = Text(state.role, style=ROLE_STYLES.get(state.role, ""))
+        numbers = (state.term, state.commit, state.applied)
+        table.add_row(state.name, state.address, role, *(f"{number:,}" for number in numbers))
     return table
 
 

@@ -100,10 +100,10 @@ class PartitionStory:
 
     async def _wait_found(self, groups: Iterable[Iterable[str]], *, exactly: bool) -> None:
         for group in groups:
-            wanted = {one for one, agent in self._instances.items() if agent in group}
+            wanted = {service_id for service_id, agent in self._instances.items() if agent in group}
             for name in group:
                 async with self._agents[name].subscribe("web") as web:
                     async for _ in web:
-                        found = {one.service.id for one in web.view.instances}
+                        found = {instance.service.id for instance in web.view.instances}
                         if found == wanted or (found > wanted and not exactly):
                             break

@@ -78,7 +78,7 @@ class Story:
             self.nursery.start_soon(cluster.supervisor.watch)
             for agent in cluster.servers.values():
                 self.nursery.start_soon(cluster.observe, agent)
-            where = ", ".join(one.address for one in cluster.servers.values())
+            where = ", ".join(server.address for server in cluster.servers.values())
             scene.tell(
                 f"{cluster.size} servers started: {where}; client agents {', '.join(CLIENTS)}"
             )
@@ -227,7 +227,7 @@ class Story:
     async def _check_writes(self) -> None:
         scene, old = self.scene, self.old_leader
         written = self.ledger.acknowledged
-        other = next(one for one in self.cluster.servers.values() if one is not old)
+        other = next(server for server in self.cluster.servers.values() if server is not old)
         lost = await count_lost(written, other.address)
         scene.summary.lost_writes = lost
         scene.check(lost == 0, f"{lost} of {len(written)} acknowledged writes are lost")
@@ -235,7 +235,7 @@ class Story:
             scene.tell(f"all {len(written):,} acknowledged writes read back (linearizable)", "good")
         if scene.summary.catch_up_s is None:
             return
-        final = max(self.ledger.index, *(one.commit for one in scene.servers.values()))
+        final = max(self.ledger.index, *(state.commit for state in scene.servers.values()))
         level = await scene.within(
             RECOVER_SECONDS,
             lambda: self.cluster.wait_applied(old, final),

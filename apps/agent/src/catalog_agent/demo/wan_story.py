@@ -45,10 +45,10 @@ SAMPLE = 20
 def links_between(count: int) -> dict[tuple[str, str], Link]:
     """Return the links between data centres in a row: the first is nearest to the second."""
     return {
-        (f"dc{one}", f"dc{other}"): Link(
-            DELAY_SECONDS * abs(one - other), JITTER_SECONDS, LOSS, Random(f"{one} {other}")
+        (f"dc{source}", f"dc{target}"): Link(
+            DELAY_SECONDS * abs(source - target), JITTER_SECONDS, LOSS, Random(f"{source} {target}")
         )
-        for one, other in permutations(range(1, count + 1), 2)
+        for source, target in permutations(range(1, count + 1), 2)
     }
 
 

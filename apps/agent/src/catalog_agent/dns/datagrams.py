@@ -94,7 +94,7 @@ class DatagramSocket:
             data, sender = self._socket.recvfrom(size_max)
             return Query(data, sender, [])
         data, info, _, sender = self._socket.recvmsg(size_max, INFO_BYTES_MAX)
-        return Query(data, sender, [_reply_pktinfo(*one) for one in info])
+        return Query(data, sender, [_reply_pktinfo(*item) for item in info])
 
     def respond(self, query: Query, data: bytes) -> None:
         """Send a response to a query; raise `BlockingIOError` if the system has no room for it."""

@@ -80,7 +80,7 @@ class Encoded:
     def size(self) -> int:
         """The memory that it needs, roughly, in bytes."""
         pieces = (*self.answer, *self.others)
-        return len(self.head) + sum(PIECE_BYTES + sum(map(len, one)) for one in pieces)
+        return len(self.head) + sum(PIECE_BYTES + sum(map(len, piece)) for piece in pieces)
 
     def to_wire(self, id: bytes) -> bytes:
         """Return the message for a query, whose first two bytes are `id`."""
@@ -130,15 +130,15 @@ def _truncate_answers(
     message: Message, at: int, end: int
 ) -> tuple[list[Record], list[Record], bool]:
     """Return the answers that fit, their address records, and whether these are all answers."""
-    end -= sum(_size(one) for one in message.authority)
+    end -= sum(_size(record) for record in message.authority)
     answer: dict[Record, None] = {}
     additional: dict[Record, None] = {}
     for record in message.answer:
         if record in answer:
             continue
-        new = [one for one in record.addresses if one not in additional]
+        new = [address for address in record.addresses if address not in additional]
         # Their name is the target of this record: a pointer, if it is near enough to the start.
-        size = sum(_size(one, pointer=at < POINTER_MAX - 512) for one in new)
+        size = sum(_size(address, pointer=at < POINTER_MAX - 512) for address in new)
         if at + _size(record) + size > end:
             if not answer and at + _size(record) <= end:
                 return [record], [], False  # better than no answer at all

@@ -133,11 +133,11 @@ def refusal_of(query: dns.message.Message) -> Rcode | None:
 def records_of(sets: Iterable[dns.rrset.RRset]) -> list[Record]:
     """Return the records that another server sent."""
     found = []
-    for one in sets:
-        owner = one.name.to_wire()
+    for rrset in sets:
+        owner = rrset.name.to_wire()
         assert owner is not None, "without a file the name is returned"
-        for data in one:
+        for data in rrset:
             wire = data.to_wire()
             assert wire is not None, "as above"
-            found.append(Record(owner, one.rdtype, one.ttl, wire))
+            found.append(Record(owner, rrset.rdtype, rrset.ttl, wire))
     return found

@@ -70,9 +70,9 @@ class Found:
     def digest(self) -> bytes:
         """A hash of the content, by which a response that was made of it is found again."""
         content = [
-            (one.owner, int(one.kind), one.ttl, one.data)
+            (part.owner, int(part.kind), part.ttl, part.data)
             for record in self.records
-            for one in (record, *record.addresses)
+            for part in (record, *record.addresses)
         ]
         return blake2b(repr((content, bool(self.ranks))).encode(), digest_size=16).digest()
 
@@ -86,7 +86,7 @@ class Found:
         if not self.ranks:
             return self.records
         own = _stable_hash(client.encode())
-        ordered = sorted(zip(self.ranks, self.records, strict=True), key=lambda one: one[0] ^ own)
+        ordered = sorted(zip(self.ranks, self.records, strict=True), key=lambda pair: pair[0] ^ own)
         return [record for _, record in ordered]
 
 
@@ -122,8 +122,10 @@ class ReverseIndex:
         services: dict[str, set[tuple[str, str]]] = {}
         for view in views:
             nodes.setdefault(view.node.address, set()).add((view.node.name, "node"))
-            for one in view.instances:
-                services.setdefault(one.service.address, set()).add((one.service.name, "service"))
+            for instance in view.instances:
+                services.setdefault(instance.service.address, set()).add(
+                    (instance.service.name, "service")
+                )
         self._names = services | nodes
         size = sum(1 + len(view.instances) for view in views)
         self._expires = trio.current_time() + size // REVERSE_ENTRIES_PER_SECOND
@@ -238,7 +240,9 @@ class Resolver:
             ServiceName(name.lower(), tag and tag.lower()),
             instances,
             (self._zone, kind, self._settings.service_ttl),
-            lambda one: self._passes_health_filter(one) and (tag is None or _has_tag(one, tag)),
+            lambda instance: (
+                self._passes_health_filter(instance) and (tag is None or _has_tag(instance, tag))
+            ),
         )
         if answer.partial and not prepared.fit:
             raise Unavailable("none of the known instances is usable, and there may be others")
@@ -255,11 +259,11 @@ class Resolver:
         zone, kind, ttl = form
         prepared = self._record_cache.pop((asked, form), None)
         if prepared is None or prepared.instances != instances:
-            ends = [_instance_endpoint(one) for one in filter(fit, instances)]
+            ends = [_instance_endpoint(instance) for instance in filter(fit, instances)]
             # Without priority and weight: an instance that starts to warn keeps its place.
             start = 4 if kind is RdataType.SRV else 0
             records = zone.service(kind, ends, ttl=ttl)
-            ranks = [_stable_hash(one.data[start:]) for one in records]
+            ranks = [_stable_hash(record.data[start:]) for record in records]
             prepared = Prepared(instances, bool(ends), Found(records, ranks))
         if len(self._record_cache) >= PREPARED_MAX:
             del self._record_cache[next(iter(self._record_cache))]
@@ -273,7 +277,9 @@ class Resolver:
             return None
         instances = result.instances
         if not result.near:  # the server has shuffled them
-            instances = tuple(sorted(instances, key=lambda one: (one.node.name, one.service.id)))
+            instances = tuple(
+                sorted(instances, key=lambda instance: (instance.node.name, instance.service.id))
+            )
         own_ttl = result.query.dns_ttl
         ttl = self._settings.service_ttl if own_ttl is None else int(own_ttl)
         zone = evolve(self._zone, datacenter=result.datacenter or self._zone.datacenter)
@@ -292,17 +298,19 @@ def _stable_hash(data: bytes) -> int:
 
 
 def _has_tag(instance: Instance, tag: str) -> bool:
-    return any(one.lower() == tag.lower() for one in instance.service.tags)
+    return any(own_tag.lower() == tag.lower() for own_tag in instance.service.tags)
 
 
 def _node_endpoint(view: NodeView) -> Endpoint:
     return Endpoint(view.node.name, view.node.address, meta=view.node.meta)
 
 
-def _instance_endpoint(one: Instance) -> Endpoint:
-    own = bool(one.service.address) and one.service.address != one.node.address
-    weights, status = one.service.weights, one.status
+def _instance_endpoint(instance: Instance) -> Endpoint:
+    own = bool(instance.service.address) and instance.service.address != instance.node.address
+    weights, status = instance.service.weights, instance.status
     weight = weights.warning if status is Status.WARNING else weights.passing
     if status is Status.CRITICAL:  # a prepared query ignores the check; Consul does the same
         weight = 0
-    return Endpoint(one.node.name, one.address, one.service.port, weight, own_address=own)
+    return Endpoint(
+        instance.node.name, instance.address, instance.service.port, weight, own_address=own
+    )

@@ -104,7 +104,7 @@ class DnsServer:
     def __init__(
         self, catalog: Catalog, *, datacenter: str, settings: DnsSettings, random: Random
     ) -> None:
-        texts = [one for one in (settings.domain, settings.alt_domain) if one]
+        texts = [domain for domain in (settings.domain, settings.alt_domain) if domain]
         self._watchdog = Watchdog(catalog)
         self._datacenter = datacenter
         self._zones = {
@@ -173,7 +173,7 @@ class DnsServer:
     def _question(self, query: dns.message.Message) -> Question:
         name, kind = query.question[0].name, RdataType(query.question[0].rdtype)
         meaning, datacenter = parse_name(_labels(name), domains=self._domains)
-        domain = next((one for one in self._zones if name.is_subdomain(one)), None)
+        domain = next((zone for zone in self._zones if name.is_subdomain(zone)), None)
         zone = self._zones[domain or next(iter(self._zones))]
         return Question(query, meaning, datacenter, kind, zone, refusal_of(query))
 
@@ -206,13 +206,13 @@ class DnsServer:
         own = name.canonicalize().to_wire()
         assert own is not None, "without a file the name is returned"
         selection = () if found is None else found.selection(client)
-        records = [one for one in selection if not _is_cname_loop(one, own)]
+        records = [record for record in selection if not _is_cname_loop(record, own)]
         if isinstance(meaning, Apex) and kind in (RdataType.SOA, RdataType.ANY):
             records.insert(0, evolve(start, owner=b""))
         alias = records[0] if records and records[0].kind == RdataType.CNAME else None
         if alias is not None and kind in (RdataType.A, RdataType.AAAA) and aliases < ALIASES_MAX:
             resolved = await self._resolve_cname(alias, kind, client, aliases + 1)
-            records += [one for one in resolved if one.owner.lower() != own]
+            records += [record for record in resolved if record.owner.lower() != own]
         return response(
             query,
             records,
@@ -249,7 +249,7 @@ class DnsServer:
         question = self._question(dns.message.make_query(target, kind))
         found = await self._look_up(question, client)
         message = await self._response(question, found, client, aliases=aliases)
-        return [evolve(one, owner=one.owner or alias.data) for one in message.answer]
+        return [evolve(record, owner=record.owner or alias.data) for record in message.answer]
 
     async def _forward(self, query: dns.message.Message) -> Message:
         """Pass a query on to the recursors, one after the other."""

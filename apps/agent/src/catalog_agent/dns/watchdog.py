@@ -46,7 +46,7 @@ class Watchdog:
 
     async def _cancel_if_no_servers(self, lookups: dict[trio.CancelScope, str | None]) -> None:
         members = await self._catalog.members()
-        if any(one.role is Role.SERVER and one.health.alive for one in members):
+        if any(member.role is Role.SERVER and member.health.alive for member in members):
             return
         local = await self._catalog.call(Lookups.gossip_services)
         if local is None:

@@ -60,14 +60,14 @@ class Zone:
 
     def addresses(self, kind: RdataType, ends: Iterable[Endpoint], *, ttl: int) -> list[Record]:
         """Return A and AAAA records, or one CNAME record if all endpoints are host names."""
-        found = [one for end in ends for one in self._addresses(b"", end.address, kind, ttl)]
+        found = [record for end in ends for record in self._addresses(b"", end.address, kind, ttl)]
         # A CNAME record must be the only record of its name (RFC 1034, section 3.6.2).
-        return [one for one in found if one.kind != RdataType.CNAME] or found[:1]
+        return [record for record in found if record.kind != RdataType.CNAME] or found[:1]
 
     def node(self, kind: RdataType, end: Endpoint) -> list[Record]:
         """Return the records of a node: its address, and its metadata as TXT records."""
         found = list(self._addresses(b"", end.address, kind, self.node_ttl))
-        aliased = any(one.kind == RdataType.CNAME for one in found)
+        aliased = any(record.kind == RdataType.CNAME for record in found)
         if kind in (RdataType.TXT, RdataType.ANY) and not aliased:
             found += [
                 Record(b"", RdataType.TXT, self.node_ttl, text)
@@ -131,7 +131,9 @@ class Zone:
         """Return a name of this data centre, in wire format."""
         labels = (*name.split("."), kind, self.datacenter)
         domain = self.domain.to_wire()
-        return b"".join(len(one).to_bytes() + one.encode() for one in labels) + (domain or b"")
+        return b"".join(len(label).to_bytes() + label.encode() for label in labels) + (
+            domain or b""
+        )
 
     def _addresses(self, owner: bytes, text: str, kind: RdataType, ttl: int) -> Iterator[Record]:
         packed = _pack_ip(text)

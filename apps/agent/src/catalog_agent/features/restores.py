@@ -176,11 +176,12 @@ def _rebase(part: object, shift: float) -> None:
 def _with_index(value: Any, index: int) -> Any:
     """Return a row with this index, also in those of its values that have indexes of their own."""
     if type(value) is tuple and value and hasattr(value[0], "modify_index"):
-        return tuple(_with_index(one, index) for one in value)
+        return tuple(_with_index(item, index) for item in value)
     if not (hasattr(value, "modify_index") and attrs.has(type(value))):
         return value
     changes = {
-        one.name: _with_index(getattr(value, one.name), index) for one in attrs.fields(type(value))
+        field.name: _with_index(getattr(value, field.name), index)
+        for field in attrs.fields(type(value))
     }
     return evolve_unchecked(value, **changes | {"create_index": index, "modify_index": index})
 
@@ -188,7 +189,7 @@ def _with_index(value: Any, index: int) -> Any:
 def _merge_lock_indexes(new: Keys, old: Keys) -> None:
     """Let lock indexes continue from the higher of both states, so that no token is repeated."""
     tables = (old.entries, old.tombstones, old.floors, new.tombstones, new.floors)
-    highest = max((row.lock_index for one in tables for row in one.scan().values()), default=0)
+    highest = max((row.lock_index for table in tables for row in table.scan().values()), default=0)
     for key, entry in new.entries.scan().items():
         present = old.entries.get(key)
         used = highest if present is None or not present.lock_index else present.lock_index

@@ -34,6 +34,6 @@ class ServerCalls:
 
     def _addresses(self) -> list[Address]:
         found = self._node.agents.bootstrapped or [
-            parse_address(one) for one in self._node.server_addresses()
+            parse_address(address) for address in self._node.server_addresses()
         ]
-        return [one for one in found if one != self._leaderless_server] or found
+        return [address for address in found if address != self._leaderless_server] or found

@@ -23,43 +23,43 @@ TEMPLATES: Final = {"builtin/service": "service", "builtin/node": "node"}
 NEVER: Final = "0001-01-01T00:00:00Z"
 
 
-def token_json(one: Token, names: dict[str, str]) -> Json:
+def token_json(token: Token, names: dict[str, str]) -> Json:
     """Return a token; `names` maps policy and role IDs to names."""
     body = {
-        "AccessorID": one.accessor,
-        "SecretID": one.secret,
-        "Description": one.description,
-        **_links("Policies", one.policies, names),
-        **_links("Roles", one.roles, names),
-        **_identities(one.identities),
-        "Local": one.local,
+        "AccessorID": token.accessor,
+        "SecretID": token.secret,
+        "Description": token.description,
+        **_links("Policies", token.policies, names),
+        **_links("Roles", token.roles, names),
+        **_identities(token.identities),
+        "Local": token.local,
     }
-    if one.expires is not None:
-        body["ExpirationTime"] = _time(one.expires)
-    return _with_stored_fields(body, one) | {"CreateTime": _time(one.created)}
+    if token.expires is not None:
+        body["ExpirationTime"] = _time(token.expires)
+    return _with_stored_fields(body, token) | {"CreateTime": _time(token.created)}
 
 
-def role_json(one: AccessRole, names: dict[str, str]) -> Json:
+def role_json(role: AccessRole, names: dict[str, str]) -> Json:
     """Return a role; `names` maps policy IDs to names."""
     body = {
-        "ID": one.id,
-        "Name": one.name,
-        "Description": one.description,
-        **_links("Policies", one.policies, names),
-        **_identities(one.identities),
+        "ID": role.id,
+        "Name": role.name,
+        "Description": role.description,
+        **_links("Policies", role.policies, names),
+        **_identities(role.identities),
     }
-    return _with_stored_fields(body, one)
+    return _with_stored_fields(body, role)
 
 
-def policy_json(one: Policy, *, rules: bool = True) -> Json:
+def policy_json(policy: Policy, *, rules: bool = True) -> Json:
     """Return a policy, with or without its rules."""
-    body: Json = {"ID": one.id, "Name": one.name, "Description": one.description}
-    body["Rules"] = one.text
-    if one.datacenters:
-        body["Datacenters"] = list(one.datacenters)
+    body: Json = {"ID": policy.id, "Name": policy.name, "Description": policy.description}
+    body["Rules"] = policy.text
+    if policy.datacenters:
+        body["Datacenters"] = list(policy.datacenters)
     return {
         name: value
-        for name, value in _with_stored_fields(body, one).items()
+        for name, value in _with_stored_fields(body, policy).items()
         if rules or name != "Rules"
     }
 
@@ -67,7 +67,8 @@ def policy_json(one: Policy, *, rules: bool = True) -> Json:
 def replication_json(status: ReplicationStatus) -> Json:
     """Return the state of replication. Policies, roles and tokens are copied together."""
     success, error = (
-        NEVER if one is None else _time(one) for one in (status.last_success, status.last_error)
+        NEVER if moment is None else _time(moment)
+        for moment in (status.last_success, status.last_error)
     )
     return {
         "Enabled": bool(status.source),
@@ -83,63 +84,65 @@ def replication_json(status: ReplicationStatus) -> Json:
     }
 
 
-def _with_stored_fields(body: Json, one: Token | AccessRole | Policy) -> Json:
+def _with_stored_fields(body: Json, row: Token | AccessRole | Policy) -> Json:
     """Return a body with what the registry adds."""
     digest = blake2b(json.dumps(body, sort_keys=True).encode(), digest_size=32).digest()
     return body | {
         "Hash": base64.b64encode(digest).decode(),
-        "CreateIndex": one.create_index,
-        "ModifyIndex": one.modify_index,
+        "CreateIndex": row.create_index,
+        "ModifyIndex": row.modify_index,
     }
 
 
 def _links(field: str, ids: tuple[str, ...], names: dict[str, str]) -> Json:
-    links = [{"ID": one, "Name": names[one]} for one in ids if one in names]
+    links = [{"ID": link_id, "Name": names[link_id]} for link_id in ids if link_id in names]
     return {field: links} if links else {}
 
 
 def _identities(identities: tuple[Identity, ...]) -> Json:
     body: Json = {}
-    for one in identities:
-        places = {"Datacenters": list(one.datacenters)} if one.datacenters else {}
-        if one.templated:
+    for identity in identities:
+        places = {"Datacenters": list(identity.datacenters)} if identity.datacenters else {}
+        if identity.templated:
             entry = {
-                "TemplateName": f"builtin/{one.kind}",
-                "TemplateVariables": {"name": one.name},
+                "TemplateName": f"builtin/{identity.kind}",
+                "TemplateVariables": {"name": identity.name},
                 **places,
             }
             body.setdefault("TemplatedPolicies", []).append(entry)
-        elif one.kind == "service":
-            body.setdefault("ServiceIdentities", []).append({"ServiceName": one.name, **places})
+        elif identity.kind == "service":
+            body.setdefault("ServiceIdentities", []).append(
+                {"ServiceName": identity.name, **places}
+            )
         else:
-            entry = {"NodeName": one.name, "Datacenter": "".join(one.datacenters)}
+            entry = {"NodeName": identity.name, "Datacenter": "".join(identity.datacenters)}
             body.setdefault("NodeIdentities", []).append(entry)
     return body
 
 
 def links_of(fields: Fields, name: str) -> tuple[str, ...]:
     """Return the IDs or names in a list of links."""
-    return tuple(one.text("ID") or one.text("Name") for one in fields.objects(name))
+    return tuple(entry.text("ID") or entry.text("Name") for entry in fields.objects(name))
 
 
 def identities_of(fields: Fields) -> tuple[Identity, ...]:
     """Return the identities in the body of a token or role."""
     services = (
-        Identity("service", one.text("ServiceName"), one.texts("Datacenters"))
-        for one in fields.objects("ServiceIdentities")
+        Identity("service", entry.text("ServiceName"), entry.texts("Datacenters"))
+        for entry in fields.objects("ServiceIdentities")
     )
     nodes = (
-        Identity("node", one.text("NodeName"), (one.text("Datacenter"),))
-        for one in fields.objects("NodeIdentities")
+        Identity("node", entry.text("NodeName"), (entry.text("Datacenter"),))
+        for entry in fields.objects("NodeIdentities")
     )
     templated = (
         Identity(
-            _template(one.text("TemplateName")),
-            one.object("TemplateVariables").text("Name"),
-            one.texts("Datacenters"),
+            _template(entry.text("TemplateName")),
+            entry.object("TemplateVariables").text("Name"),
+            entry.texts("Datacenters"),
             templated=True,
         )
-        for one in fields.objects("TemplatedPolicies")
+        for entry in fields.objects("TemplatedPolicies")
     )
     return (*services, *nodes, *templated)
 

@@ -33,7 +33,7 @@ from catalog_agent.http.responses import Response
 async def policies(call: HttpRequest) -> Response:
     """Return all policies without their rules."""
     found, headers = await read(call, Tokens.policies)
-    listed = [policy_json(one, rules=False) for one in found]
+    listed = [policy_json(policy, rules=False) for policy in found]
     return call.json(listed, headers=headers)
 
 
@@ -92,7 +92,7 @@ async def roles(call: HttpRequest) -> Response:
     """Return all roles."""
     found, headers = await read(call, Tokens.roles)
     names = await policy_names(call)
-    return call.json([role_json(one, names) for one in found], headers=headers)
+    return call.json([role_json(role, names) for role in found], headers=headers)
 
 
 async def role(call: HttpRequest) -> Response:

@@ -42,7 +42,7 @@ TTL_SECONDS: Final = (60.0, 86400.0)
 QUESTIONS_MAX: Final = 64
 """Questions in one request for `authorize`, as in Consul."""
 FILTERS: Final = ("policy", "role", "authmethod", "servicename")
-AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
+AGENT_TOKENS: Final = {kind.value: kind for kind in AgentToken} | {
     "acl_token": AgentToken.DEFAULT,
     "acl_agent_token": AgentToken.AGENT,
     "agent_master": AgentToken.RECOVERY,
@@ -72,20 +72,20 @@ async def tokens(call: HttpRequest) -> Response:
     found, headers = await read(call, Tokens.tokens)
     if given:
         kind, wanted = given[0], call.text(given[0])
-        found = tuple(one for one in found if _matches_filter(one, kind, wanted))
+        found = tuple(token for token in found if _matches_filter(token, kind, wanted))
     names = await policy_names(call)
-    names |= {one.id: one.name for one in (await call.catalog.read(Tokens.roles)).value}
-    return call.json([token_json(one, names) for one in found], headers=headers)
+    names |= {role.id: role.name for role in (await call.catalog.read(Tokens.roles)).value}
+    return call.json([token_json(token, names) for token in found], headers=headers)
 
 
-def _matches_filter(one: Token, kind: str, wanted: str) -> bool:
+def _matches_filter(token: Token, kind: str, wanted: str) -> bool:
     match kind:
         case "policy":
-            return wanted in one.policies
+            return wanted in token.policies
         case "role":
-            return wanted in one.roles
+            return wanted in token.roles
         case "servicename":
-            return any((of.kind, of.name) == ("service", wanted) for of in one.identities)
+            return any((of.kind, of.name) == ("service", wanted) for of in token.identities)
         case _:
             return False  # there are no logins
 
@@ -105,8 +105,8 @@ async def token(call: HttpRequest) -> Response:
     body = _resolved_json(resolved)
     if call.has("expanded"):
         body |= {
-            "ExpandedPolicies": [policy_json(one) for one in resolved.policies],
-            "ExpandedRoles": [role_json(one, _names(resolved)) for one in resolved.roles],
+            "ExpandedPolicies": [policy_json(policy) for policy in resolved.policies],
+            "ExpandedRoles": [role_json(role, _names(resolved)) for role in resolved.roles],
             "AgentACLDefaultPolicy": call.site.policy,
             "AgentACLDownPolicy": "extend-cache",
         }
@@ -145,8 +145,8 @@ async def clone(call: HttpRequest) -> Response:
     old, existing = resolved.token, _names(resolved)
     new = evolve(
         old,
-        policies=[one for one in old.policies if one in existing],
-        roles=[one for one in old.roles if one in existing],
+        policies=[policy_id for policy_id in old.policies if policy_id in existing],
+        roles=[role_id for role_id in old.roles if role_id in existing],
         accessor=str(uuid.uuid4()),
         secret=str(uuid.uuid4()),
         description=(await read_fields(call)).text("Description"),
@@ -160,9 +160,9 @@ async def _set_token(call: HttpRequest, new: Token, *, cas: int | None = None) -
     return call.json(_resolved_json(await call.catalog.read(Tokens.inspect, new.accessor)))
 
 
-def _with_links(one: Token, fields: Fields) -> Token:
+def _with_links(base: Token, fields: Fields) -> Token:
     return evolve(
-        one,
+        base,
         description=fields.text("Description"),
         policies=links_of(fields, "Policies"),
         roles=links_of(fields, "Roles"),
@@ -199,8 +199,8 @@ def _resolved_json(resolved: ResolvedToken) -> dict[str, object]:
 
 def _names(resolved: ResolvedToken) -> dict[str, str]:
     """Return the names of a token's policies and roles by ID."""
-    policies = {one.id: one.name for one in resolved.policies}
-    return policies | {one.id: one.name for one in resolved.roles}
+    policies = {policy.id: policy.name for policy in resolved.policies}
+    return policies | {role.id: role.name for role in resolved.roles}
 
 
 # Others.
@@ -223,7 +223,7 @@ async def authorize(call: HttpRequest) -> Response:
     asked = await read_list(call, "Request")
     if len(asked) > QUESTIONS_MAX:
         raise HttpError(400, f"{len(asked)} questions; at most {QUESTIONS_MAX} are answered")
-    questions = [_parse_permission(one) for one in asked]
+    questions = [_parse_permission(entry) for entry in asked]
     permissions = permissions_of(await call.catalog.read(Tokens.resolve))
     return call.json(
         [
@@ -258,7 +258,7 @@ async def set_agent_token(call: HttpRequest) -> Response:
 
 async def policy_names(call: HttpRequest) -> dict[str, str]:
     """Return the names of all policies by ID."""
-    return {one.id: one.name for one in (await call.catalog.read(Tokens.policies)).value}
+    return {policy.id: policy.name for policy in (await call.catalog.read(Tokens.policies)).value}
 
 
 async def change(write: Awaitable[int], *, if_unknown: int = 400) -> None:

@@ -34,12 +34,12 @@ UPDATES: Final = {status.value: status for status in Status}
 async def services(call: HttpRequest) -> Response:
     """Return the agent's services by ID."""
     passes = filter_of(call, SERVICE_FIELDS)
-    found = [_service_json(call, one) for one in await call.catalog.call(Registrar.services)]
-    return call.json({one["ID"]: one for one in filter(passes, found)})
+    found = [_service_json(call, local) for local in await call.catalog.call(Registrar.services)]
+    return call.json({entry["ID"]: entry for entry in filter(passes, found)})
 
 
-def _service_json(call: HttpRequest, one: Service) -> Json:
-    return service(one, agent=True) | {"Datacenter": call.site.datacenter}
+def _service_json(call: HttpRequest, local: Service) -> Json:
+    return service(local, agent=True) | {"Datacenter": call.site.datacenter}
 
 
 async def one_service(call: HttpRequest) -> Response:
@@ -56,9 +56,9 @@ async def one_service(call: HttpRequest) -> Response:
     )
 
 
-def _json_and_hash(call: HttpRequest, one: Service) -> tuple[Json, str]:
+def _json_and_hash(call: HttpRequest, local: Service) -> tuple[Json, str]:
     """Return a service as JSON, and a hash of that."""
-    body = _service_json(call, one)
+    body = _service_json(call, local)
     data = json.dumps(body, sort_keys=True, ensure_ascii=True).encode()
     return body, hashlib.blake2b(data, digest_size=8).hexdigest()
 
@@ -82,10 +82,10 @@ async def register_service(call: HttpRequest) -> Response:
         new = _with_checks_of(await call.catalog.call(Registrar.service, new.id), new)
     await call.catalog.call(Registrar.register, new)
     if replace:
-        for one in await call.catalog.call(Registrar.checks):
-            ours = one.service is not None and one.service.id == new.id
-            if ours and one.state.id not in new.named_checks():
-                await call.catalog.call(Registrar.deregister_check, one.state.id)
+        for local in await call.catalog.call(Registrar.checks):
+            ours = local.service is not None and local.service.id == new.id
+            if ours and local.state.id not in new.named_checks():
+                await call.catalog.call(Registrar.deregister_check, local.state.id)
     return Response()
 
 
@@ -101,7 +101,9 @@ def _with_checks_of(old: Service | None, new: Service) -> Service:
     if old is None or old.named_checks().keys() <= new.named_checks().keys():
         return new
     checks = {**old.named_checks(), **new.named_checks()}
-    return evolve(new, checks=[evolve(one, id=check_id) for check_id, one in checks.items()])
+    return evolve(
+        new, checks=[evolve(definition, id=check_id) for check_id, definition in checks.items()]
+    )
 
 
 async def deregister_service(call: HttpRequest) -> Response:
@@ -135,12 +137,12 @@ async def _set_maintenance(call: HttpRequest, service_id: str) -> Response:
 async def checks(call: HttpRequest) -> Response:
     """Return the agent's checks by ID, except `serfHealth`."""
     passes = filter_of(call, CHECK_FIELDS)
-    found = [_check_json(call, one) for one in await call.catalog.call(Registrar.checks)]
-    return call.json({one["CheckID"]: one for one in filter(passes, found)})
+    found = [_check_json(call, local) for local in await call.catalog.call(Registrar.checks)]
+    return call.json({entry["CheckID"]: entry for entry in filter(passes, found)})
 
 
-def _check_json(call: HttpRequest, one: LocalCheck) -> Json:
-    return check(one.state, call.site.name, one.service, one.definition)
+def _check_json(call: HttpRequest, local: LocalCheck) -> Json:
+    return check(local.state, call.site.name, local.service, local.definition)
 
 
 async def register_check(call: HttpRequest) -> Response:
@@ -192,7 +194,7 @@ async def _update_ttl_check(call: HttpRequest, status: Status, note: str) -> Res
     try:
         await call.catalog.call(Registrar.report, check_id, status, note)
     except NotRegistered:
-        if any(one.state.id == check_id for one in await call.catalog.call(Registrar.checks)):
+        if any(local.state.id == check_id for local in await call.catalog.call(Registrar.checks)):
             raise HttpError(500, f"CheckID {check_id!r} does not have associated TTL") from None
         raise
     return Response()
@@ -219,10 +221,10 @@ async def health_by_name(call: HttpRequest) -> Response:
     """Return the health of all services of one name; the worst decides the status."""
     name = call.part("service", missing="Missing service name")
     health = await call.catalog.call(Registrar.health, name)
-    found = [one for one in await call.catalog.call(Registrar.services) if one.id in health]
+    found = [local for local in await call.catalog.call(Registrar.services) if local.id in health]
     if not found:
         return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
-    entries = [await _health_entry(call, one, health[one.id]) for one in found]
+    entries = [await _health_entry(call, local, health[local.id]) for local in found]
     status = max(health.values(), key=list(HEALTH_STATUS).index)
     return _text_or_json(call, HEALTH_STATUS[status], status, entries)
 
@@ -237,12 +239,12 @@ def _text_or_json(call: HttpRequest, status: int, text: str, body: object) -> Re
 async def _health_entry(call: HttpRequest, of: Service, status: str) -> Json:
     """Return a service with its status, and those of its checks that the caller may read."""
     found = [
-        one
-        for one in await call.catalog.call(Registrar.checks)
-        if one.service is None or one.service.id == of.id
+        local
+        for local in await call.catalog.call(Registrar.checks)
+        if local.service is None or local.service.id == of.id
     ]
     return {
         "AggregatedStatus": status,
         "Service": _service_json(call, of),
-        "Checks": [_check_json(call, one) for one in found],
+        "Checks": [_check_json(call, local) for local in found],
     }

@@ -58,30 +58,30 @@ async def members(call: HttpRequest) -> Response:
     passes = filter_of(call, MEMBER_FIELDS)
     if call.flag("wan"):
         known = await call.catalog.call(Wan.datacenters)
-        found = tuple(server.member for one in known for server in one.servers)
+        found = tuple(server.member for datacenter in known for server in datacenter.servers)
     else:
         found = await call.catalog.call(Membership.members)
     return call.json(list(filter(passes, map(_member, found))))
 
 
-def _member(one: Member) -> dict[str, Any]:
-    host, port = parse_address(one.address)
-    server = one.role is Role.SERVER
+def _member(member: Member) -> dict[str, Any]:
+    host, port = parse_address(member.address)
+    server = member.role is Role.SERVER
     return {
-        "Name": one.name,
+        "Name": member.name,
         "Addr": host,
         "Port": port,
         "Tags": {
-            **one.meta,
+            **member.meta,
             "role": "consul" if server else "node",
-            "dc": one.datacenter,
+            "dc": member.datacenter,
             "port": str(port),
-            "id": one.node_id,
+            "id": member.node_id,
             "build": f"{CONSUL_VERSION}:",
             "segment": "",
             "vsn": "2",
         },
-        "Status": STATUS[one.health],
+        "Status": STATUS[member.health],
         **PROTOCOL,
     }
 

@@ -119,7 +119,7 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "query": {"GET": query.listing, "POST": query.create},
     "query/{query:path}/execute": {"GET": query.execute},
     "query/{query:path}/explain": {"GET": query.explain},
-    "query/{query:path}": {"GET": query.one, "PUT": query.replace, "DELETE": query.delete},
+    "query/{query:path}": {"GET": query.get, "PUT": query.replace, "DELETE": query.delete},
     "coordinate/datacenters": {"GET": coordinate.datacenters},
     "coordinate/nodes": {"GET": coordinate.nodes},
     "coordinate/node/{node:path}": {"GET": coordinate.node},

@@ -62,7 +62,7 @@ class Fields:
             value = {}
         if not isinstance(value, (dict, Mapping)):
             raise HttpError(400, f"Request decode failed: {where} must be an object")
-        return cls(where, {_normalize_key(key): one for key, one in value.items()}, value)
+        return cls(where, {_normalize_key(key): item for key, item in value.items()}, value)
 
     def __contains__(self, name: str) -> bool:
         return self._values.get(_normalize_cached(name)) is not None
@@ -146,16 +146,16 @@ class Fields:
     def text_lists(self, name: str) -> Iterator[tuple[str, tuple[str, ...]]]:
         """Yield the names and values of an object of lists of strings."""
         values: dict[str, Any] = self._get_typed(name, dict, "an object of lists of strings", {})
-        for key, one in values.items():
-            yield key, Fields.of({"": one}, self.path(name)).texts("")
+        for key, item in values.items():
+            yield key, Fields.of({"": item}, self.path(name)).texts("")
 
     def objects(self, name: str) -> tuple[Fields, ...]:
         """Return a list of objects."""
         values = self._get_typed(name, list, "a list of objects", [])
         return tuple(
-            Fields.of(one, f"{self.path(name)}[{at}]")
-            for at, one in enumerate(values)
-            if one is not None
+            Fields.of(item, f"{self.path(name)}[{at}]")
+            for at, item in enumerate(values)
+            if item is not None
         )
 
     def object(self, name: str) -> Fields:
@@ -165,8 +165,8 @@ class Fields:
     def named(self, name: str) -> Iterator[tuple[str, Fields]]:
         """Yield the names and values of an object of objects."""
         values: dict[str, Any] = self._get_typed(name, dict, "an object of objects", {})
-        for key, one in values.items():
-            yield key, Fields.of(one, f"{self.path(name)}.{key}")
+        for key, item in values.items():
+            yield key, Fields.of(item, f"{self.path(name)}.{key}")
 
     def duration(self, name: str) -> float | None:
         """Return a duration in seconds, or `None` if the field is missing or empty."""
@@ -235,7 +235,7 @@ async def read_list(call: HttpRequest, what: str) -> tuple[Fields, ...]:
     value = await _read_json(call)
     if not isinstance(value, list):
         raise HttpError(400, "Request decode failed: the body must be a list of objects")
-    return tuple(Fields.of(one, f"{what}[{at}]") for at, one in enumerate(value))
+    return tuple(Fields.of(item, f"{what}[{at}]") for at, item in enumerate(value))
 
 
 async def _read_json(call: HttpRequest) -> Any:
@@ -258,8 +258,8 @@ def _depth(value: Any) -> int:
         depth += 1
         level = [
             inner
-            for one in level
-            if isinstance(one, (dict, list))
-            for inner in (one.values() if isinstance(one, dict) else one)
+            for item in level
+            if isinstance(item, (dict, list))
+            for inner in (item.values() if isinstance(item, dict) else item)
         ]
     return depth

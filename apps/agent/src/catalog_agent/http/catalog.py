@@ -68,7 +68,8 @@ async def register(call: HttpRequest) -> Response:
         steps.append(RegisterService(name, service, keep_checks=True))
     checks = fields.objects("Checks") + ((fields.object("Check"),) if "Check" in fields else ())
     steps += [
-        RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
+        RegisterCheck(name, check_state_of(entry, name), entry.text("ServiceID"))
+        for entry in checks
     ]
     if len(steps) > STEPS_MAX:
         raise HttpError(400, f"a transaction has 1 to {STEPS_MAX} steps, not {len(steps)}")
@@ -106,7 +107,7 @@ def _with_body_datacenter(call: HttpRequest, fields: Fields) -> HttpRequest:
 
 async def datacenters(call: HttpRequest) -> Response:
     """Return the names of the data centres, the nearest first."""
-    return call.json([one.name for one in await call.catalog.call(Wan.datacenters)])
+    return call.json([datacenter.name for datacenter in await call.catalog.call(Wan.datacenters)])
 
 
 async def nodes(call: HttpRequest) -> Response:
@@ -121,12 +122,12 @@ async def nodes(call: HttpRequest) -> Response:
     return await respond_list(call, reply, lambda views: map(listed, views), passes)
 
 
-def _external_node(one: Node) -> Json:
-    return node(one, agent=False)
+def _external_node(row: Node) -> Json:
+    return node(row, agent=False)
 
 
-def _node_with_agent(one: Node) -> Json:
-    return node(one, agent=True)
+def _node_with_agent(row: Node) -> Json:
+    return node(row, agent=True)
 
 
 async def services(call: HttpRequest) -> Response:
@@ -141,11 +142,11 @@ async def services(call: HttpRequest) -> Response:
     tags: dict[str, set[str]] = {}
 
     def collect(found: list[Any]) -> None:
-        for one in found:
-            tags.setdefault(one["ServiceName"], set()).update(one["ServiceTags"])
+        for entry in found:
+            tags.setdefault(entry["ServiceName"], set()).update(entry["ServiceTags"])
 
     async def make() -> bytes:
-        objects = (catalog_service(one) for view in views.value for one in view.instances)
+        objects = (catalog_service(instance) for view in views.value for instance in view.instances)
         await in_steps(objects, passes, collect)
         return encode({name: sorted(tags[name]) for name in sorted(tags)})
 
@@ -160,9 +161,9 @@ def lookup(call: HttpRequest) -> Awaitable[Reply[View]]:
 def with_tags(call: HttpRequest, found: Iterable[Instance]) -> Iterator[Instance]:
     """Yield the instances with every `?tag`, in any case; other clusters (`?peer`) have none."""
     wanted = {tag.lower() for tag in call.texts("tag") if tag}
-    for one in () if call.text("peer") else found:
-        if not wanted or wanted <= {tag.lower() for tag in one.service.tags}:
-            yield one
+    for instance in () if call.text("peer") else found:
+        if not wanted or wanted <= {tag.lower() for tag in instance.service.tags}:
+            yield instance
 
 
 async def instances(call: HttpRequest) -> Response:
@@ -173,7 +174,7 @@ async def instances(call: HttpRequest) -> Response:
         await lookup(call),
         lambda view: with_tags(call, view.instances),
         passes,
-        each=catalog_service,
+        encode=catalog_service,
     )
 
 
@@ -197,7 +198,7 @@ async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     described, found = node_services(view)
     listed: Any = list(filter(passes, found))
     if by_id:
-        listed = {one["ID"]: one for one in listed}
+        listed = {entry["ID"]: entry for entry in listed}
     return call.json({"Node": described, "Services": listed}, headers=headers)
 
 
@@ -209,7 +210,7 @@ async def _resolve_node_name(call: HttpRequest, text: str) -> str:
     if (await call.catalog.call(Lookups.node, text, options)).value is not None:
         return text
     views = (await call.catalog.call(Lookups.nodes, options, instances=False)).value
-    names = [one.node.name for one in views if one.node.id.lower().startswith(text.lower())]
+    names = [view.node.name for view in views if view.node.id.lower().startswith(text.lower())]
     return names[0] if len(names) == 1 else text
 
 

@@ -43,7 +43,9 @@ REST_SECONDS: Final = 1.0
 """Limits for the rest of a body that the app did not read. Beyond them the connection ends."""
 
 ASGI: Final = {"version": "3.0", "spec_version": "2.3"}
-STATUS_LINES: Final = {one.value: f"HTTP/1.1 {one} {one.phrase}".encode() for one in HTTPStatus}
+STATUS_LINES: Final = {
+    status.value: f"HTTP/1.1 {status} {status.phrase}".encode() for status in HTTPStatus
+}
 
 
 class DirectStream(trio.abc.Stream):

@@ -20,11 +20,11 @@ async def datacenters(call: HttpRequest) -> Response:
     return call.json(
         [
             {
-                "Datacenter": one.name,
+                "Datacenter": datacenter.name,
                 "AreaID": "wan",
-                "Coordinates": [_wan_coordinate(server) for server in one.servers],
+                "Coordinates": [_wan_coordinate(server) for server in datacenter.servers],
             }
-            for one in await call.catalog.call(Wan.datacenters)
+            for datacenter in await call.catalog.call(Wan.datacenters)
         ]
     )
 
@@ -49,7 +49,7 @@ async def node(call: HttpRequest) -> Response:
     found, headers = await read(call, Coordinates.find, name)
     if not found:
         raise HttpError(404, "")
-    return call.json([coordinate(one) for one in found], headers=headers)
+    return call.json([coordinate(row) for row in found], headers=headers)
 
 
 async def update(call: HttpRequest) -> Response:

@@ -40,7 +40,7 @@ async def listing(call: HttpRequest) -> Response:
         while _index(found) == options.index:
             found = await call.catalog.call(UserEvents.list, name, found.index, wait)
     headers = read_headers(index=_index(found))
-    return call.json([_event(one) for one in found.events], headers=headers)
+    return call.json([_event(event) for event in found.events], headers=headers)
 
 
 def _index(found: EventList) -> int:
@@ -51,14 +51,14 @@ def _index(found: EventList) -> int:
     return first ^ second
 
 
-def _event(one: Event) -> dict[str, Any]:
+def _event(event: Event) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Name": one.name,
-        "Payload": base64.b64encode(one.payload).decode() if one.payload else None,
-        "NodeFilter": one.node,
-        "ServiceFilter": one.service,
-        "TagFilter": one.tag,
+        "ID": event.id,
+        "Name": event.name,
+        "Payload": base64.b64encode(event.payload).decode() if event.payload else None,
+        "NodeFilter": event.node,
+        "ServiceFilter": event.service,
+        "TagFilter": event.tag,
         "Version": 1,
-        "LTime": one.clock,
+        "LTime": event.clock,
     }

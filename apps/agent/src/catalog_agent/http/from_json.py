@@ -99,8 +99,8 @@ def service_of(fields: Fields) -> Service:
         checks=tuple(map(check_of, _checks(fields))),
         weights=_weights(fields),
         tagged_addresses={
-            tag: ServiceAddress(one.text("Address"), one.number("Port"))
-            for tag, one in fields.named("TaggedAddresses")
+            tag: ServiceAddress(entry.text("Address"), entry.number("Port"))
+            for tag, entry in fields.named("TaggedAddresses")
         },
         enable_tag_override=fields.flag("EnableTagOverride"),
         kind=fields.text("Kind"),
@@ -114,11 +114,11 @@ def _port(fields: Fields) -> int:
     port, ports = fields.number("Port"), fields.objects("Ports")
     if not ports:
         return port
-    names = [one.text("Name") for one in ports]
+    names = [entry.text("Name") for entry in ports]
     if not all(name.strip() for name in names) or len(set(names)) < len(names):
         raise HttpError(400, "Ports: each port needs a Name of its own")
-    default = [one.number("Port") for one in ports if one.flag("Default")]
-    if len(default) != 1 or not all(one.number("Port") > 0 for one in ports):
+    default = [entry.number("Port") for entry in ports if entry.flag("Default")]
+    if len(default) != 1 or not all(entry.number("Port") > 0 for entry in ports):
         raise HttpError(400, "Ports: each needs a Port above 0, and one is the Default")
     if port not in (0, *default):
         raise HttpError(400, "Port must be the default one of Ports")
@@ -305,6 +305,6 @@ def _failover(fields: Fields) -> Failover:
     nearest, targets = fields.number("NearestN"), fields.objects("Targets")
     if targets and (nearest or datacenters):
         raise HttpError(400, "Targets cannot be populated with NearestN or Datacenters")
-    for one in targets:
-        one.only(field_names.FAILOVER_TARGET)
-    return Failover(nearest, datacenters or tuple(one.text("Datacenter") for one in targets))
+    for target in targets:
+        target.only(field_names.FAILOVER_TARGET)
+    return Failover(nearest, datacenters or tuple(target.text("Datacenter") for target in targets))

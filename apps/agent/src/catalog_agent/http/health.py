@@ -29,9 +29,13 @@ async def service(call: HttpRequest) -> Response:
     return await respond_list(
         call,
         await lookup(call),
-        lambda view: (one for one in with_tags(call, view.instances) if not passing or one.healthy),
+        lambda view: (
+            instance
+            for instance in with_tags(call, view.instances)
+            if not passing or instance.healthy
+        ),
         passes,
-        each=health_entry,
+        encode=health_entry,
     )
 
 
@@ -41,7 +45,7 @@ async def checks(call: HttpRequest) -> Response:
     return await respond_list(
         call,
         await lookup(call),
-        lambda view: (check for one in view.instances for check in instance_checks(one)),
+        lambda view: (check for instance in view.instances for check in instance_checks(instance)),
         passes,
     )
 

@@ -53,7 +53,7 @@ async def get(call: HttpRequest) -> Response:
         reply = await call.catalog.query(options_of(call), Keys.items, key)
         if not reply.value:
             return Response(status=404, headers=headers_of(call, reply))
-        return await respond_list(call, reply, iter, each=key_value)
+        return await respond_list(call, reply, iter, encode=key_value)
     ReadKey(call.part("key", missing="Missing key name"))  # it refuses an invalid key
     item, headers = await read(call, Keys.get, key)
     if item is None:

@@ -73,21 +73,35 @@ async def instances(call: HttpRequest) -> Response:
         candidates, headers = view.value.instances, headers_of(call, view)
     else:
         nodes = await read_nodes(call)
-        candidates = tuple(one for node in nodes.value for one in node.instances)
+        candidates = tuple(instance for node in nodes.value for instance in node.instances)
         headers = headers_of(call, nodes)
     found = []
-    for number, one in enumerate(candidates):
-        if (not search or search in _text(one)) and (passes is None or passes(health_entry(one))):
-            found.append(one)
+    for number, instance in enumerate(candidates):
+        if (not search or search in _text(instance)) and (
+            passes is None or passes(health_entry(instance))
+        ):
+            found.append(instance)
         if number % OBJECTS_PER_STEP == 0:
             await trio.lowlevel.checkpoint()
-    found.sort(key=lambda one: (-SEVERITY[one.status], one.service.name, one.service.id))
+    found.sort(
+        key=lambda instance: (
+            -SEVERITY[instance.status],
+            instance.service.name,
+            instance.service.id,
+        )
+    )
     headers[b"x-total-count"] = b"%d" % len(found)
     shown = map(health_entry, found[:limit])
     return await json_list(shown, headers=headers, pretty=call.options.pretty)
 
 
-def _text(one: Instance) -> str:
-    service = one.service
-    words = service.name, service.id, one.node.name, f"{one.address}:{service.port}", *service.tags
+def _text(instance: Instance) -> str:
+    service = instance.service
+    words = (
+        service.name,
+        service.id,
+        instance.node.name,
+        f"{instance.address}:{service.port}",
+        *service.tags,
+    )
     return " ".join(words).lower()

@@ -77,25 +77,25 @@ async def autopilot_health(call: HttpRequest) -> Response:
     body = {
         "Healthy": report.healthy,
         "FailureTolerance": report.failure_tolerance,
-        "Servers": [_server(one) for one in report.servers],
+        "Servers": [_server(server) for server in report.servers],
     }
     return call.json(body, status=200 if report.healthy else 429)
 
 
-def _server(one: ServerHealth) -> dict[str, Any]:
-    since = datetime.now(UTC) - timedelta(seconds=one.stable)
+def _server(server: ServerHealth) -> dict[str, Any]:
+    since = datetime.now(UTC) - timedelta(seconds=server.stable)
     return {
-        "ID": one.name,
-        "Name": one.name,
-        "Address": one.address,
-        "SerfStatus": SERF_STATUS.get(one.standing, "none"),
+        "ID": server.name,
+        "Name": server.name,
+        "Address": server.address,
+        "SerfStatus": SERF_STATUS.get(server.standing, "none"),
         "Version": "",
-        "Leader": one.leader,
-        "LastContact": "" if one.contact is None else format_duration(round(one.contact, 6)),
-        "LastTerm": one.term or 0,
-        "LastIndex": one.last_index or 0,
-        "Healthy": one.healthy,
-        "Voter": one.voter,
+        "Leader": server.leader,
+        "LastContact": "" if server.contact is None else format_duration(round(server.contact, 6)),
+        "LastTerm": server.term or 0,
+        "LastIndex": server.last_index or 0,
+        "Healthy": server.healthy,
+        "Voter": server.voter,
         "StableSince": since.isoformat(timespec="seconds").replace("+00:00", "Z"),
     }
 
@@ -156,16 +156,16 @@ def _state(report: HealthReport) -> dict[str, Any]:
         "FailureTolerance": report.failure_tolerance,
         "OptimisticFailureTolerance": report.failure_tolerance,
         "Servers": {
-            one.name: _server(one)
+            server.name: _server(server)
             | {
-                "NodeStatus": SERF_STATUS.get(one.standing, "none"),
-                "Status": "leader" if one.leader else "voter" if one.voter else "non-voter",
+                "NodeStatus": SERF_STATUS.get(server.standing, "none"),
+                "Status": "leader" if server.leader else "voter" if server.voter else "non-voter",
                 "NodeType": "voter",
             }
-            for one in report.servers
+            for server in report.servers
         },
-        "Leader": next((one.name for one in report.servers if one.leader), ""),
-        "Voters": [one.name for one in report.servers if one.voter],
+        "Leader": next((server.name for server in report.servers if server.leader), ""),
+        "Voters": [server.name for server in report.servers if server.voter],
     }
 
 
@@ -174,16 +174,20 @@ async def usage(call: HttpRequest) -> Response:
     await call.catalog.call(AgentStatus.inspect_cluster)
     reply = await read_nodes(call)
     views, headers = reply.value, headers_of(call, reply)
-    found = [one.service for view in views for one in view.instances]
-    native = [one for one in found if '"Native":true' in one.extensions.get("Connect", "")]
-    kinds = Counter(one.kind for one in found)
+    found = [instance.service for view in views for instance in view.instances]
+    native = [
+        service for service in found if '"Native":true' in service.extensions.get("Connect", "")
+    ]
+    kinds = Counter(service.kind for service in found)
     counts = {
         "Nodes": len(views),
-        "Services": len({one.name for one in found}),
+        "Services": len({service.name for service in found}),
         "ServiceInstances": len(found),
         "ConnectServiceInstances": {kind: kinds[kind] for kind in MESH_KINDS}
         | {"connect-native": len(native)},
-        "BillableServiceInstances": sum(not one.kind and one.name != SERVERS for one in found),
+        "BillableServiceInstances": sum(
+            not service.kind and service.name != SERVERS for service in found
+        ),
     }
     body = {
         "Usage": {call.datacenter: counts},

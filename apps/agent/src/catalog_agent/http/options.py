@@ -81,7 +81,7 @@ def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str])
     max_stale = params.get("max_stale")
     index = params.get("index")
     token = _token(params, headers)
-    lasting = [one for one in query.items() if one[0] not in ("index", "wait")]
+    lasting = [pair for pair in query.items() if pair[0] not in ("index", "wait")]
     return Options(
         datacenter=params.get("datacenter") or params.get("dc") or None,
         index=parse_number(index, what="index") if index else 0,
@@ -150,7 +150,11 @@ def _max_age(control: str) -> float:
     directives = [part.strip().lower() for part in control.split(",")]
     if "must-revalidate" in directives:
         return 0.0
-    ages = (one.removeprefix("max-age=") for one in directives if one.startswith("max-age="))
+    ages = (
+        directive.removeprefix("max-age=")
+        for directive in directives
+        if directive.startswith("max-age=")
+    )
     text = next(ages, "")
     age = float(parse_number(text, what="max-age")) if text else inf
     return min(age, CACHED_SECONDS_MAX)

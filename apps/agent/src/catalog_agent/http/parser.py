@@ -73,7 +73,7 @@ class Parser:
             request.target,
             request.version.encode(),
         )
-        headers = [b"%b: %b" % one for one in request.headers if one[0] != b"upgrade"]
+        headers = [b"%b: %b" % header for header in request.headers if header[0] != b"upgrade"]
         return b"\r\n".join((line, *headers, b"\r\n"))
 
     def on_message_begin(self) -> None:

@@ -49,10 +49,10 @@ async def delete(call: HttpRequest) -> Response:
 async def listing(call: HttpRequest) -> Response:
     """Return all queries."""
     found, headers = await read(call, Queries.all)
-    return call.json([prepared_query(one) for one in found], headers=headers)
+    return call.json([prepared_query(query) for query in found], headers=headers)
 
 
-async def one(call: HttpRequest) -> Response:
+async def get(call: HttpRequest) -> Response:
     """Return one query, in a list."""
     found, headers = await read(call, Queries.get, call.name("query", missing=MISSING))
     if found is None:
@@ -78,7 +78,7 @@ async def execute(call: HttpRequest) -> Response:
     ttl = prepared_query(result.query)["DNS"]
     body: dict[str, Any] = {
         "Service": service.service,
-        "Nodes": [health_entry(one) for one in result.instances[: limit or None]],
+        "Nodes": [health_entry(instance) for instance in result.instances[: limit or None]],
         "DNS": ttl,
         "Datacenter": result.datacenter or call.datacenter,
         "Failovers": result.failovers,

@@ -140,8 +140,10 @@ class LockReserves:
 
     def note_success(self, client: str, path: str, query: bytes) -> None:
         """Take a write that has succeeded; a heartbeat or a new lock earns reserves."""
-        for one in _paths_to_reserve(path, query):
-            reserves = self._paths[client, one] = self._paths.pop((client, one), {})
+        for reserved_path in _paths_to_reserve(path, query):
+            reserves = self._paths[client, reserved_path] = self._paths.pop(
+                (client, reserved_path), {}
+            )
             for reserve in reserves.values():
                 reserve.doubts = 0
         while len(self._paths) > RESERVED_PATHS_MAX:

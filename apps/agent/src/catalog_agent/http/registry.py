@@ -110,7 +110,7 @@ async def respond_list(
     objects: Callable[[T], Iterable[Any]],
     passes: Callable[[Any], bool] | None = None,
     *,
-    each: Callable[[Any], Json] | None = None,
+    encode: Callable[[Any], Json] | None = None,
 ) -> Response:
     """Return a reply as a list. It is encoded once for all requests that have got the same one.
 
@@ -120,16 +120,16 @@ async def respond_list(
         objects: makes JSON objects of the reply's value. They may depend on nothing but the value
             and the URL, because the response is kept for as long as the value is the same.
         passes: see `filter_of`.
-        each: makes the JSON object of one value, if `objects` returns values instead. A value that
-            has not changed is then not encoded again.
+        encode: makes the JSON object of one value, if `objects` returns values instead. A value
+            that has not changed is then not encoded again.
 
     """
     encodings = call.site.encodings
 
     async def make() -> bytes:
         found = objects(reply.value)
-        if each is not None:
-            found = map(each if passes else partial(encodings.of, each), found)
+        if encode is not None:
+            found = map(encode if passes else partial(encodings.of, encode), found)
         return await encode_list(found, passes)
 
     return await respond_once(call, reply, make)

@@ -134,8 +134,8 @@ async def serve_http(
     server = HttpServer(app, settings)
     async with AsyncExitStack() as stack:
         ports = [
-            (_certificates(one, settings), await _listen(one, settings, stack))
-            for one in (bind, *more)
+            (_certificates(address, settings), await _listen(address, settings, stack))
+            for address in (bind, *more)
         ]
         async with trio.open_nursery() as nursery:
             for tls, listeners in ports:
@@ -171,7 +171,7 @@ async def _listen(
         listeners = await open_tcp_listeners(parse_address(bind.removeprefix(HTTPS), what="http"))
     except (OSError, LookupError) as error:
         raise StartError(f"http cannot listen on {bind}: {error}") from error
-    return [await stack.enter_async_context(one) for one in listeners]
+    return [await stack.enter_async_context(listener) for listener in listeners]
 
 
 def _address_of(listeners: list[trio.SocketListener]) -> Address:

@@ -63,7 +63,7 @@ def _settings(fields: Fields) -> dict[str, Any]:
         settings["node_checks"] = tuple(dict.fromkeys(both))
     if "ServiceChecks" in fields:
         settings["service_checks"] = tuple(
-            one.text("ID") for one in fields.objects("ServiceChecks")
+            check.text("ID") for check in fields.objects("ServiceChecks")
         )
     return settings
 

@@ -34,9 +34,9 @@ def _check_rate(_self: object, attribute: Attribute[Any], value: object) -> None
 
 def _check_form(_self: object, attribute: Attribute[Any], value: object) -> None:
     pattern, expected = FORMS[attribute.name]
-    for one in value if isinstance(value, tuple) else (value,):
-        if not isinstance(one, str) or not re.fullmatch(pattern, one):
-            raise ConfigError(f"http {attribute.name} must be {expected}, not {one!r}")
+    for item in value if isinstance(value, tuple) else (value,):
+        if not isinstance(item, str) or not re.fullmatch(pattern, item):
+            raise ConfigError(f"http {attribute.name} must be {expected}, not {item!r}")
 
 
 @frozen(kw_only=True)

@@ -17,7 +17,9 @@ from catalog_agent.table_rows import read_rows
 
 async def tables(call: HttpRequest) -> Response:
     """List the tables that the token may read, with their indexes and the number of their rows."""
-    return call.json([asdict(one) for one in await call.catalog.read_stale(TableListing.tables)])
+    return call.json(
+        [asdict(table) for table in await call.catalog.read_stale(TableListing.tables)]
+    )
 
 
 async def rows(call: HttpRequest) -> Response:

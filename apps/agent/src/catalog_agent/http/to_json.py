@@ -50,40 +50,40 @@ NODE_FIELDS: Final = {
 }
 
 
-def node(one: Node, *, agent: bool) -> Json:
+def node(row: Node, *, agent: bool) -> Json:
     """Return a node.
 
     Args:
-        one: the node.
+        row: the node.
         agent: whether an agent runs on it. Consul adds to the addresses and the metadata of such a
             node; one that was registered from outside is returned as it was sent.
 
     """
     return {
-        "ID": one.id,
-        "Node": one.name,
-        "Address": one.address,
-        "Datacenter": one.datacenter,
-        "TaggedAddresses": _addresses(one, agent=agent),
-        "Meta": _meta(one, agent=agent),
-        **_extensions(one.extensions),
-        "CreateIndex": one.create_index,
-        "ModifyIndex": one.modify_index,
+        "ID": row.id,
+        "Node": row.name,
+        "Address": row.address,
+        "Datacenter": row.datacenter,
+        "TaggedAddresses": _addresses(row, agent=agent),
+        "Meta": _meta(row, agent=agent),
+        **_extensions(row.extensions),
+        "CreateIndex": row.create_index,
+        "ModifyIndex": row.modify_index,
     }
 
 
-def _addresses(one: Node, *, agent: bool) -> dict[str, str]:
+def _addresses(row: Node, *, agent: bool) -> dict[str, str]:
     if not agent:
-        return dict(one.tagged_addresses)
-    found = {"lan": one.address, "wan": one.address, **one.tagged_addresses}
+        return dict(row.tagged_addresses)
+    found = {"lan": row.address, "wan": row.address, **row.tagged_addresses}
     for name in ("lan", "wan"):
         found[f"{name}_ipv6" if ":" in found[name] else f"{name}_ipv4"] = found[name]
     return found
 
 
-def _meta(one: Node, *, agent: bool) -> dict[str, str]:
+def _meta(row: Node, *, agent: bool) -> dict[str, str]:
     consul = {"consul-network-segment": "", "consul-version": CONSUL_VERSION} if agent else {}
-    return {**consul, **one.meta}
+    return {**consul, **row.meta}
 
 
 def _extensions(extensions: Mapping[str, str]) -> Json:
@@ -121,28 +121,28 @@ SERVICE_FIELDS: Final = {
 }
 
 
-def service(one: Service, *, agent: bool = False) -> Json:
+def service(row: Service, *, agent: bool = False) -> Json:
     """Return a service without its empty fields; `agent` is true if an agent registered it."""
-    found: Json = {"Kind": one.kind} if one.kind else {}
+    found: Json = {"Kind": row.kind} if row.kind else {}
     found |= {
-        "ID": one.id,
-        "Service": one.name,
-        "Tags": list(one.tags),
-        "Meta": dict(one.meta),
-        "Port": one.port,
-        "Address": one.address,
-        "Weights": {"Passing": one.weights.passing, "Warning": one.weights.warning},
-        "EnableTagOverride": one.enable_tag_override,
+        "ID": row.id,
+        "Service": row.name,
+        "Tags": list(row.tags),
+        "Meta": dict(row.meta),
+        "Port": row.port,
+        "Address": row.address,
+        "Weights": {"Passing": row.weights.passing, "Warning": row.weights.warning},
+        "EnableTagOverride": row.enable_tag_override,
     }
-    if one.replication != "raft":  # Consul has no such field
-        found["Replication"] = one.replication
-    own = {"Address": one.address, "Port": one.port}
-    tagged = dict.fromkeys(_default_tags(one.address) if agent else (), own)
-    for tag, other in one.tagged_addresses.items():
+    if row.replication != "raft":  # Consul has no such field
+        found["Replication"] = row.replication
+    own = {"Address": row.address, "Port": row.port}
+    tagged = dict.fromkeys(_default_tags(row.address) if agent else (), own)
+    for tag, other in row.tagged_addresses.items():
         tagged[tag] = {"Address": other.address, "Port": other.port}
     if tagged:
         found["TaggedAddresses"] = tagged
-    return found | _extensions(one.extensions)
+    return found | _extensions(row.extensions)
 
 
 @lru_cache(maxsize=ADDRESSES_MAX)
@@ -155,20 +155,20 @@ def _default_tags(address: str) -> tuple[str, ...]:
     return f"lan_ipv{version}", f"wan_ipv{version}"
 
 
-def node_service(one: Instance) -> Json:
+def node_service(instance: Instance) -> Json:
     """Return a service of the catalog, without its node."""
     return {
         "Proxy": NO_PROXY,
         "Connect": {},
-        **service(one.service, agent=one.node_health is not None),
-        "CreateIndex": one.service.create_index,
-        "ModifyIndex": one.service.modify_index,
+        **service(instance.service, agent=instance.node_health is not None),
+        "CreateIndex": instance.service.create_index,
+        "ModifyIndex": instance.service.modify_index,
     }
 
 
 def node_services(view: NodeView) -> tuple[Json, list[Json]]:
     """Return a node, and the services on it."""
-    services = [node_service(one) for one in view.instances]
+    services = [node_service(instance) for instance in view.instances]
     return node(view.node, agent=view.health is not None), services
 
 
@@ -186,11 +186,11 @@ CATALOG_SERVICE_FIELDS: Final = {
 }
 
 
-def catalog_service(one: Instance) -> Json:
+def catalog_service(instance: Instance) -> Json:
     """Return a service of the catalog and its node in one object."""
-    on = one.node
-    agent = one.node_health is not None
-    fields = {"Kind": "", "SocketPath": "", "TaggedAddresses": {}} | node_service(one)
+    on = instance.node
+    agent = instance.node_health is not None
+    fields = {"Kind": "", "SocketPath": "", "TaggedAddresses": {}} | node_service(instance)
     indexes = {name: fields.pop(name) for name in sorted(INDEXES)}
     return {
         "ID": on.id,
@@ -258,17 +258,18 @@ def check(state: CheckState, on: str, of: Service | None, definition: Check | No
     }
 
 
-def node_check(one: NodeCheck) -> Json:
+def node_check(row: NodeCheck) -> Json:
     """Return a check of the catalog."""
-    definitions = {} if one.service is None else one.service.named_checks()
-    return check(one.state, one.node.name, one.service, definitions.get(one.state.id))
+    definitions = {} if row.service is None else row.service.named_checks()
+    return check(row.state, row.node.name, row.service, definitions.get(row.state.id))
 
 
-def instance_checks(one: Instance) -> list[Json]:
+def instance_checks(instance: Instance) -> list[Json]:
     """Return a service's checks, excluding node checks."""
-    definitions = one.service.named_checks() if one.service.checks else {}
+    definitions = instance.service.named_checks() if instance.service.checks else {}
     return [
-        check(state, one.node.name, one.service, definitions.get(state.id)) for state in one.checks
+        check(state, instance.node.name, instance.service, definitions.get(state.id))
+        for state in instance.checks
     ]
 
 
@@ -276,8 +277,8 @@ def node_checks(view: NodeView) -> list[Json]:
     """Return every check on a node: the gossip check, other node checks, then service checks."""
     own = (() if view.health is None else (view.health,)) + view.checks
     found = [check(state, view.node.name, None) for state in own]
-    for one in view.instances:
-        found += instance_checks(one)
+    for instance in view.instances:
+        found += instance_checks(instance)
     return found
 
 
@@ -288,13 +289,14 @@ HEALTH_ENTRY_FIELDS: Final = {
 }
 
 
-def health_entry(one: Instance) -> Json:
+def health_entry(instance: Instance) -> Json:
     """Return a service with its node and all checks that concern it."""
-    own = (() if one.node_health is None else (one.node_health,)) + one.node_checks
+    own = (() if instance.node_health is None else (instance.node_health,)) + instance.node_checks
     return {
-        "Node": node(one.node, agent=one.node_health is not None),
-        "Service": node_service(one),
-        "Checks": [check(state, one.node.name, None) for state in own] + instance_checks(one),
+        "Node": node(instance.node, agent=instance.node_health is not None),
+        "Service": node_service(instance),
+        "Checks": [check(state, instance.node.name, None) for state in own]
+        + instance_checks(instance),
     }
 
 
@@ -328,20 +330,20 @@ SESSION_FIELDS: Final = {
 }
 
 
-def session(one: SessionRecord) -> Json:
+def session(row: SessionRecord) -> Json:
     """Return a session."""
     return {
-        "ID": one.id,
-        "Name": one.name,
-        "Node": one.node,
-        "LockDelay": nanoseconds(one.lock_delay),
-        "Behavior": one.behaviour.value,
-        "TTL": "" if one.ttl is None else _ttl(one.ttl),
-        "NodeChecks": list(one.node_checks),
-        "ServiceChecks": [{"ID": check_id, "Namespace": ""} for check_id in one.service_checks]
+        "ID": row.id,
+        "Name": row.name,
+        "Node": row.node,
+        "LockDelay": nanoseconds(row.lock_delay),
+        "Behavior": row.behaviour.value,
+        "TTL": "" if row.ttl is None else _ttl(row.ttl),
+        "NodeChecks": list(row.node_checks),
+        "ServiceChecks": [{"ID": check_id, "Namespace": ""} for check_id in row.service_checks]
         or None,
-        "CreateIndex": one.create_index,
-        "ModifyIndex": one.modify_index,
+        "CreateIndex": row.create_index,
+        "ModifyIndex": row.modify_index,
     }
 
 
@@ -353,28 +355,28 @@ def _ttl(seconds: float) -> str:
 COORDINATE_FIELDS: Final = {"Node": str, "Segment": str}
 
 
-def coordinate(one: Coordinate) -> Json:
+def coordinate(row: Coordinate) -> Json:
     """Return the network coordinate of a node."""
     return {
-        "Node": one.node,
-        "Segment": one.segment,
+        "Node": row.node,
+        "Segment": row.segment,
         "Coord": {
-            "Adjustment": one.adjustment,
-            "Error": one.error,
-            "Height": one.height,
-            "Vec": list(one.vector),
+            "Adjustment": row.adjustment,
+            "Error": row.error,
+            "Height": row.height,
+            "Vec": list(row.vector),
         },
     }
 
 
-def prepared_query(one: PreparedQuery) -> Json:
+def prepared_query(query: PreparedQuery) -> Json:
     """Return the definition of a prepared query; what it does not set is `null`, as in Consul."""
-    of, template = one.service, one.template
+    of, template = query.service, query.template
     return {
-        "ID": one.id,
-        "Name": one.name,
-        "Session": one.session,
-        "Token": one.token,
+        "ID": query.id,
+        "Name": query.name,
+        "Session": query.session,
+        "Token": query.token,
         "Template": {
             "Type": "" if template is None else template.type,
             "Regexp": "" if template is None else template.regexp,
@@ -395,7 +397,7 @@ def prepared_query(one: PreparedQuery) -> Json:
             "ServiceMeta": dict(of.service_meta) or None,
             "Connect": False,
         },
-        "DNS": {"TTL": "" if one.dns_ttl is None else _ttl(one.dns_ttl)},
-        "CreateIndex": one.create_index,
-        "ModifyIndex": one.modify_index,
+        "DNS": {"TTL": "" if query.dns_ttl is None else _ttl(query.dns_ttl)},
+        "CreateIndex": query.create_index,
+        "ModifyIndex": query.modify_index,
     }

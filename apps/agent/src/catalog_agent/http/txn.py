@@ -137,8 +137,10 @@ def _result(value: Any, *, with_value: bool) -> to_json.Json:
 
 async def _names_by_id(call: HttpRequest, operations: tuple[Fields, ...]) -> dict[str, str]:
     """Return the names of nodes by ID, if an operation names a node by its ID alone."""
-    inner = [one.object("Node").object("Node") for one in operations if "Node" in one]
-    if all(one.text("Node") or not one.text("ID") for one in inner):
+    inner = [
+        operation.object("Node").object("Node") for operation in operations if "Node" in operation
+    ]
+    if all(node.text("Node") or not node.text("ID") for node in inner):
         return {}
     views = (await call.catalog.call(Lookups.nodes, instances=False)).value
     return {view.node.id: view.node.name for view in views if view.node.id}

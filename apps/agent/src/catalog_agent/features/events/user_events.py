@@ -95,11 +95,11 @@ class UserEvents:
         """Receive events until cancelled."""
         async with self._gossip.subscribe(records=False) as news:
             task_status.started()
-            async for one in news:
-                if isinstance(one, UserEvent):
-                    self._handle_event(one)
-                elif isinstance(one, rumor.EventsLost):
-                    log.warning("this agent has missed up to %d user events", one.count)
+            async for event in news:
+                if isinstance(event, UserEvent):
+                    self._handle_event(event)
+                elif isinstance(event, rumor.EventsLost):
+                    log.warning("this agent has missed up to %d user events", event.count)
 
     def _handle_event(self, received: UserEvent) -> None:
         try:
@@ -121,6 +121,6 @@ class UserEvents:
             return True
         service, tag = Pattern(event.service), Pattern(event.tag)
         return any(
-            service.found_in(one.name) and (not event.tag or any(map(tag.found_in, one.tags)))
-            for one in self._services().values()
+            service.found_in(local.name) and (not event.tag or any(map(tag.found_in, local.tags)))
+            for local in self._services().values()
         )

@@ -41,12 +41,12 @@ def explain(state: CheckState, node: str, service: Service | None = None) -> str
     return shorten(f"{name} {verb}: {state.output}" if state.output else f"{name} {verb}")
 
 
-def why_failing(one: Instance) -> str:
+def why_failing(instance: Instance) -> str:
     """Return the reason why an instance is not passing; empty if it is."""
-    if one.status is Status.PASSING:
+    if instance.status is Status.PASSING:
         return ""
-    state = max(one.all_checks, key=lambda state: SEVERITY[state.status])
-    return explain(state, one.node.name, one.service)
+    state = max(instance.all_checks, key=lambda state: SEVERITY[state.status])
+    return explain(state, instance.node.name, instance.service)
 
 
 def describe_instance(before: Instance | None, after: Instance | None) -> Iterator[Description]:

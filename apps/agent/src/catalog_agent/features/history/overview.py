@@ -68,24 +68,28 @@ class Overviews:
         return str(self._view.indexes.get(EVERYTHING, ""))
 
     def _merge_gossip_services(self, report: OverviewReport, caller: Caller) -> OverviewReport:
-        services = {one.name.lower(): one for one in report.services}
+        services = {summary.name.lower(): summary for summary in report.services}
         for name, instances in self._view.by_name.items():
-            shown = [one for one in instances.values() if caller.may_read("node", one.node.name)]
+            shown = [
+                instance
+                for instance in instances.values()
+                if caller.may_read("node", instance.node.name)
+            ]
             if shown and caller.may_read("service", name):
-                new = summarize(min(one.service.name for one in shown), shown)
+                new = summarize(min(instance.service.name for instance in shown), shown)
                 services[name] = with_gossip(services[name], new) if name in services else new
         version = f"{report.version}.{self._index}"
         return failing_first(evolve(report, version=version, services=tuple(services.values())))
 
     def _report_from_gossip(self, caller: Caller) -> OverviewReport:
         node, nodes, problems = self._node, [], []
-        for name, one in node.agents.known.items():
+        for name, member in node.agents.known.items():
             if caller.may_read("node", name):
-                own = member_problems(name, one.health)
+                own = member_problems(name, member.health)
                 if name == node.name:
                     own += certificate_problems(node.certificates, name)
                 status = worst(problem.status for problem in own)
-                (host, port), health = one.address, one.health.value
+                (host, port), health = member.address, member.health.value
                 nodes.append(NodeSummary(name, host, "client", health, status, None, (), port))
                 problems += own
         return OverviewReport(

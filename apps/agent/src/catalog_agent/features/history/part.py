@@ -131,12 +131,13 @@ class History:
         """
         may_read = caller().may_read
         found = (
-            one
-            for one in latest(self, kind)
-            if service.lower() in ("", one.service.lower())
-            and node in ("", one.node)
-            and search.lower() in f"{one.text}: {one.cause} {one.origin} {one.service}".lower()
-            and is_visible(one, may_read)
+            event
+            for event in latest(self, kind)
+            if service.lower() in ("", event.service.lower())
+            and node in ("", event.node)
+            and search.lower()
+            in f"{event.text}: {event.cause} {event.origin} {event.service}".lower()
+            and is_visible(event, may_read)
         )
         return reply(tuple(islice(found, limit)), self.index())
 
@@ -158,14 +159,14 @@ class History:
             for row in rows.values()
         }
         for event in takewhile(
-            lambda one: one.time_ms > time_ms, latest(self, HistoryKind.SERVICE)
+            lambda event: event.time_ms > time_ms, latest(self, HistoryKind.SERVICE)
         ):
             found[event.service, event.service_id, event.node] = event.before
         shown = (
-            one
+            instance
             for key in sorted(found)
-            if (one := found[key]) is not None and lower in ("", one.service.lower())
-            if may_read("service", one.service) and may_read("node", one.node)
+            if (instance := found[key]) is not None and lower in ("", instance.service.lower())
+            if may_read("service", instance.service) and may_read("node", instance.node)
         )
         return reply(tuple(shown), self.index())
 
@@ -184,7 +185,7 @@ class History:
                     found.append(
                         LockHolder(key, session, began.event.time_ms if began else None, ends)
                     )
-        return tuple(sorted(found, key=lambda one: one.key))
+        return tuple(sorted(found, key=lambda instance: instance.key))
 
     @needs()
     def index(self) -> int:
@@ -224,22 +225,24 @@ class History:
             raise ValueError(f"an agent reports at most {AGENT_PROBLEMS_MAX} problems")
         if node not in registry().services.node_rows:
             return False
-        problems = tuple(evolve_unchecked(one, node=node, service="") for one in problems)
+        problems = tuple(evolve_unchecked(problem, node=node, service="") for problem in problems)
         old = self.agents.get(node) or AgentReport(started_ms, ())
-        if old.started_ms == started_ms and any(one.kind == "crash" for one in old.problems):
+        if old.started_ms == started_ms and any(
+            problem.kind == "crash" for problem in old.problems
+        ):
             return True  # A routine report arrived late. Only a restart resolves a crash.
         self.agents.put(node, AgentReport(started_ms, problems))
         note_change(TOPIC)
         add = partial(self._add, HistoryKind.NODE, origin=node, node=node)
         if old.started_ms != started_ms:
             add(f"{node} restarted")
-        known = {(one.kind, one.peer): one for one in old.problems}
-        for one in problems:
-            before = known.pop((one.kind, one.peer), None)
-            if before is None or before.status is not one.status:
-                add(one.text, one.cause, status=one.status, peer=one.peer)
-        for one in known.values():
-            add(f"resolved: {one.text}", status=Status.PASSING, peer=one.peer)
+        known = {(problem.kind, problem.peer): problem for problem in old.problems}
+        for problem in problems:
+            before = known.pop((problem.kind, problem.peer), None)
+            if before is None or before.status is not problem.status:
+                add(problem.text, problem.cause, status=problem.status, peer=problem.peer)
+        for problem in known.values():
+            add(f"resolved: {problem.text}", status=Status.PASSING, peer=problem.peer)
         return True
 
     # What the other parts announce.
@@ -261,7 +264,7 @@ class History:
             self.rows.put((HistoryKind.NODE.value, number), evolve(last, text=text))
         if new is None:
             self.agents.pop(name)
-        before, after = (None if one is None else one.view() for one in (old, new))
+        before, after = (None if stored is None else stored.view() for stored in (old, new))
         for text, cause, status, check in describe_node(name, before, after):
             origin = "" if check == GOSSIP_CHECK else name
             self._add(HistoryKind.NODE, text, cause, origin, status, node=name, check=check)
@@ -270,7 +273,7 @@ class History:
 
     def _on_instance_changed(self, old: InstanceRow | None, new: InstanceRow | None) -> None:
         nodes = registry().services.node_rows
-        before, after = (None if one is None else nodes[one.node].join(one) for one in (old, new))
+        before, after = (None if row is None else nodes[row.node].join(row) for row in (old, new))
         if before and after and before.service.name != after.service.name:
             self._add_instance(before, None)
             before = None
@@ -310,18 +313,18 @@ class History:
             self.heads.put("", evolve(self.heads[""], complete_ms=event.time_ms))
 
     def _add_instance(self, before: Instance | None, after: Instance | None) -> None:
-        one = after or before
-        assert one is not None, "something has changed"
+        instance = after or before
+        assert instance is not None, "something has changed"
         for text, cause, status, check in describe_instance(before, after):
             self._add(
                 HistoryKind.SERVICE,
                 text,
                 cause,
-                "" if check == GOSSIP_CHECK else one.node.name,
+                "" if check == GOSSIP_CHECK else instance.node.name,
                 status,
-                node=one.node.name,
-                service=one.service.name,
-                service_id=one.service.id,
+                node=instance.node.name,
+                service=instance.service.name,
+                service_id=instance.service.id,
                 check=check,
                 before=before and PastInstance.of(before),
             )
@@ -333,12 +336,12 @@ class History:
             return evolve(event, time_ms=event.time_ms + shift)
 
         for kind in HistoryKind:
-            early = list(takewhile(lambda one: one.term > term, latest(self, kind)))
+            early = list(takewhile(lambda event: event.term > term, latest(self, kind)))
             for back, event in enumerate(early):
                 self.rows.put((kind.value, self.counts[kind.value] - back), moved(event))
-        for key, one in self.acquired.scan().items():
-            if one.event.term > term:
-                self.acquired.put(key, evolve(one, event=moved(one.event)))
+        for key, acquired in self.acquired.scan().items():
+            if acquired.event.term > term:
+                self.acquired.put(key, evolve(acquired, event=moved(acquired.event)))
 
     def _add(
         self,
@@ -370,8 +373,8 @@ class History:
 def latest(history: History, kind: HistoryKind | None = None) -> Iterator[HistoryEvent]:
     """Yield the events of one kind, or all of them, the newest first."""
     if kind is None:
-        each = (latest(history, one) for one in EVENTS_MAX)
-        yield from merge(*each, key=attrgetter("index"), reverse=True)
+        by_kind = (latest(history, event_kind) for event_kind in EVENTS_MAX)
+        yield from merge(*by_kind, key=attrgetter("index"), reverse=True)
         return
     number = history.counts.get(kind.value) or 0
     while (event := history.rows.get((kind.value, number))) is not None:

@@ -29,18 +29,23 @@ async def poll_overview(
     """Build an overview, without events, from ordinary calls made with the caller's token."""
     await trio.sleep(min(wait, POLL_SECONDS) if last_version else 0)
     members, peers = await catalog.members(), (await catalog.call(Operator.peers, stale=True)).peers
-    leader = next((one.name for one in peers if one.leader), None)
+    leader = next((peer.name for peer in peers if peer.leader), None)
     problems = [] if leader else [Problem("leader", Status.CRITICAL, "there is no leader", "")]
     nodes = []
-    for one in members:
-        own, (host, port) = member_problems(one.name, one.health), parse_address(one.address)
+    for member in members:
+        own, (host, port) = (
+            member_problems(member.name, member.health),
+            parse_address(member.address),
+        )
         status = worst(problem.status for problem in own)
         nodes.append(
-            NodeSummary(one.name, host, one.role.value, one.health.value, status, None, (), port)
+            NodeSummary(
+                member.name, host, member.role.value, member.health.value, status, None, (), port
+            )
         )
         problems += own
-    voters = {one.name for one in peers if one.voter}
-    alive = sum(one.name in voters and one.health is MemberHealth.ALIVE for one in members)
+    voters = {peer.name for peer in peers if peer.voter}
+    alive = sum(member.name in voters and member.health is MemberHealth.ALIVE for member in members)
     now = round(time() * 1000)
     report = OverviewReport(
         version=str(now),

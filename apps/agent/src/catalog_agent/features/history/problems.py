@@ -55,7 +55,7 @@ class ProblemReports:
         while True:
             certificates = certificate_problems(self._certificates)
             self._problems = (*await self._disk_problems(), *certificates, *self._link_problems())
-            found = {(one.text, one.status) for one in self._problems}
+            found = {(problem.text, problem.status) for problem in self._problems}
             if found != reported or (found and trio.current_time() >= refresh_at):
                 reported = found if await self._send(self._problems) else None
                 refresh_at = trio.current_time() + REFRESH_SECONDS
@@ -93,7 +93,7 @@ class ProblemReports:
         return [Problem("disk", Status.WARNING, f"{disk} is almost full", cause)]
 
     def _link_problems(self) -> Iterator[Problem]:
-        lossy = {one.peer for one in self._problems}
+        lossy = {problem.peer for problem in self._problems}
         for peer, (lost, sent) in sorted(self._gossip.lost_probes().items()):
             if lost >= LOST_PROBES_MIN or peer in lossy:
                 text = f"the link from {self._gossip.name} to {peer} loses packets"
@@ -103,7 +103,7 @@ class ProblemReports:
 
 def certificate_problems(certificates: CertificateExpiry, node: str = "") -> list[Problem]:
     """Return the problem of the certificate that expires first; an agent has one of each kind."""
-    for one in certificates.warnings():
-        status = Status.CRITICAL if one.has_expired else Status.WARNING
-        return [Problem("certificate", status, one.text, one.remedy, node)]
+    for warning in certificates.warnings():
+        status = Status.CRITICAL if warning.has_expired else Status.WARNING
+        return [Problem("certificate", status, warning.text, warning.remedy, node)]
     return []

@@ -56,18 +56,18 @@ class ServerOverview:
             cause = self._server.autopilot.outage()
             problems.append(Problem("leader", Status.CRITICAL, "there is no leader", cause))
         flapping = list(_flapping(whole, now, may_read))
-        unsteady = {one.node: [one] for one in flapping}
+        unsteady = {problem.node: [problem] for problem in flapping}
         for name, row in whole.services.node_rows.scan().items():
             if may_read("node", name):
                 found = self._node_problems(whole.history, view := row.view())
-                own = [one for one in found if may_read("node", one.peer or name)]
-                status = worst(one.status for one in own + unsteady.get(name, []))
+                own = [problem for problem in found if may_read("node", problem.peer or name)]
+                status = worst(problem.status for problem in own + unsteady.get(name, []))
                 nodes.append(self._node(whole, view, status))
                 problems += own
             else:
                 hidden.add(name)
         services = self._services(whole.services, hidden)
-        events = (one for one in latest(whole.history) if is_visible(one, may_read))
+        events = (event for event in latest(whole.history) if is_visible(event, may_read))
         report = OverviewReport(
             self._version(whole),
             self._agents.me.metadata.datacenter,
@@ -75,7 +75,7 @@ class ServerOverview:
             raft.leader,
             raft.term,
             tuple(nodes),
-            tuple(one for one in services if may_read("service", one.name)),
+            tuple(summary for summary in services if may_read("service", summary.name)),
             (*problems, *flapping),
             tuple(islice(events, EVENTS_SHOWN)),
             next(latest(whole.history, HistoryKind.RAFT), None),
@@ -93,7 +93,9 @@ class ServerOverview:
     def _version(self, whole: Any) -> str:
         raft, members = self._server.raft, self._agents.known.values()
         unhealthy = [
-            (one.name, one.health) for one in members if one.health is not MemberHealth.ALIVE
+            (member.name, member.health)
+            for member in members
+            if member.health is not MemberHealth.ALIVE
         ]
         return (
             f"{whole.history.index()}-{crc32(repr((raft.term, raft.leader, unhealthy)).encode()):x}"
@@ -152,9 +154,13 @@ class ServerOverview:
             index, cached = index_of(service_topic(name)), known.get(name)
             if cached is None or cached[0] != index:
                 instances = services.lookup(name).value.instances
-                if not (shown := [one for one in instances if one.node.name not in hidden_nodes]):
+                if not (
+                    shown := [
+                        instance for instance in instances if instance.node.name not in hidden_nodes
+                    ]
+                ):
                     continue
-                cached = index, summarize(min(one.service.name for one in shown), shown)
+                cached = index, summarize(min(instance.service.name for instance in shown), shown)
             summaries[name] = cached
             yield cached[1]
         if not hidden_nodes:
@@ -164,11 +170,11 @@ class ServerOverview:
 def _flapping(whole: Any, now_ms: int, may_read: MayRead) -> Iterator[Problem]:
     since = now_ms - FLAPPING_MINUTES * 60_000
     by_check: dict[tuple[str, str, str], list[HistoryEvent]] = {}
-    for one in takewhile(
+    for event in takewhile(
         lambda it: it.time_ms >= since, latest(whole.history, HistoryKind.SERVICE)
     ):
-        if one.check and one.before and one.before.status is Status.PASSING:
-            by_check.setdefault((one.node, one.service_id, one.check), []).append(one)
+        if event.check and event.before and event.before.status is Status.PASSING:
+            by_check.setdefault((event.node, event.service_id, event.check), []).append(event)
     for (node, name, _), events in by_check.items():
         last, count = events[0], len(events)
         exists = (node, name) in whole.services.instance_rows

@@ -22,13 +22,13 @@ PROBLEMS_MAX: Final = 100
 def failing_first(report: OverviewReport) -> OverviewReport:
     """Return an overview with sorted lists, and with a problem for each failing service."""
     services = sorted(report.services, key=lambda s: (not s.critical, not s.warning, s.name))
-    problems = [one for one in report.problems if one.kind != "service"]
-    problems += [_service_problem(one) for one in services[:PROBLEMS_MAX] if one.cause]
+    problems = [problem for problem in report.problems if problem.kind != "service"]
+    problems += [_service_problem(summary) for summary in services[:PROBLEMS_MAX] if summary.cause]
     return evolve(
         report,
-        nodes=tuple(sorted(report.nodes, key=lambda one: -SEVERITY[one.status])),
+        nodes=tuple(sorted(report.nodes, key=lambda node: -SEVERITY[node.status])),
         services=tuple(services),
-        problems=tuple(sorted(problems, key=lambda one: -SEVERITY[one.status])[:PROBLEMS_MAX]),
+        problems=tuple(sorted(problems, key=lambda node: -SEVERITY[node.status])[:PROBLEMS_MAX]),
     )
 
 
@@ -44,14 +44,18 @@ def member_problems(name: str, health: MemberHealth | None) -> list[Problem]:
 
 def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
     """Return the summary of a service that has at least one instance."""
-    counts = Counter(one.status for one in instances)
+    counts = Counter(instance.status for instance in instances)
     return ServiceSummary(
         name,
         counts[Status.PASSING],
         counts[Status.WARNING],
         counts[Status.CRITICAL],
-        tuple(sorted({tag for one in instances for tag in one.service.tags}))[:TAGS_SHOWN],
-        _describe_failing([one for one in instances if one.status is not Status.PASSING]),
+        tuple(sorted({tag for instance in instances for tag in instance.service.tags}))[
+            :TAGS_SHOWN
+        ],
+        _describe_failing(
+            [instance for instance in instances if instance.status is not Status.PASSING]
+        ),
     )
 
 
@@ -59,8 +63,8 @@ def _describe_failing(failing: Sequence[Instance]) -> str:
     """Return why the worst of these instances fails, name the next ones, and count the rest."""
     if not failing:
         return ""
-    shown = sorted(failing, key=lambda one: -SEVERITY[one.status])[:FAILING_SHOWN]
-    first, *others = (f"{one.service.id} on {one.node.name}" for one in shown)
+    shown = sorted(failing, key=lambda instance: -SEVERITY[instance.status])[:FAILING_SHOWN]
+    first, *others = (f"{instance.service.id} on {instance.node.name}" for instance in shown)
     text = f"{first}: {why_failing(shown[0])}"
     if others:
         text += f"; also failing: {', '.join(others)}"
@@ -69,24 +73,24 @@ def _describe_failing(failing: Sequence[Instance]) -> str:
     return text
 
 
-def _service_problem(one: ServiceSummary) -> Problem:
+def _service_problem(summary: ServiceSummary) -> Problem:
     """Return the problem of a service with failing instances."""
-    failing = one.warning + one.critical
-    text = f"service {one.name}: {failing} of {failing + one.passing} instances failing"
-    status = Status.CRITICAL if one.critical else Status.WARNING
-    return Problem("service", status, text, one.cause, service=one.name)
+    failing = summary.warning + summary.critical
+    text = f"service {summary.name}: {failing} of {failing + summary.passing} instances failing"
+    status = Status.CRITICAL if summary.critical else Status.WARNING
+    return Problem("service", status, text, summary.cause, service=summary.name)
 
 
-def with_gossip(one: ServiceSummary, other: ServiceSummary) -> ServiceSummary:
+def with_gossip(summary: ServiceSummary, other: ServiceSummary) -> ServiceSummary:
     """Return a service's summary, including its gossip instances."""
-    cause = one.cause or other.cause
-    if one.cause and other.cause:
+    cause = summary.cause or other.cause
+    if summary.cause and other.cause:
         cause += f"; {other.warning + other.critical} more with gossip replication"
     return ServiceSummary(
-        one.name,
-        one.passing + other.passing,
-        one.warning + other.warning,
-        one.critical + other.critical,
-        tuple(sorted({*one.tags, *other.tags})),
+        summary.name,
+        summary.passing + other.passing,
+        summary.warning + other.warning,
+        summary.critical + other.critical,
+        tuple(sorted({*summary.tags, *other.tags})),
         cause,
     )

@@ -43,10 +43,17 @@ class PastInstance:
     status: Status
 
     @classmethod
-    def of(cls, one: Instance) -> PastInstance:
+    def of(cls, instance: Instance) -> PastInstance:
         """Extract the recorded fields from an instance."""
-        service = one.service
-        return cls(service.name, service.id, one.node.name, one.address, service.port, one.status)
+        service = instance.service
+        return cls(
+            service.name,
+            service.id,
+            instance.node.name,
+            instance.address,
+            service.port,
+            instance.status,
+        )
 
 
 @frozen

@@ -153,9 +153,9 @@ async def _fail_over(local: Reply[Any], datacenters: ListDatacenters, run: RunTh
     if known is None:
         raise NoPath("the query has no local instance, and the other data centres are not known")
     away = [
-        one.name
-        for one in _failover_targets(failover, known, result.datacenter)
-        if _has_failed(one)
+        datacenter.name
+        for datacenter in _failover_targets(failover, known, result.datacenter)
+        if _has_failed(datacenter)
     ]
     for tried, name in enumerate(candidates(failover, known, result.datacenter), 1):
         result = evolve(result, failovers=tried)
@@ -184,13 +184,17 @@ def candidates(failover: Failover, known: Iterable[Datacenter], here: str) -> li
         here: the data centre that has no instance.
 
     """
-    return [one.name for one in _failover_targets(failover, known, here) if _has_alive_server(one)]
+    return [
+        datacenter.name
+        for datacenter in _failover_targets(failover, known, here)
+        if _has_alive_server(datacenter)
+    ]
 
 
 def _failover_targets(
     failover: Failover, known: Iterable[Datacenter], here: str
 ) -> list[Datacenter]:
-    others = {one.name: one for one in known if one.name != here}
+    others = {datacenter.name: datacenter for datacenter in known if datacenter.name != here}
     wanted = [*list(others)[: failover.nearest_n], *failover.datacenters]
     return [others[name] for name in dict.fromkeys(wanted) if name in others]
 

@@ -52,7 +52,9 @@ class Queries:
     def all(self) -> Reply[tuple[PreparedQuery, ...]]:
         """Return all queries. Unnamed queries are included only if the caller may read tokens."""
         reader, rows = caller(), self.rows.scan().values()
-        found = (one for one in rows if one.name or one.is_template or reader.may_read("acl"))
+        found = (
+            query for query in rows if query.name or query.is_template or reader.may_read("acl")
+        )
         return reply(tuple(found), index_of(TOPIC)).visible_to(reader)
 
     @needs(_permissions_to_read)
@@ -69,7 +71,9 @@ class Queries:
     def run(self, service: QueryService) -> Reply[tuple[Instance, ...]]:
         """Return the instances that a query from another data centre selects, unsorted."""
         found = registry().services.lookup(service.service)
-        chosen = tuple(one for one in found.value.instances if _matches_query(service, one))
+        chosen = tuple(
+            instance for instance in found.value.instances if _matches_query(service, instance)
+        )
         return Reply(chosen, found.index, filtered=found.filtered)
 
     def select(
@@ -120,8 +124,8 @@ class Queries:
         query = self.rows.get(name) or next(iter(named), None)
         if query is None:
             templates = self.rows.where("is_template", value=True).values()
-            found = (one for one in templates if lower.startswith(one.lower_name))
-            query = max(found, key=lambda one: len(one.name), default=None)
+            found = (template for template in templates if lower.startswith(template.lower_name))
+            query = max(found, key=lambda template: len(template.name), default=None)
         if query is None or not query.is_template:
             return query
         try:
@@ -178,7 +182,7 @@ def _render_template(query: PreparedQuery, name: str) -> PreparedQuery:
 
 
 def _matches_query(service: QueryService, instance: Instance) -> bool:
-    states = [one for one in instance.all_checks if one.id not in service.ignore_check_ids]
+    states = [check for check in instance.all_checks if check.id not in service.ignore_check_ids]
     status = worst(state.status for state in states)
     if status is Status.CRITICAL or (service.only_passing and status is not Status.PASSING):
         return False

@@ -9,14 +9,14 @@ export function faults({ problems, services }) {
     if (peer) return `link ${[node, peer].sort()}`;
     if (!service) return `node ${node}`;
     // The cause explains one instance; further ones may fail for other reasons.
-    const summary = services.find((one) => one.name === service);
+    const summary = services.find((entry) => entry.name === service);
     const failed = summary?.critical + summary?.warning === 1 && cause.match(/: (node .+) failed$/);
     return failed ? failed[1] : `service ${service}`;
   }
   const groups = new Map();
-  for (const one of problems) {
-    const key = subject(one);
-    groups.set(key, [...(groups.get(key) ?? []), one]);
+  for (const problem of problems) {
+    const key = subject(problem);
+    groups.set(key, [...(groups.get(key) ?? []), problem]);
   }
   return [...groups.values()];
 }
@@ -33,10 +33,10 @@ export function inContext(event, events) {
   if (service && service_id === service)
     return { ...event, text: `${service} on ${node}${text.slice(service.length)}` };
   const previous = kind === "raft" && cause.match(/^the previous leader was (.+)/)?.[1];
-  const isCrash = (one) =>
-    one.text === `${previous} had to stop` &&
-    one.term === event.term &&
-    one.time_ms - event.time_ms < CRASH_REPORT_MS;
+  const isCrash = (other) =>
+    other.text === `${previous} had to stop` &&
+    other.term === event.term &&
+    other.time_ms - event.time_ms < CRASH_REPORT_MS;
   if (!previous || !events.some(isCrash)) return event;
   return { ...event, cause: `${cause}, which had to stop (recorded only after this election)` };
 }

@@ -15,7 +15,7 @@ export function Problems({ problems, services, children }) {
   const shown = all ? groups : groups.slice(0, PROBLEMS_SHOWN);
   const fault = (group) =>
     html`<li class="notice fault ${group[0].status}">
-      ${group.map((one) => html`<${Finding} ...${one} />`)}
+      ${group.map((problem) => html`<${Finding} ...${problem} />`)}
     </li>`;
   return html`<${Panel} title="Needs attention">
     <ul>
@@ -27,8 +27,8 @@ export function Problems({ problems, services, children }) {
 
 /** Warns if so many voters have failed that the others are a bare majority. */
 function Majority({ overview: { servers, leader } }) {
-  const voters = servers.filter((one) => one.voter);
-  const alive = voters.filter((one) => !["failed", "left"].includes(one.role)).length;
+  const voters = servers.filter((server) => server.voter);
+  const alive = voters.filter((server) => !["failed", "left"].includes(server.role)).length;
   if (!leader || alive === voters.length || alive !== Math.floor(voters.length / 2) + 1) return null;
   return html`<p class="notice warning">
     <b>Only ${alive} of ${voters.length} voting servers are alive.</b> If one more fails, the cluster loses quorum and cannot accept writes.
@@ -37,24 +37,24 @@ function Majority({ overview: { servers, leader } }) {
 
 function Figures({ overview: { nodes, services, problems, leader, term, failure_tolerance } }) {
   // The built-in service lists the servers, which have figures of their own.
-  const registered = services.filter((one) => one.name !== "consul");
-  const sum = (status) => registered.reduce((total, one) => total + one[status], 0);
+  const registered = services.filter((service) => service.name !== "consul");
+  const sum = (status) => registered.reduce((total, service) => total + service[status], 0);
   const share = (part, all) =>
     html`<span class=${part < all ? "warning" : ""}
       >${part.toLocaleString()} of ${all.toLocaleString()}</span
     >`;
-  const troubled = new Set(problems.map((one) => one.service));
+  const troubled = new Set(problems.map((problem) => problem.service));
   const figures = {
     [term ? `Leader in term ${term}` : "Leader"]: leader ?? "none",
     ...(failure_tolerance !== null && {
       "Failure tolerance": html`<span class=${failure_tolerance ? "" : "warning"}>${failure_tolerance}</span>`,
     }),
     "Healthy nodes": share(
-      nodes.filter((one) => one.status === "passing").length,
+      nodes.filter((node) => node.status === "passing").length,
       nodes.length,
     ),
     "Healthy services": share(
-      registered.filter((one) => !one.cause && !troubled.has(one.name)).length,
+      registered.filter((service) => !service.cause && !troubled.has(service.name)).length,
       registered.length,
     ),
     "Passing instances": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
@@ -95,14 +95,14 @@ function Servers({ overview: { servers, raft_event, events, time_ms, operator } 
 }
 
 function Nodes({ nodes }) {
-  const cells = (one) => [
-    html`<${Sign} status=${one.status} />
-      <a href=${link("history", { node: one.name })}>${one.name}</a>`,
-    html`<code>${one.endpoint}</code>`,
-    one.role,
-    one.health || "no agent",
-    one.started_ms ? html`<${Time} ms=${one.started_ms} />` : "–",
-    html`<a href=${link("services", { filter: `Node.Node == ${JSON.stringify(one.name)}` })}
+  const cells = (row) => [
+    html`<${Sign} status=${row.status} />
+      <a href=${link("history", { node: row.name })}>${row.name}</a>`,
+    html`<code>${row.endpoint}</code>`,
+    row.role,
+    row.health || "no agent",
+    row.started_ms ? html`<${Time} ms=${row.started_ms} />` : "–",
+    html`<a href=${link("services", { filter: `Node.Node == ${JSON.stringify(row.name)}` })}
       >Instances</a
     >`,
   ];
@@ -131,8 +131,8 @@ function OtherDatacenter({ dc }) {
 
 export function Cluster({ overview, datacenters, parameters }) {
   const others = datacenters.filter((name) => name !== overview.datacenter);
-  const event = ({ key, ...one }) =>
-    html`<li title=${one.cause}><${Time} ms=${one.time_ms} /><${Finding} ...${one} /></li>`;
+  const event = ({ key, ...finding }) =>
+    html`<li title=${finding.cause}><${Time} ms=${finding.time_ms} /><${Finding} ...${finding} /></li>`;
   return html` ${!overview.nodes.length && html`<p class="notice warning">No nodes are visible. If access control is enabled, enter a token that may read nodes and services.</p>`}
     <${Problems} ...${overview}><${Majority} overview=${overview} /><//>
     <${Figures} overview=${overview} />
@@ -146,7 +146,7 @@ export function Cluster({ overview, datacenters, parameters }) {
         <${Servers} overview=${overview} />
         <${Panel} title="Recent events" aside=${html`<a href=${link("history")}>All events</a>`}>
           <ol class="events">
-            ${overview.events.map((one) => event(inContext(one, overview.events)))}
+            ${overview.events.map((entry) => event(inContext(entry, overview.events)))}
           </ol>
         <//>
       </div>

@@ -9,7 +9,7 @@ export const keyPath = (key) => `kv/${encodeURIComponent(key)}`;
 
 /** Returns a key's index (0 if it does not exist), its flags, and its text (null if binary). */
 function version(entry) {
-  const bytes = Uint8Array.from(atob(entry?.Value ?? ""), (one) => one.charCodeAt(0));
+  const bytes = Uint8Array.from(atob(entry?.Value ?? ""), (char) => char.charCodeAt(0));
   const found = { index: entry?.ModifyIndex ?? 0, flags: entry?.Flags };
   try {
     return {

@@ -29,12 +29,12 @@ const KINDS = {
 const ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 export function Events({ events, service }) {
-  const cells = ({ key, ...one }) => [
-    html`<a href=${link("history", { service, at: one.time_ms })} title="Instances at that time"
-      ><${Time} ms=${one.time_ms}
+  const cells = ({ key, ...event }) => [
+    html`<a href=${link("history", { service, at: event.time_ms })} title="Instances at that time"
+      ><${Time} ms=${event.time_ms}
     /></a>`,
-    html`<${Finding} ...${inContext(one, events)} />`,
-    html`<span class="unbroken">${one.origin}</span>`,
+    html`<${Finding} ...${inContext(event, events)} />`,
+    html`<span class="unbroken">${event.origin}</span>`,
   ];
   return html`<${Table}
     columns=${["Time", "Event and cause", "Origin"]}
@@ -49,11 +49,11 @@ function PastInstances({ time, parameters }) {
   const asked = { at: time.toISOString(), service: parameters.service, stale: true };
   const live = useLive("history/instances", asked, { every: 3600 });
   preactHooks.useEffect(() => void scrollTo(0, 0), [asked.at]);
-  const cells = (one) => [
-    html`<${Sign} status=${one.status} />${one.id}`,
-    one.service,
-    one.node,
-    html`<code>${endpoint(one.address, one.port)}</code>`,
+  const cells = (instance) => [
+    html`<${Sign} status=${instance.status} />${instance.id}`,
+    instance.service,
+    instance.node,
+    html`<code>${endpoint(instance.address, instance.port)}</code>`,
   ];
   const failingFirst = (a, b) => (a.status === "passing") - (b.status === "passing");
   const aside = html`<a href=${link("history", { ...parameters, at: "" })}>Close</a>`;

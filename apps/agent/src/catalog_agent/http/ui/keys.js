@@ -61,12 +61,12 @@ function Locks({ after }) {
 
 function Sessions({ after }) {
   const live = useLive("session/list", { stale: true }, { every: REFRESH_SECONDS, after });
-  const cells = (one) => [
-    sessionName(one.Name, one.ID),
-    one.Node,
-    one.TTL || "none",
-    [...one.NodeChecks, ...(one.ServiceChecks ?? []).map((check) => check.ID)].join(", ") || "none",
-    `keys are ${one.Behavior}d, with a lock delay of ${one.LockDelay / 1e9} s`,
+  const cells = (session) => [
+    sessionName(session.Name, session.ID),
+    session.Node,
+    session.TTL || "none",
+    [...session.NodeChecks, ...(session.ServiceChecks ?? []).map((check) => check.ID)].join(", ") || "none",
+    `keys are ${session.Behavior}d, with a lock delay of ${session.LockDelay / 1e9} s`,
   ];
   return html`<${Panel} title="Sessions">
     <${Loaded} live=${live}>
@@ -76,7 +76,7 @@ function Sessions({ after }) {
 }
 
 export function Keys({ overview, parameters: { prefix = "", key } }) {
-  const after = overview.events.find((one) => one.kind === "lock")?.index;
+  const after = overview.events.find((event) => event.kind === "lock")?.index;
   return html`<div class="columns">
       <${Folder} prefix=${prefix} />
       ${key ? html`<${Editor} key=${key} name=${key} />` : html`<${Panel} title="Value"><p class="faint">Choose a key to see or edit its value.</p><//>`}

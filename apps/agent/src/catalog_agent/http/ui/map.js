@@ -18,7 +18,7 @@ function principalAxis(vectors) {
   for (let round = 0; round < 12; round++) {
     const weights = vectors.map((vector) => dot(vector, axis));
     const next = axis.map((_, at) =>
-      vectors.reduce((sum, one, n) => sum + one[at] * weights[n], 0),
+      vectors.reduce((sum, vector, n) => sum + vector[at] * weights[n], 0),
     );
     axis = next.map((value) => value / (Math.hypot(...next) || 1));
   }
@@ -27,12 +27,12 @@ function principalAxis(vectors) {
 
 /** Returns the two principal components of the coordinates, in seconds around their middle. */
 function project(nodes) {
-  const size = Math.max(...nodes.map((one) => one.vector.length));
+  const size = Math.max(...nodes.map((node) => node.vector.length));
   const mean = Array.from(
     { length: size },
-    (_, at) => nodes.reduce((sum, one) => sum + (one.vector[at] ?? 0), 0) / nodes.length,
+    (_, at) => nodes.reduce((sum, node) => sum + (node.vector[at] ?? 0), 0) / nodes.length,
   );
-  let rest = nodes.map((one) => mean.map((middle, at) => (one.vector[at] ?? middle) - middle));
+  let rest = nodes.map((node) => mean.map((middle, at) => (node.vector[at] ?? middle) - middle));
   return [0, 1].map(() => {
     const axis = principalAxis(rest);
     const values = rest.map((vector) => dot(vector, axis));
@@ -66,16 +66,16 @@ function layout(nodes, width) {
     (HEIGHT / 2 - MARGIN) / Math.max(...ys),
   );
   const scale = Number.isFinite(fit) ? fit : 0;
-  const points = nodes.map((one, n) => {
+  const points = nodes.map((node, n) => {
     // Nodes without a coordinate lie on a spiral.
-    const radius = one.vector.length ? 1 : (HEIGHT / 2 - MARGIN) * Math.sqrt(n / nodes.length);
+    const radius = node.vector.length ? 1 : (HEIGHT / 2 - MARGIN) * Math.sqrt(n / nodes.length);
     return {
       x: clamp(width / 2 + xs[n] * scale + radius * Math.cos(n * GOLDEN_ANGLE), width),
       y: clamp(HEIGHT / 2 + ys[n] * scale + radius * Math.sin(n * GOLDEN_ANGLE), HEIGHT),
     };
   });
   if (points.length <= SEPARATED_MAX) separate(points, width);
-  return { places: new Map(nodes.map((one, n) => [one.name, points[n]])), scale };
+  return { places: new Map(nodes.map((node, n) => [node.name, points[n]])), scale };
 }
 
 /** Returns the flattest curve between two places that best avoids nodes and their labels. */
@@ -86,13 +86,13 @@ function curve(a, b, obstacles, width) {
     for (let t = 0; t < 1; t += 0.02) {
       const along = (axis) => (1 - t) ** 2 * a[axis] + 2 * t * (1 - t) * via[axis] + t ** 2 * b[axis];
       const [x, y] = [along("x"), along("y")];
-      const covers = (one) =>
-        Math.abs(x - one.x) < 30 && y < one.y + 58 && y > one.y + (one === a || one === b ? 20 : -24);
+      const covers = (place) =>
+        Math.abs(x - place.x) < 30 && y < place.y + 58 && y > place.y + (place === a || place === b ? 20 : -24);
       hits += x < 0 || x > width || y < 0 || y > HEIGHT ? Infinity : obstacles.some(covers);
     }
     return { via, hits };
   });
-  const { via } = curves.reduce((best, one) => (one.hits < best.hits ? one : best));
+  const { via } = curves.reduce((best, next) => (next.hits < best.hits ? next : best));
   return `M${a.x} ${a.y}Q${via.x} ${via.y} ${b.x} ${b.y}`;
 }
 
@@ -118,37 +118,37 @@ function Node({ node: { name, status, health }, place: { x, y }, role, labelled,
 export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) {
   const width = useWindow("resize", () => Math.min(620, Math.max(320, innerWidth - 50)));
   const agents = nodes
-    .filter((one) => one.role !== "external")
+    .filter((agent) => agent.role !== "external")
     .sort((a, b) => a.name.localeCompare(b.name));
   if (!agents.length) return html`<p class="faint">No agents are visible.</p>`;
   const { places, scale } = layout(agents, width);
-  const roles = new Map(servers.map((one) => [one.name, one.role]));
+  const roles = new Map(servers.map((server) => [server.name, server.role]));
   function line(kind, ...ends) {
     const [a, b] = ends.map((name) => places.get(name)).sort((p, q) => p.x - q.x);
     if (!a || !b) return null;
     const obstacles = agents.length <= LABELS_MAX ? [...places.values()] : [a, b];
     return html`<path class=${kind} d=${curve(a, b, obstacles, width)} />`;
   }
-  function node(one) {
-    const labelled = agents.length <= LABELS_MAX || roles.has(one.name) || one.status !== "passing";
+  function node(agent) {
+    const labelled = agents.length <= LABELS_MAX || roles.has(agent.name) || agent.status !== "passing";
     return html`<${Node}
-      key=${one.name}
-      node=${one}
-      place=${places.get(one.name)}
-      role=${roles.get(one.name)}
+      key=${agent.name}
+      node=${agent}
+      place=${places.get(agent.name)}
+      role=${roles.get(agent.name)}
       labelled=${labelled}
       dc=${dc}
     />`;
   }
-  const followers = servers.filter((one) => ["follower", "learner"].includes(one.role));
+  const followers = servers.filter((server) => ["follower", "learner"].includes(server.role));
   return html`<svg
       class="map"
       viewBox="0 0 ${width} ${HEIGHT}"
       role="group"
       aria-label="Map of the agents"
     >
-      ${followers.map((one) => line("replication", leader, one.name))}
-      ${problems.map((one) => line("lossy", one.node, one.peer))} ${agents.map(node)}
+      ${followers.map((server) => line("replication", leader, server.name))}
+      ${problems.map((problem) => line("lossy", problem.node, problem.peer))} ${agents.map(node)}
     </svg>
     <p class="legend faint">
       <span><i class="replication" />replication</span>

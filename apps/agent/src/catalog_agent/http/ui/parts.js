@@ -60,8 +60,8 @@ export function Loaded({ live: { data, error }, children }) {
 export function Table({ columns, rows, cells, empty, first = PAGE }) {
   const [shown, setShown] = useState(first);
   if (!rows.length) return html`<p class="faint">${empty}</p>`;
-  const row = (one) =>
-    cells(one).map((cell, at) => html`<td data-label=${columns[at]}><div>${cell}</div></td>`);
+  const row = (item) =>
+    cells(item).map((cell, at) => html`<td data-label=${columns[at]}><div>${cell}</div></td>`);
   return html`<table>
       <thead>
         <tr>
@@ -70,9 +70,9 @@ export function Table({ columns, rows, cells, empty, first = PAGE }) {
       </thead>
       <tbody>
         ${rows.slice(0, shown).map(
-          (one) =>
+          (item) =>
             html`<tr>
-              ${row(one)}
+              ${row(item)}
             </tr>`,
         )}
       </tbody>

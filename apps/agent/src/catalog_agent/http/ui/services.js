@@ -29,21 +29,21 @@ const DNS_LABEL = /^[\w-]{1,63}$/;
 
 function Summaries({ overview: { services, problems } }) {
   const flapping = new Map(
-    problems.filter((one) => one.kind === "flapping").map((one) => [one.service, one.text]),
+    problems.filter((problem) => problem.kind === "flapping").map((problem) => [problem.service, problem.text]),
   );
-  const fails = (one) => Boolean(one.cause) || flapping.has(one.name);
-  function cells(one) {
-    const present = STATUSES.filter((status) => one[status]);
+  const fails = (service) => Boolean(service.cause) || flapping.has(service.name);
+  function cells(service) {
+    const present = STATUSES.filter((status) => service[status]);
     return [
-      html`<${Sign} status=${worst((status) => one[status] || (status === "warning" && fails(one)))} />
-        <a href=${link("services", { name: one.name })}>${one.name}</a>
-        ${one.name === "consul" && html`<span class="faint"> the cluster's servers, named as in Consul</span>`}`,
+      html`<${Sign} status=${worst((status) => service[status] || (status === "warning" && fails(service)))} />
+        <a href=${link("services", { name: service.name })}>${service.name}</a>
+        ${service.name === "consul" && html`<span class="faint"> the cluster's servers, named as in Consul</span>`}`,
       html`<span class="bar"
-          >${present.map((status) => html`<i class=${status} style=${{ flexGrow: one[status] }} />`)}</span
+          >${present.map((status) => html`<i class=${status} style=${{ flexGrow: service[status] }} />`)}</span
         >
-        ${present.map((status) => `${one[status].toLocaleString()} ${status}`).join(", ")}`,
-      html`<${Tags} tags=${one.tags} />`,
-      flapping.get(one.name) ?? one.cause,
+        ${present.map((status) => `${service[status].toLocaleString()} ${status}`).join(", ")}`,
+      html`<${Tags} tags=${service.tags} />`,
+      flapping.get(service.name) ?? service.cause,
     ];
   }
   return html`<${Panel} title="Services" aside=${count(services.length, "service")}>
@@ -57,7 +57,7 @@ function Summaries({ overview: { services, problems } }) {
 }
 
 function Check({ check, events }) {
-  const change = events.find((one) => one.check === check.CheckID || !one.before);
+  const change = events.find((event) => event.check === check.CheckID || !event.before);
   const name = check.CheckID === "serfHealth" ? "Node" : check.Name;
   return html`<div class="finding">
     <${Sign} status=${check.Status} />
@@ -79,11 +79,11 @@ function Instances({ name, search, filter }) {
   const history = useLive("history", asked, { every: 60, after }).data ?? [];
   const total = Number(live.headers?.get("X-Total-Count"));
   function cells({ Node, Service, Checks }) {
-    const events = history.filter((one) => one.node === Node.Node && one.service_id === Service.ID);
-    const shown = Checks.filter((one) => one.CheckID !== "serfHealth" || one.Status !== "passing");
+    const events = history.filter((event) => event.node === Node.Node && event.service_id === Service.ID);
+    const shown = Checks.filter((check) => check.CheckID !== "serfHealth" || check.Status !== "passing");
     return [
       html`<${Sign}
-          status=${worst((status) => Checks.some((one) => one.Status === status))}
+          status=${worst((status) => Checks.some((check) => check.Status === status))}
         />
         ${name ? html`<b>${Service.ID}</b>` : html`<a href=${link("services", { name: Service.Service })}>${Service.ID}</a>`}`,
       html`<a href=${link("history", { node: Node.Node })}>${Node.Node}</a>`,
@@ -120,7 +120,7 @@ function Instances({ name, search, filter }) {
 }
 
 function Reach({ name, dc, overview: { services, datacenter, dns_domain } }) {
-  const tag = services.find((one) => one.name === name)?.tags.find((one) => DNS_LABEL.test(one));
+  const tag = services.find((service) => service.name === name)?.tags.find((label) => DNS_LABEL.test(label));
   const host = `${name}.service.${datacenter}.${dns_domain}`;
   const address = url(`health/service/${encodeURIComponent(name)}`, { passing: true }).replaceAll(
     "'",
@@ -151,7 +151,7 @@ function Reach({ name, dc, overview: { services, datacenter, dns_domain } }) {
 export function Services({ overview, parameters: { name, search, filter, dc } }) {
   return html` ${
       name &&
-      html`<${Problems} problems=${overview.problems.filter((one) => one.service === name)} services=${overview.services} />
+      html`<${Problems} problems=${overview.problems.filter((problem) => problem.service === name)} services=${overview.services} />
         <${Reach} name=${name} dc=${dc} overview=${overview} />`
     }
     <${Search}>
