@@ -175,7 +175,7 @@ async def serve(options: argparse.Namespace) -> None:
         path.mkdir(exist_ok=True)
         storage = JournalStorage(path, node=name, cluster="benchmark", members=members)
     addresses = {peer: at for peer, at in zip(names, peers, strict=True) if peer != name}
-    links = TcpLinks(name, "benchmark", listen=(host, int(port)), addresses=addresses)
+    links = TcpLinks(name, "benchmark", bind=(host, int(port)), addresses=addresses)
     machine = Null(state=options.state)
     config = evolve(Config.lan(), read_lease=0.1 if options.lease else None)
     config = tuned(config, snapshot_entries=options.snapshot_entries)

@@ -42,7 +42,7 @@ class Counter:
 def run_server(name: str, directory: str, members: str) -> None:
     """Run one server until the end of its input."""
     signal(SIGTERM, lambda *_: sys.exit())  # hand over leadership, and save the state
-    with serve(Counter(), name=name, directory=directory, members=members) as counter:
+    with serve(Counter(), name=name, data_dir=directory, members=members) as counter:
         for line in sys.stdin:
             print(counter.do(Counter.add, int(line)), flush=True)
 

@@ -174,7 +174,7 @@ class JsonLines(logging.Formatter):
 
 async def run_server(path: str) -> None:
     """Run one server until a signal arrives."""
-    host = (load_settings(path).listen or "127.0.0.1:0").rpartition(":")[0]
+    host = (load_settings(path).bind or "127.0.0.1:0").rpartition(":")[0]
     http = HttpConfig.from_mapping(bind=f"{host}:{HTTP_PORT}", errorlog=logging.getLogger("http"))
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with serve(Keys(), file=path) as replica, trio.open_nursery() as nursery:

@@ -64,7 +64,7 @@ def main() -> None:
     with TemporaryDirectory() as home, ExitStack() as servers:
         ann, bob, cem = [
             servers.enter_context(
-                serve(App(), name=name, directory=f"{home}/{name}", members=members)
+                serve(App(), name=name, data_dir=f"{home}/{name}", members=members)
             )
             for name in members
         ]

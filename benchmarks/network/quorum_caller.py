@@ -60,7 +60,7 @@ async def open_client(address: str) -> AsyncIterator[QuorumHandle]:
 @asynccontextmanager
 async def open_server(_address: str) -> AsyncIterator[QuorumHandle]:
     name, members, directory = sys.argv[2:]
-    async with aio.serve(Store(), name=name, members=members, directory=directory) as replica:
+    async with aio.serve(Store(), name=name, members=members, data_dir=directory) as replica:
         yield QuorumHandle(replica)
 
 

@@ -22,7 +22,7 @@ from quorum.batteries import Counter
 async def serve(name: str, members: str) -> None:
     """Run a server, which announces its leadership in the words that etcd uses."""
     async with quorum.serve(
-        Counter(), name=name, directory="data", members=members, insecure=True
+        Counter(), name=name, data_dir="data", members=members, insecure=True
     ) as replica:
         seen = None
         while True:

@@ -131,7 +131,7 @@ def microseconds(function: Callable[[], object]) -> float:
 async def measure_do(calls: int) -> float:
     """Return the CPU time of a `do` at a single server in memory, in the best of several rounds."""
     rounds, storage = [], MemoryStorage(members=Members(["a"]))
-    links = TcpLinks("a", "tables", listen=("127.0.0.1", 0), bootstrap_wait=0)
+    links = TcpLinks("a", "tables", bind=("127.0.0.1", 0), bootstrap_wait=0)
     async with open_replica("a", Desk(), storage=storage, links=links) as desk:
         for _ in range(ROUNDS):
             began = process_time()

@@ -127,7 +127,7 @@ def leader_of_cluster() -> Iterator[Path]:
         for name in NAMES:
             directory = Path(top, name)
             servers.enter_context(
-                quorum_sqlite.serve(name=name, directory=directory, members=members)
+                quorum_sqlite.serve(name=name, data_dir=directory, members=members)
             )
         with closing(sqlite3.connect(directory, timeout=START_SECONDS_MAX)) as db:
             db.execute("CREATE TABLE model (key TEXT, value TEXT, UNIQUE(key))")

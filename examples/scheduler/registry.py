@@ -142,7 +142,7 @@ async def main(role: str, name: str, bind: str) -> None:
     seeds, secret = os.environ["GOSSIP_SEEDS"].split(","), os.environ["QUORUM_SECRET"]
     async with rumor.aio.open_agent(name, bind=bind, seeds=seeds, secret=secret) as gossip:
         if role == "server":
-            async with quorum.aio.serve(Scheduler(), name=name, directory=name) as replica:
+            async with quorum.aio.serve(Scheduler(), name=name, data_dir=name) as replica:
                 await run_server(replica, gossip)
         else:
             async with quorum.aio.connect(state_type=Scheduler) as client:

@@ -15,7 +15,7 @@ Three machines share a secret; see `quorum secret`. Their commands differ only i
         --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
 
 The --config file accepts every field of `AgentConfig`, including tables such as [acl]. Command-line
-options override it. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_LISTEN and
+options override it. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_BIND and
 QUORUM_JOIN. --http responds once the server has bootstrapped or joined its cluster.
 """
 
@@ -222,7 +222,7 @@ def _parser() -> ArgumentParser:
     add("registry", metavar="MODULE:CLASS", help="the registry class, or a factory for it")
     add("--data-dir", help="this server's data directory")
     add("--name", help="unique in the cluster; by default the stored name, or else HOSTNAME-PORT")
-    add("--bind", "--listen", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300")
+    add("--bind", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300")
     add("--advertise", metavar="HOST:PORT", help="where others reach this server, if not at --bind")
     add("--join", action="append", metavar="HOST:PORT,...", help="the servers to join")
     add("--bootstrap-expect", type=int, metavar="N", help="the initial cluster size: 1, 3 or 5")

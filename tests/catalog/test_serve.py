@@ -129,7 +129,7 @@ def test_the_program_ends_when_its_server_leaves(serve):
 @needs_signals
 def test_a_registry_that_quorum_has_served_keeps_its_command(start, tmp_path, capfd):
     """The registry's command does not hide the data behind an empty registry."""
-    with blocking.serve(catalog.Registry(), directory=tmp_path / "data"):
+    with blocking.serve(catalog.Registry(), data_dir=tmp_path / "data"):
         pass
     assert result(start("quorum serve catalog:Registry --data-dir data -- true")) == ("", 0)
     assert "see `python -m catalog serve --help`" in capfd.readouterr().err

@@ -30,7 +30,7 @@ from catalog.operator import Operator
 from catalog.parts import Policy, Token, Tokens
 from quorum.batteries import Dict, LeaseLost, Lock, Schedules, Table, hold
 from quorum.health import check
-from quorum.settings import load_settings
+from quorum.settings import Settings, load_settings
 
 PAUSE_SECONDS = 0.5
 SALES_PER_PAUSE = 400
@@ -43,6 +43,15 @@ GOSSIP = rumor.Config.wan()
 """With these long timeouts, a busy machine does not look like a failed one."""
 LONG_LEASE_SECONDS = 60
 """The lease of the lock that the first client holds from its start to its end."""
+IS_PREVIOUS = hasattr(Settings, "directory")
+PREVIOUS_NAMES = {"data_dir": "directory"}
+
+
+def keywords(**arguments: Any) -> dict[str, Any]:
+    """Return renamed arguments under the names that the running release uses."""
+    if IS_PREVIOUS:
+        return {PREVIOUS_NAMES[name]: value for name, value in arguments.items()}
+    return arguments
 
 
 def report(event: str, *details: object) -> None:
@@ -148,10 +157,10 @@ async def open_class(name: str, servers: dict[str, str], version: int):
         quorum.serve(
             shop,
             name=name,
-            directory=name,
             members=servers,
             raft=RAFT,
             cluster="shop",
+            **keywords(data_dir=name),
             **credentials(name),
         )
         if name in servers
@@ -227,7 +236,7 @@ async def open_sqlite(name: str, servers: dict[str, str], _version: int):
     async with AsyncExitStack() as stack:
         raft, databases = None, [f"{one}.db" for one in ([name] if name in servers else servers)]
         if name in servers:
-            given: Any = {"name": name, "directory": name, "members": servers, "raft": RAFT}
+            given: Any = {"name": name, "members": servers, "raft": RAFT, **keywords(data_dir=name)}
             settings = load_settings(default_cluster="sqlite", **given, **credentials(name))
             raft = await stack.enter_async_context(open_database(settings, Path(*databases)))
         schedules = await stack.enter_async_context(connect(name, servers, Schedules))

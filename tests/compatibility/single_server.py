@@ -44,7 +44,7 @@ class Shop:
 @asynccontextmanager
 async def add_to_class(directory: str, item: str):
     async with quorum.serve(
-        Shop(), name="ann", directory=directory, members=f"ann={ADDRESS}"
+        Shop(), name="ann", data_dir=directory, members=f"ann={ADDRESS}"
     ) as shop:
         await shop.do(Shop.add, item)
         assert Tags(bytearray(1)) == await shop.read(lambda it: it.rows[0])
@@ -56,7 +56,7 @@ async def add_to_sqlite(directory: str, item: str):
     """The library version concerns a database's schedules and locks, not its pages."""
     from quorum_sqlite.server import open_database  # noqa: PLC0415 - only this kind needs it
 
-    given: Any = {"name": "ann", "directory": directory, "members": {"ann": ADDRESS}}
+    given: Any = {"name": "ann", "data_dir": directory, "members": {"ann": ADDRESS}}
     async with (
         open_database(load_settings(default_cluster="shop", **given), None) as server,
         quorum.connect([ADDRESS], Schedules) as locks,

@@ -14,6 +14,7 @@ from datetime import date
 from operator import neg
 from sortedcontainers import SortedDict
 import quorum.blocking
+from quorum.settings import Settings
 
 @dataclass
 class Auction:
@@ -27,7 +28,8 @@ class Auction:
 
 if "register" in sys.argv:
     quorum.register_type(SortedDict, dict, dict, lambda items: SortedDict(neg, items))
-with quorum.blocking.serve(Auction(), directory="data", timeout=60) as auction:
+data_dir = "data_dir" if hasattr(Settings, "data_dir") else "directory"  # in 0.9
+with quorum.blocking.serve(Auction(), timeout=60, **{data_dir: "data"}) as auction:
     print(auction.do(Auction.bid, int(sys.argv[1])), flush=True)
     if "crash" in sys.argv:
         os._exit(0)

@@ -163,7 +163,7 @@ async def test_clients_of_both_releases_read_renamed_fields(tmp_path, make):
     new, new_user = shop_of(make, object, "email", "balance")
     (address,) = (f"127.0.0.1:{port}" for port in quorumkit.free_ports(1))
     async with (
-        quorum.serve(new(), directory=tmp_path, listen=address),
+        quorum.serve(new(), data_dir=tmp_path, bind=address),
         quorum.connect([address]) as client,
     ):
         await check_renamed(client, old, old_user(name="eva", mail="e@example.com", credit=70))
@@ -177,7 +177,7 @@ async def test_an_old_client_reads_renamed_fields_in_changed_rows(tmp_path):
     users = [old_user(name=f"{n:03}", mail="e@example.com", credit=n) for n in range(103)]
     (address,) = (f"127.0.0.1:{port}" for port in quorumkit.free_ports(1))
     async with (
-        quorum.serve(new(), directory=tmp_path, listen=address),
+        quorum.serve(new(), data_dir=tmp_path, bind=address),
         quorum.connect([address]) as client,
     ):
         for user in users[:100]:

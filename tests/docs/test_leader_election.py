@@ -53,7 +53,7 @@ def test_the_job_fails_over_after_a_signal_and_after_a_kill(home, start, capfd):
     members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, ports, strict=False))
 
     def start_copy(name):
-        variables = {"QUORUM_NAME": name, "QUORUM_DIRECTORY": name, "QUORUM_MEMBERS": members}
+        variables = {"QUORUM_NAME": name, "QUORUM_DATA_DIR": name, "QUORUM_MEMBERS": members}
         return start(f"uvicorn service:app --port {http[name]} --no-access-log", home, **variables)
 
     def ask(name, method="GET", path="/ready"):
@@ -107,7 +107,7 @@ def test_a_rolling_restart_of_workers_skips_and_repeats_no_run(tmp_path, start):
     members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, ports, strict=False))
 
     def start_machine(name):
-        variables = {"QUORUM_NAME": name, "QUORUM_DIRECTORY": name, "QUORUM_MEMBERS": members}
+        variables = {"QUORUM_NAME": name, "QUORUM_DATA_DIR": name, "QUORUM_MEMBERS": members}
         options = f"--port {ports[3 + NAMES.index(name)]} --workers 2"
         server = f"quorum serve quorum.batteries:Schedules -- {sys.executable} -m"
         return start(f"{server} uvicorn nightly:app {options}", tmp_path, **variables)

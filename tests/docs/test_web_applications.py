@@ -92,7 +92,7 @@ def test_the_guide_works_with_gunicorn(start, tmp_path):
 
     with web_client(web_port) as web:
         wait_until(lambda: web.get("/").status_code == 404)
-        start(f"quorum serve notes:Notes --data-dir data --listen 127.0.0.1:{port}", tmp_path)
+        start(f"quorum serve notes:Notes --data-dir data --bind 127.0.0.1:{port}", tmp_path)
         wait_until(lambda: web.get("/notes/1").text == "there is no such note")
         for number in range(1, 11):
             assert web.post("/notes", json={"text": "milk"}).json() == {"id": number}

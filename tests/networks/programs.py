@@ -24,7 +24,7 @@ def keep_writing(counter):
 def server(name, members, secret_file):
     """Run a Raft server, which writes all the time."""
     with blocking.serve(
-        Counter(), name=name, directory="data", members=members, secret_file=secret_file
+        Counter(), name=name, data_dir="data", members=members, secret_file=secret_file
     ) as counter:
         keep_writing(counter)
 

@@ -153,7 +153,7 @@ def set_up_with_one_secret(site, command, address_option, *first_options):
 
 
 def expect_refusal_without_secret(host, command):
-    assert 1 == host.python("-m", *command.split(), "--listen", f"{host.ip}:7000").wait(SECONDS_MAX)
+    assert 1 == host.python("-m", *command.split(), "--bind", f"{host.ip}:7000").wait(SECONDS_MAX)
     assert "quorum secret > site.key" in host.output
 
 
@@ -162,7 +162,7 @@ def test_cluster_setup_needs_one_secret_and_one_command_per_machine(site):
     """The cluster then survives the loss of its first server."""
     command = "quorum serve quorum.batteries:Counter --data-dir data"
     expect_refusal_without_secret(site.servers[0], command)
-    set_up_with_one_secret(site, command, "--listen")
+    set_up_with_one_secret(site, command, "--bind")
     site.servers[0].kill()
     site.client.python(PROGRAMS, "client", f"{site.servers[1].ip}:7000", 15, site.secret_file)
     expect_writes(site.client)

@@ -66,9 +66,9 @@ def test_one_settings_file_serves_all_servers(monkeypatch):
     """The systemd unit sets the rest through variables."""
     for name in ("n1", "n2", "n3"):
         monkeypatch.setenv("QUORUM_NAME", name)
-        monkeypatch.setenv("QUORUM_DIRECTORY", f"/var/lib/kv/{name}")
+        monkeypatch.setenv("QUORUM_DATA_DIR", f"/var/lib/kv/{name}")
         settings = load_settings(DEPLOY / "kv.toml")
-        assert settings.members[name] == settings.listen
+        assert settings.members[name] == settings.bind
 
 
 def test_the_image_copies_files_that_exist():
@@ -91,7 +91,7 @@ def test_the_command_of_the_image_passes_the_probes_without_a_temporary_director
     variables = os.environ | {
         "PATH": str(Path(sys.executable).parent),
         "PYTHONPATH": str(tmp_path),
-        "QUORUM_DIRECTORY": str(tmp_path / "data"),
+        "QUORUM_DATA_DIR": str(tmp_path / "data"),
         "QUORUM_SECRET": new_secret(),
     }
     with (
@@ -120,7 +120,7 @@ def test_the_command_of_the_image_passes_the_probes_without_a_temporary_director
 def test_the_handler_of_the_guide_stops_a_server_cleanly(tmp_path):
     """SIGTERM exits the `serve` block."""
     program = example("sigterm", (DEPLOY.parent / "docs/raft/containers.md").read_text())
-    variables = os.environ | {"QUORUM_DIRECTORY": str(tmp_path)}
+    variables = os.environ | {"QUORUM_DATA_DIR": str(tmp_path)}
     with subprocess.Popen(
         [sys.executable, "-c", program], cwd=DEPLOY / "notes", env=variables, stdout=subprocess.PIPE
     ) as process:

@@ -401,7 +401,7 @@ def test_a_client_connects_again_in_a_forked_process():
                 work = lambda: print(asyncio.run(add(Counter.add, 1)), flush=True)
                 await asyncio.to_thread(in_child, work)
 
-        links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))
+        links = quorum.lowlevel.TcpLinks("a", "test", bind=("127.0.0.1", 0))
         storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
         with blocking.open_replica("a", App(), storage=storage, links=links):
             client = blocking.connect(links.address).open()
@@ -421,7 +421,7 @@ def test_servers_for_asyncio_and_threads_accept_clients():
         import quorum
 
         def over_tcp():
-            links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0))
+            links = quorum.lowlevel.TcpLinks("a", "test", bind=("127.0.0.1", 0))
             return settings() | {"links": links}
 
         async def run(arguments):

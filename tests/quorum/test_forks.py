@@ -81,7 +81,7 @@ def work():
         client.close()
 
 storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
-links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port))
+links = quorum.lowlevel.TcpLinks("a", "test", bind=("127.0.0.1", port))
 with blocking.open_replica("a", Counter(), storage=storage, links=links, config=config) as replica:
     address, loop = f"localhost:{port}", asyncio.new_event_loop()  # a thread resolves this name
     if style == "aio":

@@ -22,7 +22,7 @@ class Echo:
 def test_keywords_reach_the_method(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     with (
-        serve(Echo(), directory=tmp_path, listen=address, timeout=60) as replica,
+        serve(Echo(), data_dir=tmp_path, bind=address, timeout=60) as replica,
         connect(address, Echo, timeout=60) as client,
     ):
         for echo in (replica, client):

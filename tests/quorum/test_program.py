@@ -300,7 +300,7 @@ FORKING = """
 import os, sys, time, catalog.blocking, quorum.blocking, shop
 kind, address = sys.argv[1:]
 if kind == "class":
-    opening = quorum.blocking.serve(shop.Shop(), directory="data", listen=address)
+    opening = quorum.blocking.serve(shop.Shop(), data_dir="data", bind=address)
 else:
     config = catalog.AgentConfig("s", server=True, bootstrap_expect=1, bind=address, data_dir="d")
     opening = catalog.blocking.open_catalog(config)

@@ -13,7 +13,7 @@ from quorumkit._simulation.seeds import SEED
 FILE = """
 name = "n1"
 cluster = "shop"
-directory = "/var/lib/shop"
+data_dir = "/var/lib/shop"
 
 [members]
 n1 = "10.0.0.1:8300"
@@ -26,7 +26,7 @@ read_lease = 0.1
 SETTINGS = Settings(
     name="n1",
     cluster="shop",
-    directory="/var/lib/shop",
+    data_dir="/var/lib/shop",
     members={"n1": "10.0.0.1:8300", "n2": "[fd00::2]:8300"},
     raft=Config(heartbeat=0.1, read_lease=0.1),
 )
@@ -45,8 +45,8 @@ def test_a_file_and_arguments_give_equal_settings(file):
     assert SETTINGS == load_settings(file)
     assert SETTINGS == load_settings(
         default_cluster="shop",
-        listen="10.0.0.1:8300",
-        directory="/var/lib/shop",
+        bind="10.0.0.1:8300",
+        data_dir="/var/lib/shop",
         members="n1=10.0.0.1:8300,n2=[fd00::2]:8300",
         raft=SETTINGS.raft,
     )
@@ -65,7 +65,7 @@ def test_the_environment_overrides_the_file(file, monkeypatch):
     monkeypatch.setenv("QUORUM_RAFT_FORWARD", "true")
     found = load_settings(file)
     raft = Config(heartbeat=0.2, read_lease=0.1, forward=True)
-    assert evolve(SETTINGS, name="n2", listen="[fd00::2]:8300", raft=raft) == found
+    assert evolve(SETTINGS, name="n2", bind="[fd00::2]:8300", raft=raft) == found
 
     for name, value in {"CLUSTER": "shop", "DIRECTORY": "d", "MEMBERS": "n2=h:1, n3=h:2"}.items():
         monkeypatch.setenv(f"QUORUM_{name}", value)
@@ -87,20 +87,20 @@ def test_the_seed_of_a_simulation_is_not_a_setting(file, monkeypatch):
 
 
 def test_settings_build_parts_for_an_initial_voter_or_a_later_joiner(tmp_path):
-    """A server outside the bootstrap members needs `listen`, and bootstraps nothing."""
-    initial_voter = evolve(SETTINGS, directory=tmp_path)
+    """A server outside the bootstrap members needs `bind`, and bootstraps nothing."""
+    initial_voter = evolve(SETTINGS, data_dir=tmp_path)
     assert {"storage", "links", "config"} == initial_voter.parts().keys()
     assert initial_voter.raft is initial_voter.parts()["config"]
-    later = evolve(initial_voter, name="n4", listen="10.0.0.4:8300")
-    assert "10.0.0.4:8300" == later.listen
+    later = evolve(initial_voter, name="n4", bind="10.0.0.4:8300")
+    assert "10.0.0.4:8300" == later.bind
     with pytest.raises(ConfigError, match=r"n4 is not among the members \(n1, n2\)"):
-        evolve(initial_voter, name="n4", listen="")
+        evolve(initial_voter, name="n4", bind="")
 
 
 async def test_an_initial_voter_knows_its_peers_addresses(tmp_path):
     """The addresses are in the initial configuration, which an added server lacks."""
-    initial_voter = evolve(SETTINGS, directory=tmp_path / "n1")
-    later = evolve(SETTINGS, directory=tmp_path / "n4", name="n4", listen="h:1")
+    initial_voter = evolve(SETTINGS, data_dir=tmp_path / "n1")
+    later = evolve(SETTINGS, data_dir=tmp_path / "n4", name="n4", bind="h:1")
     for settings, members in (
         (initial_voter, Members(("n1", "n2"), addresses=SETTINGS.members.items())),
         (later, Members()),
@@ -142,7 +142,7 @@ async def test_an_initial_voter_knows_its_peers_addresses(tmp_path):
         ),
         ("[fd00::2]:8300", "10.0.0.1:8300", r"members.n1 and members.n2 are both 10.0.0.1:8300"),
         ("10.0.0.1:8300", "0.0.0.0:8300", r"members.n1 is 0.0.0.0:8300, which the other servers"),
-        ("[fd00::2]:8300", "[::]:8300", r"cannot dial: .* give \[::\]:8300 as `listen`"),
+        ("[fd00::2]:8300", "[::]:8300", r"cannot dial: .* give \[::\]:8300 as `bind`"),
     ],
 )
 def test_an_invalid_setting_gives_one_clear_error(file, before, after, text):
@@ -166,8 +166,8 @@ def test_errors_name_their_sources(file, monkeypatch):
     [
         ("QUORUM_MEMBERS", "n1=10.0.0.1:8300,n1=10.0.0.2:8300", "repeats a name"),
         ("QUORUM_MEMBERS", "n1 =10.0.0.1:8300,n1= 10.0.0.2:8300", "repeats a name"),
-        ("QUORUM_DIRECTORY", "", "directory is empty"),
-        ("QUORUM_LISTEN", "", "listen must be host:port"),
+        ("QUORUM_DATA_DIR", "", "data_dir is empty"),
+        ("QUORUM_BIND", "", "bind must be host:port"),
     ],
 )
 def test_a_mistake_in_a_template_starts_no_other_cluster(file, monkeypatch, variable, value, text):
@@ -191,5 +191,5 @@ def test_the_variables_of_a_kubernetes_service_are_no_settings(file, monkeypatch
 )
 def test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses(own, is_everywhere):
     """On the server's own machine that name may mean loopback, an old address, or nothing."""
-    settings = Settings(name="n1", cluster="shop", directory="data", members={"n1": own})
-    assert settings.listen in (("[::]:7000", "0.0.0.0:7000") if is_everywhere else (own,))
+    settings = Settings(name="n1", cluster="shop", data_dir="data", members={"n1": own})
+    assert settings.bind in (("[::]:7000", "0.0.0.0:7000") if is_everywhere else (own,))

@@ -91,7 +91,7 @@ def test_connections_do_not_leak_after_gc_freeze(tmp_path):
                 input("connected")
         '''
         address, secret = f"127.0.0.1:{{free_ports(1)[0]}}", new_secret()
-        with blocking.serve(Dict(), directory={str(tmp_path)!r}, listen=address, secret=secret):
+        with blocking.serve(Dict(), data_dir={str(tmp_path)!r}, bind=address, secret=secret):
             assert not gc.callbacks
             line = [sys.executable, "-c", CLIENTS, address, secret]
             with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:

@@ -21,8 +21,8 @@ def default_interval():
 
 def test_the_gil_switch_interval_is_short_until_the_last_server_stops(tmp_path):
     """The servers end in the order in which they began."""
-    first = blocking.serve(Counter(), directory=tmp_path / "a").open()
-    with blocking.serve(Counter(), directory=tmp_path / "b"):
+    first = blocking.serve(Counter(), data_dir=tmp_path / "a").open()
+    with blocking.serve(Counter(), data_dir=tmp_path / "b"):
         first.close()
         assert sys.getswitchinterval() == pytest.approx(SWITCH_SECONDS)
     assert sys.getswitchinterval() == pytest.approx(DEFAULT_SWITCH_SECONDS)
@@ -37,7 +37,7 @@ def test_a_catalog_server_shortens_the_gil_switch_interval_too():
 
 def test_a_gil_switch_interval_set_by_the_application_is_preserved(tmp_path):
     """It may be set while a server runs, or before."""
-    with blocking.serve(Counter(), directory=tmp_path):
+    with blocking.serve(Counter(), data_dir=tmp_path):
         sys.setswitchinterval(0.001)
-    with blocking.serve(Counter(), directory=tmp_path):
+    with blocking.serve(Counter(), data_dir=tmp_path):
         assert sys.getswitchinterval() == pytest.approx(0.001)

@@ -282,7 +282,7 @@ def test_a_field_cannot_flood_a_log_or_forge_a_line(caplog):
 
 def serve(address, directory, tls):
     settings: Any = {"name": "ann", "members": {"ann": address}, "raft": QUICK, "cluster": CLUSTER}
-    return quorum.serve(Counter(), directory=directory / "ann", tls=tls, **settings)
+    return quorum.serve(Counter(), data_dir=directory / "ann", tls=tls, **settings)
 
 
 async def read(server, tls, timeout=60):
@@ -378,9 +378,7 @@ def listening_ports():
 async def test_a_server_without_an_address_opens_no_port(unused_address, tmp_path):
     """This holds after a restart, even if it has had an address meanwhile."""
     before = listening_ports()
-    for total, listen in enumerate([None, unused_address, None], 1):
-        async with quorum.serve(
-            Counter(), directory=tmp_path, listen=listen, raft=QUICK
-        ) as counter:
+    for total, bind in enumerate([None, unused_address, None], 1):
+        async with quorum.serve(Counter(), data_dir=tmp_path, bind=bind, raft=QUICK) as counter:
             assert total == await counter.do(Counter.add, 1)
-            assert bool(listen) == bool(listening_ports() - before)
+            assert bool(bind) == bool(listening_ports() - before)

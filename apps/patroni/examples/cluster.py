@@ -56,7 +56,7 @@ class Machine:
         config: dict[str, Any] = {"scope": "demo", "name": self.name}
         directory = str(self.disk / "raft")
         if store == "quorum":
-            config["quorum"] = {"directory": directory, "members": members}
+            config["quorum"] = {"data_dir": directory, "members": members}
             witness = ["-m", "quorum_patroni", "witness"]
         else:
             others = [address for address in members.values() if address != self.raft]

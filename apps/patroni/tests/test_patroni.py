@@ -28,7 +28,7 @@ def start(tmp_path):
     common["raft"] = {"heartbeat": 0.03, "election_timeout": 0.3}
 
     def start(name, **more):
-        node = Quorum(common | {"name": name, "directory": tmp_path / name} | more, Null())
+        node = Quorum(common | {"name": name, "data_dir": tmp_path / name} | more, Null())
         stack.callback(node._store.close)
         return node
 
@@ -142,10 +142,10 @@ def test_the_command_installs_the_module_and_checks_the_witness_file(tmp_path, m
 def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys):
     """Patroni's own validator raises KeyError for a store that it does not ship with."""
     path = tmp_path / "patroni.yml"
-    witness = "scope: s\nname: a\nquorum: {directory: raft, members: {a: '127.0.0.1:1'}}\n"
+    witness = "scope: s\nname: a\nquorum: {data_dir: raft, members: {a: '127.0.0.1:1'}}\n"
     for text, error in (
         (witness, ""),
-        (witness.replace("directory", "folder"), "no setting 'folder'"),
+        (witness.replace("data_dir", "folder"), "no setting 'folder'"),
         (witness + "postgresql: {use_pg_rewind: true}", "postgresql.data_dir"),
     ):
         path.write_text(text)
@@ -166,7 +166,7 @@ def test_validation_refuses_a_stale_module_and_raft_in_the_database(tmp_path, mo
     (tmp_path / "in").symlink_to(data)
 
     def error(directory):
-        section = f"{{directory: '{tmp_path / directory}', members: {{a: '127.0.0.1:1'}}}}"
+        section = f"{{data_dir: '{tmp_path / directory}', members: {{a: '127.0.0.1:1'}}}}"
         path.write_text(f"scope: s\nname: a\nquorum: {section}\npostgresql: {{data_dir: '{data}'}}")
         status, text = cli.main(["validate", str(path)]), capsys.readouterr().err
         assert status == bool(text)
@@ -186,7 +186,7 @@ def test_validation_reads_a_directory_and_variables_as_patroni_does(tmp_path, mo
     monkeypatch.setattr(cli, "_is_installed", lambda: True)
     monkeypatch.setattr(validator.Schema, "__call__", lambda *_: [])  # it needs PostgreSQL
     (tmp_path / "1.yml").write_text("scope: s\npostgresql: {data_dir: data}")
-    (tmp_path / "2.yml").write_text("quorum: {directory: raft, members: {a: '127.0.0.1:1'}}")
+    (tmp_path / "2.yml").write_text("quorum: {data_dir: raft, members: {a: '127.0.0.1:1'}}")
     assert cli.main(["validate", str(tmp_path)]) == 1
     monkeypatch.setenv("PATRONI_NAME", "a")
     assert cli.main(["validate", str(tmp_path)]) == 0
@@ -203,7 +203,7 @@ def test_a_node_is_added_over_tls(start, tmp_path):
 
     a, _, _ = (start(name, tls=tls(name)) for name in "abw")
     assert a.take_leader()
-    new = start("c", tls=tls("c"), listen=address)
+    new = start("c", tls=tls("c"), bind=address)
     ctl = start("a", tls=tls("a"), patronictl=True)
 
     ctl._store.call(lambda client: client.add_member("c", address), 30)
@@ -215,7 +215,7 @@ def test_a_node_is_added_over_tls(start, tmp_path):
 def test_a_witness_survives_the_signal_that_reloads_patroni(tmp_path):
     """Operators send it to all machines, and systemd does not restart a process that it ends."""
     path, members = tmp_path / "witness.yml", f"{{w: '127.0.0.1:{free_ports(1)[0]}'}}"
-    path.write_text(f"scope: s\nname: w\nquorum: {{directory: raft, members: {members}}}")
+    path.write_text(f"scope: s\nname: w\nquorum: {{data_dir: raft, members: {members}}}")
     line = [sys.executable, "-m", "quorum_patroni", "witness", str(path)]
     with subprocess.Popen(line, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as witness:
         try:
@@ -243,7 +243,7 @@ def test_a_missing_driver_is_named():
 
 @pytest.mark.parametrize(("name", "value"), [("insecure", "1"), ("secret_file", "site.key")])
 def test_a_port_outside_loopback_needs_protection_or_consent(monkeypatch, name, value):
-    section = {"scope": "s", "name": "w", "directory": "raft", "members": {"w": "192.0.2.1:7000"}}
+    section = {"scope": "s", "name": "w", "data_dir": "raft", "members": {"w": "192.0.2.1:7000"}}
     with pytest.raises(ConfigError, match=r"outside loopback.*insecure"):
         server_settings(section)
     server_settings(section | {name: value})

@@ -117,7 +117,7 @@ class Cluster(ExitStack):
             command = [
                 *(sys.executable, "-m", "apps.sqlite.tests.faulty_server", self.faults, "serve"),
                 *(f"--name={name}", f"--data-dir={self.directory(name)}", "--log-level=WARNING"),
-                *(f"--members={self._members}", f"--listen={self.address(name)}"),
+                *(f"--members={self._members}", f"--bind={self.address(name)}"),
                 f"--database={self.path(name)}",
             ]
             environment = os.environ | {"QUORUM_RAFT_ELECTION_TIMEOUT": "1"}

@@ -22,7 +22,7 @@ WITHOUT_SOCKETS = shutil.ignore_patterns("*.socket")
 
 def count_orders(directory) -> int:
     with (
-        quorum_sqlite.serve(directory=directory),
+        quorum_sqlite.serve(data_dir=directory),
         closing(sqlite3.connect(directory, timeout=TEST_TIMEOUT)) as db,
     ):
         assert db.execute("PRAGMA integrity_check").fetchone() == ("ok",)
@@ -34,7 +34,7 @@ def moments(tmp_path_factory):
     """Copies with 1, 2 and 3 orders. Before the last one, 20 MB have caused checkpoints."""
     top = tmp_path_factory.mktemp("moments")
     with (
-        quorum_sqlite.serve(directory=top / "live"),
+        quorum_sqlite.serve(data_dir=top / "live"),
         closing(sqlite3.connect(top / "live", timeout=TEST_TIMEOUT, isolation_level=None)) as db,
     ):
         db.execute("CREATE TABLE orders (item)")
@@ -61,7 +61,7 @@ def test_the_recommended_recovery_rescues_a_copy(
     """The tool has read the journal and the folder `state` at different moments."""
     copy = shutil.copytree(moments / journal, tmp_path / "copy", ignore=lambda *_: ["state"])
     shutil.copytree(moments / state / "state", copy / "state")
-    with pytest.raises(ChildProcessError) as refused, quorum_sqlite.serve(directory=copy):
+    with pytest.raises(ChildProcessError) as refused, quorum_sqlite.serve(data_dir=copy):
         wait_until(lambda: "has exited" in caplog.text)
 
     (command,) = re.findall(r"`quorum (recover .*?)`", str(refused.value))
@@ -78,7 +78,7 @@ def test_the_recommended_import_loads_a_file_in_the_place_of_the_directory(tmp_p
         count_orders(data)
 
     data.rename(tmp_path / "moved.db")
-    with quorum_sqlite.serve(directory=data):
+    with quorum_sqlite.serve(data_dir=data):
         assert cli.main(["import", str(tmp_path / "moved.db"), str(data)]) == 0
     assert count_orders(data) == 1
 
@@ -95,7 +95,7 @@ def test_the_recommended_import_keeps_the_commits_in_a_local_wal_file(tmp_path):
 
     for name in ("shop.db", "shop.db-wal"):
         (tmp_path / "app" / name).rename(tmp_path / name)
-    with quorum_sqlite.serve(directory=tmp_path / "data", database=database):
+    with quorum_sqlite.serve(data_dir=tmp_path / "data", database=database):
         assert cli.main(["import", str(tmp_path / "shop.db"), str(database)]) == 0
     assert count_orders(tmp_path / "data") == 1
 

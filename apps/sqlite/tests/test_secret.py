@@ -16,9 +16,9 @@ pytestmark = pytest.mark.long
 EMBEDDED = """
 import pathlib, sqlite3, sys, psutil, quorum_sqlite
 
-listen, seed, secret_file = sys.argv[1:]
+bind, seed, secret_file = sys.argv[1:]
 secret = pathlib.Path(secret_file).read_text()
-with quorum_sqlite.serve(directory="data", listen=listen, join=seed, secret=secret):
+with quorum_sqlite.serve(data_dir="data", bind=bind, join=seed, secret=secret):
     assert not any(secret in "".join(one.cmdline()) for one in psutil.Process().children())
     sqlite3.connect("data", timeout=60).execute("CREATE TABLE orders (item)")
     print("wrote")
@@ -30,7 +30,7 @@ def test_sqlite_needs_one_secret_and_one_command_for_each_machine(site):
     """A server that a program starts joins in the same way."""
     command = "quorum_sqlite serve --data-dir data"
     expect_refusal_without_secret(site.servers[0], command)
-    set_up_with_one_secret(site, command, "--listen")
-    listen, seed = f"{site.client.ip}:7000", f"{site.servers[1].ip}:7000"
-    site.client.python("-c", EMBEDDED, listen, seed, site.secret_file)
+    set_up_with_one_secret(site, command, "--bind")
+    bind, seed = f"{site.client.ip}:7000", f"{site.servers[1].ip}:7000"
+    site.client.python("-c", EMBEDDED, bind, seed, site.secret_file)
     expect("wrote", site.client)

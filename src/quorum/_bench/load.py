@@ -29,7 +29,7 @@ def node_parser(doc: str | None) -> ArgumentParser:
 def node_settings(options: Namespace) -> dict[str, Any]:
     """Return the arguments of `serve` for the server that these options describe."""
     members = {f"n{number}": at for number, at in enumerate(options.peers.split(","))}
-    return {"name": f"n{options.id}", "directory": options.dir, "members": members}
+    return {"name": f"n{options.id}", "data_dir": options.dir, "members": members}
 
 
 def say(**event: object) -> None:

@@ -27,13 +27,13 @@ from quorum.storage._acceptance import accept
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", type=journal_directory, help="the server's data directory")
+    parser.add_argument("data_dir", type=journal_directory, help="the server's data directory")
 
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        accept(options.directory)
+        accept(options.data_dir)
     except OSError as error:
         sys.stderr.write(f"refused: {error}; give the directory that the server's error names\n")
         return 1

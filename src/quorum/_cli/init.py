@@ -20,15 +20,15 @@ from quorum.storage._bootstrap import init
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", help="the --data-dir of the first server")
+    parser.add_argument("data_dir", help="the --data-dir of the first server")
 
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     try:
-        init(options.directory)
+        init(options.data_dir)
     except (QuorumError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 1
-    sys.stdout.write(f"Done. Start the server of {options.directory}, and let the others join.\n")
+    sys.stdout.write(f"Done. Start the server of {options.data_dir}, and let the others join.\n")
     return 0

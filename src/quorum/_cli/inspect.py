@@ -248,7 +248,7 @@ def count_or_range(text: str) -> int | range:
 
 def add_arguments(parser: ArgumentParser) -> None:
     """Declare the arguments of this command."""
-    parser.add_argument("directory", type=journal_directory, help="a server's data directory")
+    parser.add_argument("data_dir", type=journal_directory, help="a server's data directory")
     parser.add_argument("--records", action="store_true", help="print every record")
     text = "print the calls in the last N entries, or in FIRST:LAST"
     parser.add_argument(
@@ -261,10 +261,10 @@ def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
     write, wanted = sys.stdout.write, options.calls or (LAST_ENTRIES if options.json else 0)
     try:
-        lines = look(options.directory, each_record=options.records)
-        calls = _logged_calls(options.directory, wanted) if wanted else []
+        lines = look(options.data_dir, each_record=options.records)
+        calls = _logged_calls(options.data_dir, wanted) if wanted else []
     except OSError as error:
-        write(f"{options.directory} cannot be read: {error.strerror}\n")
+        write(f"{options.data_dir} cannot be read: {error.strerror}\n")
         return 2
     verdict = lines[-1]
     if wanted:

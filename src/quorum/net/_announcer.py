@@ -52,7 +52,7 @@ class Announcer:
     @property
     def announcement(self) -> Announcement:
         """The addresses that this server sends in each handshake."""
-        return Announcement(self.own.given, self.own.listen, self._members_index)
+        return Announcement(self.own.given, self.own.bind, self._members_index)
 
     def update_membership(self, members: Members, index: Index) -> None:
         """Note the server's current configuration, and its index."""

@@ -100,9 +100,9 @@ class TcpLinks(FindsCluster):
     Args:
         id: the server's name.
         cluster: the cluster name. Servers from other clusters are rejected.
-        listen: the host and port to listen on. Port 0 picks a free port (see `address`).
+        bind: the host and port to listen on. Port 0 picks a free port (see `address`).
             Without this or a `listener`, the server opens no port.
-        listener: used instead of `listen`. Its streams must still begin with `MAGIC`, so inspect
+        listener: used instead of `bind`. Its streams must still begin with `MAGIC`, so inspect
             their first bytes with `MSG_PEEK`.
         addresses: fallback addresses (`host:port`) for servers that have no stored address
             (`Members.addresses`) or do not respond at it. This server advertises its own entry.
@@ -128,7 +128,7 @@ class TcpLinks(FindsCluster):
         id: NodeId,
         cluster: str,
         *,
-        listen: tuple[str, int] | None = None,
+        bind: tuple[str, int] | None = None,
         listener: trio.abc.Listener[trio.SocketStream] | None = None,
         addresses: Mapping[NodeId, str] | None = None,
         config: Config = Config(),  # noqa: B008 - a frozen value
@@ -139,14 +139,14 @@ class TcpLinks(FindsCluster):
         await_initial_voters: bool = False,
         random: Random | None = None,
     ) -> None:
-        if listen is not None and listener is not None:
-            raise ConfigError("TcpLinks takes either `listen` or a `listener`, not both")
-        if isinstance(listen, str):
-            raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
+        if bind is not None and listener is not None:
+            raise ConfigError("TcpLinks takes either `bind` or a `listener`, not both")
+        if isinstance(bind, str):
+            raise ConfigError(f"bind={bind!r} must be a host and a port: ('10.0.0.1', 7000)")
         _check_limits(config, bootstrap_wait)
         try:
-            if listen is not None:
-                check_address(*listen)
+            if bind is not None:
+                check_address(*bind)
             given = {name: parse_address(text) for name, text in (addresses or {}).items()}
         except ValueError as error:
             raise ConfigError(f"TcpLinks of {id}: {error}") from error
@@ -158,11 +158,11 @@ class TcpLinks(FindsCluster):
         self.certificate_expiry: CertificateExpiry | None = (
             expiry_of(id, tls) if isinstance(tls, Tls) else None
         )
-        self._listen, self._listener = listen, listener
+        self._bind, self._listener = bind, listener
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
-            bootstrap_wait = _default_bootstrap_wait(config, listen) if listen or listener else 0.0
+            bootstrap_wait = _default_bootstrap_wait(config, bind) if bind or listener else 0.0
         self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
@@ -196,9 +196,9 @@ class TcpLinks(FindsCluster):
 
     @property
     def address(self) -> str:
-        """The listening address (`host:port`) of a running server; only with `listen`."""
+        """The listening address (`host:port`) of a running server; only with `bind`."""
         if self._address is None:
-            raise RuntimeError("the address is known while the server runs, and with `listen` only")
+            raise RuntimeError("the address is known while the server runs, and with `bind` only")
         return self._address
 
     @property
@@ -340,18 +340,18 @@ class TcpLinks(FindsCluster):
     # Accepting.
 
     async def _open_listeners(self) -> list[Any]:
-        if self._listen is None:
+        if self._bind is None:
             return [] if self._listener is None else [self._listener]
-        host, port = self._listen
+        host, port = self._bind
         try:
-            listeners = await open_tcp_listeners(self._listen)
+            listeners = await open_tcp_listeners(self._bind)
         except OSError as error:
             reason = f"cannot listen on {host}:{port}: {error.strerror}"
             raise OSError(error.errno, reason) from error
         port = listeners[0].socket.getsockname()[1]
         self._address = format_address((host, port))
-        self.announcer.own.listen = host, port
-        self.announcer.has_fixed_port = self._listen[1] != 0
+        self.announcer.own.bind = host, port
+        self.announcer.has_fixed_port = self._bind[1] != 0
         return listeners
 
     async def _serve(self, raw: trio.SocketStream) -> None:
@@ -473,7 +473,7 @@ class TcpLinks(FindsCluster):
         sender = Sender(name, identity, self._hello)
         if self._own_identity.frames:
             connection.send(self._own_identity.frames)
-        host = peer_host(stream, default="") if announcement.listen else ""
+        host = peer_host(stream, default="") if announcement.bind else ""
         peer.opened(connection, PeerProcess(identity.server_id, announcement, host))
         self._log_connected(peer, has_cluster=bool(receiver.identity.cluster_id))
         try:
@@ -612,8 +612,8 @@ class TcpLinks(FindsCluster):
         return stream, hello, reader
 
 
-def _default_bootstrap_wait(config: Config, listen: tuple[str, int] | None) -> float:
-    has_new_port = listen is not None and listen[1] == 0
+def _default_bootstrap_wait(config: Config, bind: tuple[str, int] | None) -> float:
+    has_new_port = bind is not None and bind[1] == 0
     return 0.0 if has_new_port else 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
 
 

@@ -107,7 +107,7 @@ class Announcement:
 
     given: Address | None = None
     """The server's own entry in the setting `members`."""
-    listen: Address | None = None
+    bind: Address | None = None
     members_index: Index = 0
     """The index of its configuration, which tells the newer of two servers with one name."""
 
@@ -442,7 +442,7 @@ def encode_hello(hello: Hello) -> bytes:
 def _pack_announcement(announcement: Announcement) -> bytes:
     if announcement == Announcement():
         return b""
-    addresses = announcement.given, announcement.listen
+    addresses = announcement.given, announcement.bind
     texts = [format_address(address).encode() if address else b"" for address in addresses]
     return _ANNOUNCEMENT.pack(announcement.members_index, *map(len, texts)) + b"".join(texts)
 
@@ -452,13 +452,13 @@ def _read_announcement(data: bytes) -> Announcement:
     try:
         index, *lengths = _ANNOUNCEMENT.unpack_from(data)
         offsets = accumulate(lengths, initial=_ANNOUNCEMENT.size)
-        given, listen = (
+        given, bind = (
             parse_address(data[start:stop].decode()) if start < stop else None
             for start, stop in pairwise(offsets)
         )
     except (struct.error, ValueError):
         return Announcement()
-    return Announcement(given, listen, index)
+    return Announcement(given, bind, index)
 
 
 def is_hello(data: bytes) -> bool:

@@ -21,7 +21,7 @@ from quorumkit._durable_files import absolute_path, write_durably
 INIT_FILE: Final = "found-a-cluster"
 
 
-def init(directory: str | Path) -> None:
+def init(data_dir: str | Path) -> None:
     """Make the next server started in this directory bootstrap a new single-server cluster.
 
     Call this once per cluster, on one machine, as the user that runs the server. Never call it on
@@ -33,9 +33,9 @@ def init(directory: str | Path) -> None:
         OSError: the directory is not writable.
 
     """
-    if directory == "":  # as from an unset variable; `Path` would take the working directory
-        raise ConfigError("the path of the directory is empty: give one")
-    path = absolute_path(directory)
+    if data_dir == "":  # as from an unset variable; `Path` would take the working directory
+        raise ConfigError("data_dir is empty: give the path of a directory")
+    path = absolute_path(data_dir)
     RealDisk().make_directory(path)
     if not is_new(path):
         _discard_unused_journal(path)

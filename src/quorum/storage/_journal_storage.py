@@ -137,7 +137,7 @@ class JournalStorage:
 
     def __init__(
         self,
-        directory: str | Path,
+        data_dir: str | Path,
         *,
         node: NodeId,
         cluster: str,
@@ -152,7 +152,7 @@ class JournalStorage:
         """Prepare to use a directory; nothing is changed before `load`.
 
         Args:
-            directory: this server's exclusive data directory, created if necessary.
+            data_dir: this server's exclusive data directory, created if necessary.
             node: the server's name.
             cluster: the cluster's name.
             members: the members to bootstrap the cluster with, used only if the directory is empty.
@@ -173,8 +173,8 @@ class JournalStorage:
             ConfigError: the path is empty, or the members do not include this server.
 
         """
-        if directory == "":  # as from an unset variable; `Path` would take the working directory
-            raise ConfigError("the path of the directory is empty: give one")
+        if data_dir == "":  # as from an unset variable; `Path` would take the working directory
+            raise ConfigError("data_dir is empty: give the path of a directory")
         mark = first_mark(members)
         if members is not None and members.everyone and node not in members.everyone:
             raise ConfigError(
@@ -183,7 +183,7 @@ class JournalStorage:
                 f"that is to be added later"
             )
         # The application may change its working directory later.
-        path = Path(directory).absolute() if disk is None else Path(directory)
+        path = Path(data_dir).absolute() if disk is None else Path(data_dir)
         layout = Layout(path, node, cluster, sync, segment_bytes, fill_bytes)
         metadata = LogMetadata(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None

@@ -16,7 +16,7 @@ class Shop:
 
 async def test_a_client_reads_keys_items_and_lengths():
     """The built-in `len` is a query, too."""
-    links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
+    links = TcpLinks("ann", "test", bind=("127.0.0.1", 0))
     storage = MemoryStorage(members=Members(voters=("ann",)))
     async with (
         open_replica("ann", Shop(), storage=storage, links=links),

@@ -116,7 +116,7 @@ def test_keys_are_kept_alive_from_threads_and_asyncio_on_replicas_and_clients(tm
         ):
             return await client.read(Leases.items)
 
-    with blocking.serve(Leases[Worker](), directory=tmp_path, listen="127.0.0.1:0") as leases:
+    with blocking.serve(Leases[Worker](), data_dir=tmp_path, bind="127.0.0.1:0") as leases:
         address = leases.inner.server._loop.links.address  # type: ignore[attr-defined]
         for key in "abc":
             leases.do(Leases.put, key, Worker(0))

@@ -116,7 +116,7 @@ async def test_an_item_taken_by_a_timed_out_call_is_requeued_after_an_outage(aut
 
 async def test_a_client_that_is_cancelled_as_a_whole_loses_no_item():
     """Its connection stays open for the undo."""
-    links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
+    links = TcpLinks("ann", "test", bind=("127.0.0.1", 0))
     async with open_replica("ann", Queue[int](), storage=alone()["storage"], links=links) as queue:
 
         async def take():
@@ -249,7 +249,7 @@ def test_a_thread_notices_a_lost_lock_while_the_trio_thread_is_busy():
 @pytest.mark.long
 def test_a_lock_is_not_released_while_its_thread_still_runs():
     """Another thread closes the holder's client. The lease has to expire, as after a crash."""
-    links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
+    links = TcpLinks("ann", "test", bind=("127.0.0.1", 0))
     with ExitStack() as stack:
         lock = stack.enter_context(
             blocking.open_replica("ann", Lock(), storage=alone()["storage"], links=links)

@@ -499,7 +499,7 @@ async def test_a_restored_machine_has_the_rules_of_all_versions(autojump_clock):
 
 
 async def serve_over_tcp(name, state, members, *, task_status):
-    links, storage = TcpLinks(name, "test", listen=("127.0.0.1", 0)), MemoryStorage(members=members)
+    links, storage = TcpLinks(name, "test", bind=("127.0.0.1", 0)), MemoryStorage(members=members)
     async with open_replica(name, state, storage=storage, links=links) as replica:
         task_status.started((replica, links))
         await trio.sleep_forever()

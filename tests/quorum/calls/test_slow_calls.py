@@ -72,7 +72,7 @@ def parts(directory=None):
         if directory
         else quorum.lowlevel.MemoryStorage(members=members)
     )
-    links = quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", port), bootstrap_wait=0)
+    links = quorum.lowlevel.TcpLinks("a", "test", bind=("127.0.0.1", port), bootstrap_wait=0)
     return f"127.0.0.1:{port}", {"storage": storage, "links": links, "config": CONFIG}
 
 

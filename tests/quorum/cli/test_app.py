@@ -19,7 +19,7 @@ def test_a_missing_command_is_wrong_usage(capsys):
 
 def test_an_empty_data_directory_is_refused(capsys):
     """The server would start without its data, in the working directory."""
-    line = ["serve", "quorum.batteries:Lock", "--data-dir", "", "--listen", "192.0.2.1:7000"]
+    line = ["serve", "quorum.batteries:Lock", "--data-dir", "", "--bind", "192.0.2.1:7000"]
 
     assert main(line) == 1
-    assert "directory is empty" in capsys.readouterr().err
+    assert "data_dir is empty" in capsys.readouterr().err

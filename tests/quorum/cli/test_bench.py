@@ -53,7 +53,7 @@ class Shop:
 def start(directory: Path, *arguments: str, state: str = SHOP) -> subprocess.Popen[str]:
     line = [sys.executable, "-m", "quorum", "bench", state, *arguments, f"--data-dir={directory}"]
     pipe = subprocess.PIPE
-    variables = {**os.environ, "QUORUM_LISTEN": "192.0.2.1:7000"}  # meant for a real server
+    variables = {**os.environ, "QUORUM_BIND": "192.0.2.1:7000"}  # meant for a real server
     return subprocess.Popen(line, cwd=ROOT, env=variables, stdout=pipe, stderr=pipe, text=True)
 
 

@@ -201,7 +201,7 @@ def accounts(tmp_path: Path) -> Path:
 
     async def write() -> None:
         config = quorum.Config(campaign_at_start=True)
-        async with quorum.serve(Accounts(), directory=tmp_path, raft=config) as replica:
+        async with quorum.serve(Accounts(), data_dir=tmp_path, raft=config) as replica:
             caller: Any = replica.with_token("hunter2")
             sign_up = partial(caller.do, Accounts.sign_up)
             await sign_up("ann", {"api_token": "hunter2"}, b"hunter2" * 100)

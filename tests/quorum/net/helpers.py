@@ -51,7 +51,7 @@ async def wait_until(condition):
 
 async def open_links(nursery, id, *, cluster="test", **kwargs):
     """A running link and its mailbox."""
-    kwargs.setdefault("listen", ("127.0.0.1", 0))
+    kwargs.setdefault("bind", ("127.0.0.1", 0))
     link = TcpLinks(id, cluster, random=Random(id), **kwargs)
     mailbox = Mailbox()
     await nursery.start(link.run, mailbox)

@@ -41,8 +41,8 @@ def complaints(caplog):
 @SECRETS
 async def test_a_server_does_not_warn_of_an_abandoned_dial(tmp_path, caplog, secret):
     (port,) = free_ports(1)
-    listen = f"127.0.0.1:{port}"
-    async with quorum.serve(Counter(), directory=tmp_path, listen=listen, secret=secret):
+    bind = f"127.0.0.1:{port}"
+    async with quorum.serve(Counter(), data_dir=tmp_path, bind=bind, secret=secret):
         await abandon_at_each_stage(port, PREFIX + MAGIC, secret)
         await abandon_at_each_stage(port, MAGIC, secret)
     assert not complaints(caplog)

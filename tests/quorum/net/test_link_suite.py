@@ -24,7 +24,7 @@ def lossy():
 
 
 def tcp():
-    return lambda name: TcpLinks(name, "test", listen=("127.0.0.1", 0))
+    return lambda name: TcpLinks(name, "test", bind=("127.0.0.1", 0))
 
 
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)

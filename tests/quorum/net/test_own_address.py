@@ -19,7 +19,7 @@ LOCAL, EVERYWHERE = ("127.0.0.1", 1), ("::", 1)
 
 
 @pytest.mark.parametrize(
-    ("given", "listen", "stored", "confirmed", "expected"),
+    ("given", "bind", "stored", "confirmed", "expected"),
     [
         pytest.param(NEW, NEW, OLD, [], NEW, id="settings that agree need no probe"),
         pytest.param(OLD, NEW, OLD, [], None, id="settings that differ do"),
@@ -29,9 +29,9 @@ LOCAL, EVERYWHERE = ("127.0.0.1", 1), ("::", 1)
         pytest.param(None, EVERYWHERE, LOCAL, [NEW, LOCAL], NEW, id="loopback comes last"),
     ],
 )
-def test_a_server_chooses_its_best_address(given, listen, stored, confirmed, expected):
+def test_a_server_chooses_its_best_address(given, bind, stored, confirmed, expected):
     """It goes by its settings, and by the probes that have reached it."""
-    own = OwnAddress(given, listen)
+    own = OwnAddress(given, bind)
     for address in confirmed:
         own.confirm(address)
 

@@ -177,7 +177,7 @@ async def test_a_large_command_deposes_no_leader(real_cluster):
     links = {}
 
     def make(name):
-        links[name] = tcp.TcpLinks(name, "test", listen=("127.0.0.1", 0), config=cluster.config)
+        links[name] = tcp.TcpLinks(name, "test", bind=("127.0.0.1", 0), config=cluster.config)
         return links[name]
 
     cluster.make_link = make

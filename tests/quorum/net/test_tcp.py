@@ -199,7 +199,7 @@ async def test_open_server_reports_a_port_in_use(nursery, machine):
     """The error is not wrapped in an exception group."""
     bob, _ = await open_links(nursery, "bob")
     port = int(bob.address.rpartition(":")[2])
-    links = TcpLinks("ann", "test", listen=("127.0.0.1", port))
+    links = TcpLinks("ann", "test", bind=("127.0.0.1", port))
     with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{port}: \w") as caught:
         async with open_server("ann", machine, storage=MemoryStorage(), links=links):
             pytest.fail("the server was opened")
@@ -646,7 +646,7 @@ async def test_streams_can_come_from_a_custom_listener(nursery):
                 await send_channel.send(stream)
 
     nursery.start_soon(sort)
-    bob, mailbox = await open_links(nursery, "bob", listen=None, listener=Sorted())
+    bob, mailbox = await open_links(nursery, "bob", bind=None, listener=Sorted())
     ann, _ = await open_links(nursery, "ann")
     ann.learn("bob", f"127.0.0.1:{listener.socket.getsockname()[1]}")
     ann.send([Send("bob", TimeoutNow(1))])
@@ -657,17 +657,17 @@ async def test_streams_can_come_from_a_custom_listener(nursery):
 
 def test_settings_that_cannot_work_are_refused():
     """The error comes before anything is started."""
-    with pytest.raises(ConfigError, match="listen"):
-        TcpLinks("ann", "test", listen=("127.0.0.1", 0), listener=object())  # type: ignore[arg-type]
+    with pytest.raises(ConfigError, match="bind"):
+        TcpLinks("ann", "test", bind=("127.0.0.1", 0), listener=object())  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="a host and a port"):
-        TcpLinks("ann", "test", listen="127.0.0.1:7000")  # type: ignore[arg-type]
+        TcpLinks("ann", "test", bind="127.0.0.1:7000")  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="port 70000"):
-        TcpLinks("ann", "test", listen=("127.0.0.1", 70000))
+        TcpLinks("ann", "test", bind=("127.0.0.1", 70000))
     with pytest.raises(ConfigError, match="not host:port"):
-        TcpLinks("ann", "test", listen=("127.0.0.1", 0), addresses={"bob": "10.0.0.2"})
+        TcpLinks("ann", "test", bind=("127.0.0.1", 0), addresses={"bob": "10.0.0.2"})
     huge = tuned(Config(), command_bytes_max=1 << 30, uncommitted_bytes_max=1 << 30)
     with pytest.raises(ConfigError, match="within a frame"):
-        TcpLinks("ann", "test", listen=("127.0.0.1", 0), config=huge)
+        TcpLinks("ann", "test", bind=("127.0.0.1", 0), config=huge)
 
 
 def tcp(cluster):
@@ -676,7 +676,7 @@ def tcp(cluster):
 
     def make(name):
         host, port = "127.0.0.1", int(addresses.get(name, ":0").rpartition(":")[2])
-        return TcpLinks(name, "test", listen=(host, port), addresses=addresses, random=Random(name))
+        return TcpLinks(name, "test", bind=(host, port), addresses=addresses, random=Random(name))
 
     cluster.make_link = make
     return addresses

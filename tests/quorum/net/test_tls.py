@@ -305,7 +305,7 @@ async def test_a_cluster_runs_over_tls(real_cluster, issuer):
     cluster = real_cluster
     addresses: dict[str, str] = {}
     cluster.make_link = lambda name: TcpLinks(
-        name, "test", listen=("127.0.0.1", 0), tls=issuer.issue(name), random=Random(name)
+        name, "test", bind=("127.0.0.1", 0), tls=issuer.issue(name), random=Random(name)
     )
     await cluster.start()
     for name, link in cluster.links.items():

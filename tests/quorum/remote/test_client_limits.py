@@ -137,7 +137,7 @@ from quorum import batteries, blocking
 from quorum.net import _client_port as client_port
 client_port.CLIENT_SILENT_CHECKS_MAX = 600  # the test's callers send no keepalives
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, int(sys.argv[3])))
-with blocking.serve(batteries.Counter(), directory=sys.argv[1], listen=sys.argv[2]):
+with blocking.serve(batteries.Counter(), data_dir=sys.argv[1], bind=sys.argv[2]):
     sys.stdin.read()
 """
 

@@ -19,7 +19,7 @@ from tests.quorum.cli.test_serve import start  # noqa: F401 - a fixture
 def test_a_long_call_of_c_code_costs_no_connection(start):  # noqa: F811
     """It is longer than the silence that servers allow each other."""
     (port,) = free_ports(1)
-    start("data", "--listen", f"127.0.0.1:{port}")
+    start("data", "--bind", f"127.0.0.1:{port}")
 
     def connections():
         found = psutil.Process().net_connections()

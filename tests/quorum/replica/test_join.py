@@ -27,7 +27,7 @@ async def start(site, name, **settings):
     """Let n1 found a cluster, or another server join n1."""
     first = site.members["n1"]
     usual = {"members": {"n1": first}} if name == "n1" else {"members": None, "join": first}
-    await site.start(name, **{"listen": site.members[name], **usual, **settings})
+    await site.start(name, **{"bind": site.members[name], **usual, **settings})
 
 
 async def grow(site):
@@ -106,7 +106,7 @@ async def test_a_removed_server_stays_out(site, monkeypatch):
 async def test_a_server_on_a_wildcard_address_joins_with_its_source_address(site):
     """Nobody could dial 0.0.0.0."""
     await start(site, "n1")
-    await start(site, "n2", listen=site.members["n2"].replace("127.0.0.1", "0.0.0.0"))
+    await start(site, "n2", bind=site.members["n2"].replace("127.0.0.1", "0.0.0.0"))
     await site.wait_converged({name: site.members[name] for name in ("n1", "n2")})
 
 
@@ -114,11 +114,9 @@ async def test_a_server_of_another_application_is_not_added(site):
     """The names of their clusters differ. It stops, and names both."""
     await start(site, "n1")
     await site.running["n1"].do(Counter.add, 1)
-    addresses = {"listen": site.members["n2"], "join": site.members["n1"]}
+    addresses = {"bind": site.members["n2"], "join": site.members["n1"]}
     with pytest.raises(quorum.ConfigError, match=r"'counter'.*'other'"):
-        async with quorum.serve(
-            Counter(), directory=site.home / "n2", cluster="other", **addresses
-        ):
+        async with quorum.serve(Counter(), data_dir=site.home / "n2", cluster="other", **addresses):
             await wait_until(lambda: False)
     await site.wait_converged({"n1": site.members["n1"]})
 
@@ -128,11 +126,11 @@ async def test_an_unnamed_server_stays_named_after_its_first_address(site):
     """Its directory has that name."""
     await start(site, "n1")
     first, moved = site.members["n2"], site.free.pop()
-    settings = {"directory": site.home / "new", "join": site.members["n1"], "raft": QUICK}
+    settings = {"data_dir": site.home / "new", "join": site.members["n1"], "raft": QUICK}
     with pytest.raises(quorum.ConfigError, match="name is missing"):
-        load_settings(listen="0.0.0.0:7000", **settings)
+        load_settings(bind="0.0.0.0:7000", **settings)
     for address in (first, moved):
-        async with quorum.serve(Counter(), listen=address, **settings) as replica:
+        async with quorum.serve(Counter(), bind=address, **settings) as replica:
             await site.wait_converged({"n1": site.members["n1"], first: address})
             await replica.do(Counter.add, 1)
 
@@ -155,7 +153,7 @@ async def test_concurrent_membership_changes_are_serialized(cluster, autojump_cl
 def test_an_unset_variable_as_seed_bootstraps_no_cluster():
     """An empty `join` is not the same as none."""
     with pytest.raises(quorum.ConfigError, match="join is empty"):
-        load_settings(directory="data", cluster="shop", listen="127.0.0.1:7000", join="")
+        load_settings(data_dir="data", cluster="shop", bind="127.0.0.1:7000", join="")
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ async def test_a_write_that_is_acknowledged_after_a_revert_is_stored(tmp_path):
 
     def serve(folder):
         members = {"n1": address}
-        return quorum.serve(Counter(), name="n1", members=members, directory=tmp_path / folder)
+        return quorum.serve(Counter(), name="n1", members=members, data_dir=tmp_path / folder)
 
     async with serve("data") as counter:
         await counter.do(Counter.add, 1)

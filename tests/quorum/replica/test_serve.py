@@ -24,7 +24,7 @@ FAST = Config(heartbeat=0.02, election_timeout=0.1)
 def environment(tmp_path, monkeypatch):
     """The variables of a cluster of one server."""
     monkeypatch.setenv("QUORUM_NAME", "ann")
-    monkeypatch.setenv("QUORUM_DIRECTORY", str(tmp_path / "ann"))
+    monkeypatch.setenv("QUORUM_DATA_DIR", str(tmp_path / "ann"))
     monkeypatch.setenv("QUORUM_MEMBERS", "ann=127.0.0.1:0")
 
 
@@ -49,11 +49,11 @@ def test_the_directory_does_not_move_with_the_working_directory(
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     (tmp_path / "first").mkdir()
     monkeypatch.chdir(tmp_path / "first")
-    with blocking.serve(Counter(), directory=directory) as counter:
+    with blocking.serve(Counter(), data_dir=directory) as counter:
         monkeypatch.chdir(tmp_path)
         counter.do(Counter.add, 1)
         counter.server.take_snapshot()
-    with blocking.serve(Counter(), directory=tmp_path / place / "data") as counter:
+    with blocking.serve(Counter(), data_dir=tmp_path / place / "data") as counter:
         assert 2 == counter.do(Counter.add, 1)
 
 
@@ -85,7 +85,7 @@ def test_a_recovered_initial_voter_starts_with_the_settings_of_its_grown_cluster
     assert 2 == caplog.text.count("ann ignores the bootstrap members ann, bob")
 
 
-@pytest.mark.parametrize("setting", ["name", "directory", "members"])
+@pytest.mark.parametrize("setting", ["name", "data_dir", "members"])
 def test_a_missing_setting_is_named_with_its_variable(environment, monkeypatch, setting):
     """Copies that lack their members must not each become a cluster."""
     monkeypatch.delenv(variable := f"QUORUM_{setting.upper()}")
@@ -101,7 +101,7 @@ async def test_a_wiped_majority_bootstraps_no_second_cluster_while_the_survivor_
     async def start(stack, names):
         return [
             await stack.enter_async_context(
-                serve(Counter(), name=name, directory=tmp_path / name, members=members, raft=FAST)
+                serve(Counter(), name=name, data_dir=tmp_path / name, members=members, raft=FAST)
             )
             for name in names
         ]

@@ -22,13 +22,13 @@ from tests.quorum.trio.site import NAMES, QUICK
 async def start(site, *names, **settings):
     """Start servers with the same `join`."""
     for name in names:
-        usual = {"members": None, "listen": site.members[name], "join": [*site.members.values()]}
+        usual = {"members": None, "bind": site.members[name], "join": [*site.members.values()]}
         await site.start(name, **usual | settings)
 
 
 def serve(site, name, **settings):
     """Return a server that is given no name."""
-    usual = {"directory": site.home / name, "listen": site.members[name], "raft": QUICK}
+    usual = {"data_dir": site.home / name, "bind": site.members[name], "raft": QUICK}
     return quorum.serve(Counter(), **usual | settings)
 
 
@@ -87,19 +87,19 @@ async def test_a_start_with_join_reads_the_journal_once(site, monkeypatch):
 async def test_a_server_that_others_can_reach_bootstraps_nothing_by_itself(site):
     """The refusal leaves nothing behind."""
     with pytest.raises(quorum.ConfigError, match=r"`join`.*`quorum init"):
-        async with serve(site, "n1", listen="0.0.0.0:0"):
+        async with serve(site, "n1", bind="0.0.0.0:0"):
             pass
     assert not (site.home / "n1").exists()
     quorum.init(site.home / "n1")
     for total in (1, 2):
-        async with serve(site, "n1", listen="0.0.0.0:0") as counter:
+        async with serve(site, "n1", bind="0.0.0.0:0") as counter:
             assert await counter.do(Counter.add, 1) == total
 
 
 @pytest.mark.long
 async def test_a_development_server_grows_into_a_cluster_and_keeps_its_stored_name(site):
     """Whether a server has `join` does not change its name."""
-    async with serve(site, "n1", listen=None) as counter:
+    async with serve(site, "n1", bind=None) as counter:
         await counter.do(Counter.add, 40)
     async with serve(site, "n1", join=site.members.values()) as first:
         await start(site, "n2", "n3")

@@ -30,7 +30,7 @@ class Site:
 
     async def start(self, *names, disk=None, **settings):
         for name in names:
-            defaults = {"name": name, "directory": self.home / (disk or name), "raft": QUICK}
+            defaults = {"name": name, "data_dir": self.home / (disk or name), "raft": QUICK}
             defaults["members"] = self.members
             await self.nursery.start(self._serve, name, defaults | settings)
 
@@ -68,7 +68,7 @@ class Site:
         for name, address in addresses.items():
             await self.stop(name)
             await self.wait_converged(addresses)
-            await self.start(name, listen=address)
+            await self.start(name, bind=address)
             await self.wait_converged(addresses)
 
     async def proxy(self, address, target):

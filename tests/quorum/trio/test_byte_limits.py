@@ -107,7 +107,7 @@ async def test_waiting_watchers_keep_no_copy_of_their_answer():
     """Otherwise a server would need the size of the value for each of them."""
     size, links = (
         200_000,
-        quorum.lowlevel.TcpLinks("a", "test", listen=("127.0.0.1", 0), bootstrap_wait=0),
+        quorum.lowlevel.TcpLinks("a", "test", bind=("127.0.0.1", 0), bootstrap_wait=0),
     )
     storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(voters=("a",)))
     async with (

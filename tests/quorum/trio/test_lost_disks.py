@@ -104,7 +104,7 @@ async def test_the_first_server_waits_when_all_restart_together(cluster, autojum
 
 @asynccontextmanager
 async def over_tcp(name, port, members, **options):
-    links = TcpLinks(name, "test", listen=("127.0.0.1", port), config=QUICK, **options)
+    links = TcpLinks(name, "test", bind=("127.0.0.1", port), config=QUICK, **options)
     storage = MemoryStorage(members=members)
     async with quorum.lowlevel.open_replica(
         name, Counter(), storage=storage, links=links, config=QUICK

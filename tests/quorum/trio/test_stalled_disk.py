@@ -138,9 +138,7 @@ async def test_a_client_with_short_deadlines_fails_over_from_a_stalled_server():
     config = Config(heartbeat=0.03, election_timeout=0.3, disk_grace=0.3)
 
     def link(name):
-        return quorum.lowlevel.TcpLinks(
-            name, "test", listen=("127.0.0.1", ports[name]), addresses=at
-        )
+        return quorum.lowlevel.TcpLinks(name, "test", bind=("127.0.0.1", ports[name]), addresses=at)
 
     async with counters(link, config=config) as (replicas, disks):
         servers = [at[replica.server.id] for replica in reversed(replicas)]

@@ -72,7 +72,7 @@ async def test_a_replaced_server_never_leads_over_tcp(nursery, seed):
         by_name = dict(zip(MEMBERS.voters, ports, strict=True))
         addresses = {name: f"127.0.0.1:{port}" for name, port in by_name.items()}
         return lambda name: TcpLinks(
-            name, "test", listen=("127.0.0.1", by_name[name]), addresses=addresses
+            name, "test", bind=("127.0.0.1", by_name[name]), addresses=addresses
         )
 
     await check_failover(nursery, links(*ports), links(*ports[:2], twins_port), seed)

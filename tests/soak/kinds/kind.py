@@ -88,7 +88,7 @@ def serve_options(machine: Machine) -> str:
         members = ",".join(f"{name}={address}" for name, address in machine.members.items())
         options += f" --members {members}"
     if machine.members.get(machine.name) != machine.address:
-        options += f" --listen {machine.address}"
+        options += f" --bind {machine.address}"
     if machine.join:
         options += f" --join {machine.join}"
     return options

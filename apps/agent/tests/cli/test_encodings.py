@@ -23,6 +23,6 @@ def test_a_settings_file_may_have_a_byte_order_mark(tmp_path, encoding):
     file.write_bytes('name = "c1"\r\njoin = ["127.0.0.1:1"]\r\n'.encode(encoding))
     assert "c1" == load_settings(file).config.name
 
-    text = 'name = "n1"\r\ncluster = "kv"\r\ndirectory = "data"\r\nlisten = "127.0.0.1:1"\r\n'
+    text = 'name = "n1"\r\ncluster = "kv"\r\ndata_dir = "data"\r\nbind = "127.0.0.1:1"\r\n'
     file.write_bytes(text.encode(encoding))
     assert "n1" == quorum.settings.load_settings(file).name

@@ -4,7 +4,7 @@
 
     members = "ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000"
     with quorum_sqlite.serve(
-        name="ann", directory="data", database="shop.db", members=members, secret_file="site.key"
+        name="ann", data_dir="data", database="shop.db", members=members, secret_file="site.key"
     ):
         db = sqlite3.connect("shop.db")
         with db:  # ends when a majority has stored the transaction

@@ -2,7 +2,7 @@ r"""Serve a replicated SQLite database, run a program against it, or import and 
 
     quorum-sqlite serve --data-dir data --database shop.db         one server, for development
     quorum-sqlite serve --data-dir data --database shop.db --secret-file site.key \
-        --listen 10.0.0.2:7000 --join 10.0.0.1:7000,10.0.0.2:7000  see `quorum init --help`
+        --bind 10.0.0.2:7000 --join 10.0.0.1:7000,10.0.0.2:7000  see `quorum init --help`
     quorum-sqlite serve --data-dir data --database shop.db -- gunicorn site.wsgi
     quorum-sqlite run --database shop.db -- datasette shop.db
     quorum-sqlite import old.db shop.db
@@ -89,7 +89,7 @@ def _run(program: list[str], databases: list[Path]) -> None:
 
 
 def _settings(options: Namespace) -> Settings:
-    names = "name", "cluster", "directory", "listen", "members", "join", "secret_file", "insecure"
+    names = "name", "cluster", "data_dir", "bind", "members", "join", "secret_file", "insecure"
     given = {name: getattr(options, name) for name in names}
     return load_settings(options.file, default_cluster="sqlite", **given)
 
@@ -101,7 +101,7 @@ def _serve(options: Namespace) -> int:
     async def open_server() -> AsyncIterator[Server]:
         async with open_database(settings, options.database) as server:
             if options.application:
-                _prepare_children([options.database or settings.directory])
+                _prepare_children([options.database or settings.data_dir])
             yield server
 
     arguments = open_server(), settings, options.http, options.application
@@ -118,10 +118,10 @@ def _parser() -> ArgumentParser:
     serving.usage = "%(prog)s [OPTION ...] [-- COMMAND ...]"
     add_application(serving)
     add = serving.add_argument
-    add("--data-dir", dest="directory", help="this server's data directory")
+    add("--data-dir", help="this server's data directory")
     add("--database", type=Path, metavar="FILE", help="the file name that the application opens")
-    add("--name", help="server name; by default the stored name, or the member at --listen")
-    add("--listen", metavar="HOST:PORT", help="the peer address; by default from --members")
+    add("--name", help="server name; by default the stored name, or the member at --bind")
+    add("--bind", metavar="HOST:PORT", help="the peer address; by default from --members")
     add("--members", metavar="NAME=HOST:PORT,...", help="initial members; never change the names")
     add("--join", action="append", metavar="HOST:PORT,...", help="join these servers' cluster")
     add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")

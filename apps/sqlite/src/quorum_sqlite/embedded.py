@@ -28,9 +28,9 @@ log = logging.getLogger("quorum.sqlite")
 def serve(
     *,
     name: str | None = None,
-    directory: str | Path | None = None,
+    data_dir: str | Path | None = None,
     members: Mapping[str, str] | str | None = None,
-    listen: str | None = None,
+    bind: str | None = None,
     join: Iterable[str] | str | None = None,
     secret: str | None = None,
     secret_file: str | Path | None = None,
@@ -50,11 +50,11 @@ def serve(
     gunicorn site.wsgi` instead.
 
     Args:
-        name, directory, members, listen, cluster, file: as for `quorum.serve`, with the same
+        name, data_dir, members, bind, cluster, file: as for `quorum.serve`, with the same
             environment variables. Raft and TLS settings come from `file` or the environment.
         join, secret, secret_file, insecure: also as for `quorum.serve`.
         http: `host:port` for `/health/live`, `/health/ready` and `/metrics`.
-        database: the file name that the application opens, outside of `directory`. Without it, the
+        database: the file name that the application opens, outside of `data_dir`. Without it, the
             application opens the directory.
 
     Raises:
@@ -65,7 +65,7 @@ def serve(
     members = dict(members) if isinstance(members, Mapping) else members
     join = join if join is None or isinstance(join, str) else list(join)
     settings = {
-        "name": name, "directory": directory, "members": members, "listen": listen, "join": join,
+        "name": name, "data_dir": data_dir, "members": members, "bind": bind, "join": join,
         "secret": secret, "secret_file": secret_file, "insecure": insecure or None,
         "cluster": cluster, "file": file, "http": http, "database": database,
     }  # fmt: skip

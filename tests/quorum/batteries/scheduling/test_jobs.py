@@ -527,7 +527,7 @@ def test_the_state_of_jobs_stays_small():
 
 def test_asyncio_runs_a_job_in_its_own_loop_and_lets_it_finish():
     """The block ends during the run. Here the job is at a client."""
-    links, events = TcpLinks("ann", "test", listen=("127.0.0.1", 0)), []
+    links, events = TcpLinks("ann", "test", bind=("127.0.0.1", 0)), []
 
     async def main():
         has_begun, loop = asyncio.Event(), asyncio.get_running_loop()
@@ -626,7 +626,7 @@ def job(run):
     print("finished")
 
 has_begun = threading.Event()
-schedules = serve(Schedules(), directory="data").open()
+schedules = serve(Schedules(), data_dir="data").open()
 exported_jobs(schedules, REGISTRY).open()
 every(schedules, 0.1, job).open()
 has_begun.wait()
@@ -650,7 +650,7 @@ class App:
 
 def test_the_command_shows_the_last_run_and_the_next_due_time(capsys, no_retry_pause):
     """It says what to do if the `Schedules` is a field."""
-    links = TcpLinks("ann", "test", listen=("127.0.0.1", 0))
+    links = TcpLinks("ann", "test", bind=("127.0.0.1", 0))
 
     def job(_run):
         raise KeyError("pear")
@@ -680,7 +680,7 @@ def test_the_command_shows_the_last_run_and_the_next_due_time(capsys, no_retry_p
 
 def test_the_cli_triggers_a_job_and_cancels_the_run(capsys):
     """The job's thread is woken."""
-    links, runs = TcpLinks("ann", "test", listen=("127.0.0.1", 0)), queue.Queue()
+    links, runs = TcpLinks("ann", "test", bind=("127.0.0.1", 0)), queue.Queue()
 
     def job(run):
         runs.put(run)
@@ -782,7 +782,7 @@ threading.Thread(target=time.sleep, args=[1]).start()  # delays `atexit`
 @pytest.mark.long
 def test_a_run_whose_thread_pool_is_shut_down_at_exit_is_retried(tmp_path, no_retry_pause):
     address, runs = f"127.0.0.1:{free_ports(1)[0]}", queue.Queue[Run]()
-    with blocking.serve(Schedules(), directory=tmp_path, listen=address) as schedules:
+    with blocking.serve(Schedules(), data_dir=tmp_path, bind=address) as schedules:
         subprocess.run([sys.executable, "-c", EXITING_WORKER, address], check=True, timeout=60)
         with every(schedules, 1, runs.put, name="invoices"):
             assert 2 == runs.get(timeout=60).attempt
@@ -807,7 +807,7 @@ def test_a_run_whose_subprocess_gets_the_deploys_signal_is_retried(tmp_path, no_
     """Like uvicorn, the worker leaves the block only after it has finished its requests."""
     address, runs = f"127.0.0.1:{free_ports(1)[0]}", queue.Queue[Run]()
     line = [sys.executable, "-c", DRAINING_WORKER, address]
-    with blocking.serve(Schedules(), directory=tmp_path, listen=address) as schedules:
+    with blocking.serve(Schedules(), data_dir=tmp_path, bind=address) as schedules:
         with subprocess.Popen(line, stdout=subprocess.PIPE, process_group=0) as worker:
             worker.stdout.readline()
             os.killpg(worker.pid, signal.SIGTERM)
