@@ -25,14 +25,14 @@ class Progress:
     quiet: bool = False
     done: int = 0
 
-    def step(self, what: str) -> None:
+    def step(self, label: str) -> None:
         """Show what is being measured now."""
         if sys.stderr.isatty():
             full = BAR_WIDTH * self.done // max(1, self.total)
             bar = "█" * full + "░" * (BAR_WIDTH - full)
-            sys.stderr.write(f"\r\x1b[K{bar} {self.done}/{self.total} {what:.45}")
+            sys.stderr.write(f"\r\x1b[K{bar} {self.done}/{self.total} {label:.45}")
         elif not self.quiet:
-            sys.stderr.write(f"{self.done + 1}/{self.total} {what}\n")
+            sys.stderr.write(f"{self.done + 1}/{self.total} {label}\n")
         sys.stderr.flush()
         self.done += 1
 

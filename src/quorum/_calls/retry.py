@@ -113,12 +113,12 @@ def backoff_delays(random: Random) -> Iterator[float]:
 def unavailable(seconds: float, last_error: Exception, *, in_doubt: bool) -> ProposalError:
     """Return the error for a request that timed out, quoting its last attempt's error."""
     rounded = f"{seconds:.2g}" if seconds < 10 else f"{seconds:.0f}"
-    what = f"no success within {rounded} s"
+    summary = f"no success within {rounded} s"
     if in_doubt:
-        return indeterminate(what, last_error)
-    return Unavailable(f"{what}. The last error: {reason_of(last_error)}")
+        return indeterminate(summary, last_error)
+    return Unavailable(f"{summary}. The last error: {reason_of(last_error)}")
 
 
-def indeterminate(what: str, last_error: Exception) -> Indeterminate:
+def indeterminate(summary: str, last_error: Exception) -> Indeterminate:
     """Return the error for a request that may have happened, whatever its last attempt says."""
-    return Indeterminate(f"{what}. The last error: {reason_of(last_error)}")
+    return Indeterminate(f"{summary}. The last error: {reason_of(last_error)}")

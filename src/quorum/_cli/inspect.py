@@ -126,9 +126,9 @@ def _describe_segment(
     )
     header = None
     for record in records:
-        what, header = _describe_record(record, header)
+        description, header = _describe_record(record, header)
         if each_record:
-            yield f"  at {record.start}, {len(record.body)} bytes: {what}"
+            yield f"  at {record.start}, {len(record.body)} bytes: {description}"
     return header
 
 

@@ -59,6 +59,6 @@ class OtherReleases:
             try:
                 readers[command].translate(arguments)
             except Untranslatable as error:
-                what = f"{error.without_values()} in {command!r}"
-                return f"{member} runs a release that cannot read {what}; {_ADVICE}"
+                problem = f"{error.without_values()} in {command!r}"
+                return f"{member} runs a release that cannot read {problem}; {_ADVICE}"
         return ""

@@ -69,10 +69,10 @@ def _decode_schemas(data: bytes) -> Schemas:
     return {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
 
 
-def describe_unreadable_data(error: Untranslatable, where: str) -> str:
+def describe_unreadable_data(error: Untranslatable, location: str) -> str:
     """Return why this release cannot read some stored data, and what the user can do."""
     if error.is_absent:
-        return f"{where} has {error}: give that field a default that is the same each time"
+        return f"{location} has {error}: give that field a default that is the same each time"
     if not isinstance(error.value, int | float | None):  # it may be a password, and is logged
         error = error.without_values()
     remedy = (
@@ -84,7 +84,7 @@ def describe_unreadable_data(error: Untranslatable, where: str) -> str:
             f"put the field back, or decorate its class with `@former_fields({name}='new_name')` "
             f"to rename it, or with `@former_fields({name}=None)` to drop its values"
         )
-    return f"{where} has {error}, which this release would lose: {remedy}"
+    return f"{location} has {error}, which this release would lose: {remedy}"
 
 
 def unreadable_data_error(reason: str) -> MachineTooOld:

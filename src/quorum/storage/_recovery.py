@@ -164,7 +164,7 @@ def chained_records(data: bytes, start: int, chain_end: ChainEnd) -> Iterator[Re
 def corrupt(
     name: str,
     offset: int,
-    what: str,
+    problem: str,
     *,
     intact: Index | None = None,
     directory: str = "DIRECTORY",
@@ -177,8 +177,8 @@ def corrupt(
         else f"Entries up to {intact} can be read; later entries and votes are lost on this server"
     )
     steps = ". ".join(filter(None, (how_to_rejoin(directory), advice)))
-    error = CorruptJournal(f"{name} is damaged at byte {offset}: {what}. {lost}. {steps}")
-    error.file, error.offset, error.what, error.intact = name, offset, what, intact
+    error = CorruptJournal(f"{name} is damaged at byte {offset}: {problem}. {lost}. {steps}")
+    error.file, error.offset, error.what, error.intact = name, offset, problem, intact
     return error
 
 
@@ -257,8 +257,10 @@ def _check_tail(last_segment: Segment, recovery: Recovery) -> None:
     stop = recovery.segments[-1].size
     if len(last_segment.data) < recovery.file_size:
         recovery.may_be_hot_copy = True
-        what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
-        raise corrupt(last_segment.name, len(last_segment.data), what)
+        problem = (
+            f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"
+        )
+        raise corrupt(last_segment.name, len(last_segment.data), problem)
     tail = classify_tail(last_segment.data, stop, recovery.chain_end)
     if tail is Tail.DAMAGED:
         recovery.may_be_hot_copy = is_unfinished(last_segment.data, stop)

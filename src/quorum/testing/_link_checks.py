@@ -167,11 +167,11 @@ async def send_largest(ann: Endpoint, bob: Endpoint) -> float:
     """Resend the largest message until it arrives; return that copy's latency in seconds."""
     size = largest_payload(ann.config)
     large, arrived = append_entries(size), bob.mailbox.messages
-    what = (
+    expectation = (
         f"a message with {size} bytes of commands. Cut large messages into frames, or lower "
         f"`message_bytes_max` and `command_bytes_max`, and pass that `Config` to the checks"
     )
-    with expecting(what, ann.config):
+    with expecting(expectation, ann.config):
         while True:
             started_at, before = trio.current_time(), len(arrived)
             ann.link.send([Send("bob", large)])

@@ -25,13 +25,13 @@ NAMES = ("ann", "bob", "cem")
 
 
 @contextmanager
-def expecting(what: str, config: Config) -> Iterator[None]:
+def expecting(expectation: str, config: Config) -> Iterator[None]:
     """Raise `AssertionError` if the block does not end in time."""
     seconds = WAIT_TIMEOUTS * config.election_timeout
     with trio.move_on_after(seconds) as timeout_scope:
         yield
     if timeout_scope.cancelled_caught:
-        raise AssertionError(f"waited {seconds:g} s in vain for {what}")
+        raise AssertionError(f"waited {seconds:g} s in vain for {expectation}")
 
 
 def exchange_addresses(links: Mapping[NodeId, Link]) -> None:
@@ -88,9 +88,9 @@ class LinkCluster(Cluster[CommandSet]):
                             return name
                 await trio.sleep(self.config.heartbeat)
 
-    async def converge(self, what: str) -> None:
+    async def converge(self, expectation: str) -> None:
         """Wait until each server has all commands, and each knows that all three can vote."""
-        with expecting(what, self.config):
+        with expecting(expectation, self.config):
             while not all(map(self._is_complete, self.servers)):  # noqa: ASYNC110 - no event
                 await trio.sleep(self.config.heartbeat)
 

@@ -102,5 +102,5 @@ class _Faults:
 
 def describe_partition(names: Sequence[str], *, one_way: bool = False) -> str:
     """Return the description of a partition for the list of faults."""
-    what = "messages" if one_way else "connections"
-    return f"all {what} from {', '.join(names)} to the others are cut"
+    traffic = "messages" if one_way else "connections"
+    return f"all {traffic} from {', '.join(names)} to the others are cut"

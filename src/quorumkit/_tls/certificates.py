@@ -231,10 +231,10 @@ class CertificateExpiry:
         for protocol, expiry in sorted(self._expiries(), key=lambda pair: pair[1].time):
             seconds_left = expiry.time.timestamp() - now
             if seconds_left < WARNING_SECONDS:
-                what = "authority's certificate" if expiry.is_authority else "certificate"
+                noun = "authority's certificate" if expiry.is_authority else "certificate"
                 verb = "expires" if seconds_left > 0 else "expired"
                 when = f"{expiry.time:%Y-%m-%d %H:%M} UTC"
-                text = f"the {what} for {protocol} of {self._name} {verb} at {when}"
+                text = f"the {noun} for {protocol} of {self._name} {verb} at {when}"
                 remedy = f"new connections fail from then on; renew {expiry.file}"
                 found.append(CertificateWarning(text, remedy, has_expired=seconds_left <= 0))
         return found
@@ -364,11 +364,11 @@ async def start_tls(
             guess = f"it broke the TLS handshake off; if this lasts, {SECRET_HINT}"
             raise failure(WRONG_SECRET_MESSAGE if is_certain else guess) from error
         if isinstance(cause, ssl.SSLCertVerificationError):
-            what = f"its certificate is not accepted: {cause.verify_message}"
+            reason = f"its certificate is not accepted: {cause.verify_message}"
         elif not isinstance(cause, ssl.SSLError):
             # Usually the other end is stopping. If it has no TLS, its own log says so.
             raise failure("it closed the connection; if it is running, see its log") from error
         else:
-            what = f"{cause.reason or cause}"
-        raise failure(f"no TLS with the other end: {what}") from error
+            reason = f"{cause.reason or cause}"
+        raise failure(f"no TLS with the other end: {reason}") from error
     return stream

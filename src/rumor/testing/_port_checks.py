@@ -29,11 +29,11 @@ ANY_ADDRESS: Address = ("127.0.0.1", 0)
 
 
 @contextmanager
-def _expecting(what: str) -> Iterator[None]:
+def _expecting(expectation: str) -> Iterator[None]:
     with trio.move_on_after(TIMEOUT_SECONDS) as scope:
         yield
     if scope.cancelled_caught:
-        raise AssertionError(f"waited {TIMEOUT_SECONDS:g} s in vain for {what}")
+        raise AssertionError(f"waited {TIMEOUT_SECONDS:g} s in vain for {expectation}")
 
 
 @asynccontextmanager

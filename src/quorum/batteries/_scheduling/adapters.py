@@ -32,8 +32,8 @@ def open_with_thread_job(
 ) -> Opening[None]:
     """Open a block for a replica or a client of `quorum.blocking`. Each call gets a thread."""
 
-    def enter(itself: Opening[None]) -> Any:
-        awaited_by = [opening for opening in (itself, facade.callers.opening) if opening]
+    def enter(block: Opening[None]) -> Any:
+        awaited_by = [opening for opening in (block, facade.callers.opening) if opening]
         in_thread = _in_thread(partial(call_plain_job, job), awaited_by)
         return facade.callers.enter(open_in_trio(facade.inner, in_thread))
 
