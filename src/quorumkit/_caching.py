@@ -29,7 +29,7 @@ def per_type(function: Callable[P, T_co]) -> Cached[P, T_co]:
 
 
 class _UnlockedProperty(functools.cached_property[Any]):
-    """Leaves out the lock of Python 3.11, which a fork could inherit while a thread holds it."""
+    """A cached property without Python 3.11's lock, which a fork could inherit while held."""
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         if instance is None:

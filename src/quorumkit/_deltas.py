@@ -20,7 +20,7 @@ NEW: Final = -1
 
 
 def spans_between(old: Iterable[Hashable], new: Iterable[Hashable]) -> list[Span]:
-    """Compare two sequences, of which each item is given by a value that identifies it."""
+    """Return the spans that turn one sequence into another. Items are given by their identities."""
     before, after = list(old), list(new)
     # Most changes touch few items, and skipping both ends is much faster than hashing them.
     head = _common_prefix_length(before, after)

@@ -43,7 +43,7 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
 
 
 def _read_stub(package: str) -> bytes:
-    """Return the content of the `.pyi` file, also from a ZIP file."""
+    """Return the content of the `.pyi` file, even from a ZIP file."""
     is_package = hasattr(sys.modules[package], "__path__")
     stub = "__init__.pyi" if is_package else f"{package.rpartition('.')[2]}.pyi"
     try:

@@ -363,7 +363,7 @@ def acquire(lock: Lock, seconds: float) -> bool:
 
 
 def is_plain_python() -> bool:
-    """Return whether `sys.executable` can run a script: it is no bundle, and embeds no Python."""
+    """Return whether `sys.executable` can run a script, unlike a bundle or an embedding program."""
     return Path(sys.executable or "").name.lower().startswith("py") and not hasattr(sys, "frozen")
 
 

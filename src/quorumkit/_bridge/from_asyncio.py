@@ -194,7 +194,7 @@ def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) 
 
 
 class AsyncioContext(AbstractAsyncContextManager[T]):
-    """Enters a context manager of trio from asyncio. If it exits early, the block is cancelled.
+    """Enters a trio context manager from asyncio. If it exits early, the block is cancelled.
 
     If its value is a lease, such as a lock, the asyncio loop has a timer for it too. So the block
     ends on time even if the trio thread is busy.

@@ -131,7 +131,7 @@ class ThreadCallers(Callers[Sleeper]):
             self._wake_chain.before_sleep()
             was_woken = acquire(sleeper.asleep, deadline - monotonic())
             result = sleeper.result
-        finally:  # also after KeyboardInterrupt
+        finally:  # even after KeyboardInterrupt
             self._wake_chain.after_sleep(sleeper)
             if result is None and scope is not None:
                 self.portal.cancel(scope)

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 OPEN: dict[object, bool] = {}
-"""Everything that is open now."""
+"""The context managers that are currently open."""
 
 
 class Opening(AbstractContextManager[T]):

@@ -44,7 +44,7 @@ _INITIAL_PID: Final = os.getpid()
 
 
 class Cancellable(Protocol):
-    """A cancel scope of trio, or a call without a task."""
+    """A trio cancel scope, or a call without a task."""
 
     def cancel(self) -> None:
         """Cancel the call, because its caller has given up."""
@@ -218,7 +218,7 @@ class TrioThread:
         self._portal: Portal | None = None
         self._reference_count = 0
         self._fork_done_events: dict[int, Event] = {}
-        """For each thread that is forking, the event at which the trio thread goes on."""
+        """For each forking thread, the event that lets the trio thread resume."""
         atexit.register(self._exit_blocks)
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(
@@ -278,7 +278,7 @@ class TrioThread:
     def _pause_for_fork(self) -> None:
         """Hold the thread between two tasks, where it has no lock that a child would inherit.
 
-        A task may hold that of an import, of OpenSSL, or of Python 3.11's `cached_property`.
+        A task may hold an import lock, or a lock in OpenSSL or Python 3.11's `cached_property`.
         """
         portal = self._portal
         if portal is None or portal.ended or portal.thread == get_ident():

@@ -110,7 +110,7 @@ def in_thread(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 
 
 def adapted(argument: Any, adapt: Adapt) -> Any:
-    """Return an argument with its functions adapted; it may be a function, or a list with some."""
+    """Return an argument with its functions adapted. It may be a function, or a list of values."""
     if callable(argument):
         return adapt(argument)
     if isinstance(argument, list | tuple | set) and any(map(callable, argument)):

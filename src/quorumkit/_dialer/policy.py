@@ -46,7 +46,7 @@ LOOKUP_SECONDS_MAX: Final = 60.0
 server, and may do so for each search domain."""
 
 ADDRESSES_MAX: Final = 16
-"""IP addresses that are tried for one name."""
+"""The maximum number of IP addresses that are tried for one name."""
 
 BACKOFF_MIN, BACKOFF_MAX = 0.05, 1.0
 """Seconds between two races: doubled after each one that fails, and varied at random."""
@@ -263,7 +263,7 @@ class Race:
         self._next_attempt_at = now
         self.deadline: float = now
         self.lookups: list[Lookup] = []
-        """The lookups to start. Those of an earlier race that are still under way are shared."""
+        """The lookups to start. Unfinished lookups from an earlier race are reused."""
         for server in servers:
             server.collect_lookup(now)
             if server.is_host_name and server.lookup is None:
@@ -349,6 +349,6 @@ def _alternate_families(hosts: list[str]) -> list[str]:
 def _describe(error: Exception) -> str:
     if isinstance(error, ConnectionRefusedError):
         return "it refused the connection"
-    if type(error) is OSError and error.errno:  # each event loop adds other words to the system's
+    if type(error) is OSError and error.errno:  # each event loop words the message differently
         return f"the connection failed ({os.strerror(error.errno)})"
     return str(error) or "the connection broke in the handshake"

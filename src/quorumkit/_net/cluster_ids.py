@@ -11,7 +11,7 @@ _RECOVERED = re.compile(r"(.*)-([0-9a-f]{1,15})")
 
 
 def split_id(cluster_id: str) -> tuple[str, int]:
-    """Return the ID of the bootstrap, and the first index after a recovery or else 0."""
+    """Return the original cluster ID, and the first index after a recovery (0 if none)."""
     match = _RECOVERED.fullmatch(cluster_id)
     return (match[1], int(match[2], 16)) if match else (cluster_id, 0)
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import trio
 
 HANDSHAKES_MAX = 256
-"""The number of unfinished handshakes at one port."""
+"""The maximum number of unfinished handshakes at one port."""
 
 
 class Handshakes:

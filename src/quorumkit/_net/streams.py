@@ -18,9 +18,9 @@ import trio
 from quorumkit._system import IS_WINDOWS
 
 READ_BYTES: Final = 1 << 16
-"""Most bytes in one read from a socket."""
+"""The maximum size of one read from a socket."""
 RECORD_BYTES_MAX: Final = 1 << 14
-"""Most plain bytes in one record of TLS (RFC 8446, 5.1)."""
+"""The maximum plaintext size of one TLS record (RFC 8446, 5.1)."""
 
 Bytes: TypeAlias = bytes | bytearray | memoryview
 RawStream = TypeVar("RawStream", bound=trio.abc.Stream)

@@ -27,7 +27,7 @@ load_strict: Final[Callable[..., Any]] = partial(
 """Like `cbor2.loads`, but rejects tags and the other features that our protocols never use."""
 
 BIGNUM_BYTES_MAX: Final = 512
-"""The size limit of an integer, also within a decimal number."""
+"""The size limit of an integer, even within a decimal number."""
 ANY_KEYS_BYTES_MAX: Final = 32 * 1024
 """Larger messages of agents may have only strings and bytes as keys.
 

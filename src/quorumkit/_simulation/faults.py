@@ -17,7 +17,7 @@ LOSS_MAX: Final = 0.3
 
 
 class Target(Protocol):
-    """A cluster that can be disturbed."""
+    """A cluster into which faults can be injected."""
 
     def leaders(self) -> Sequence[str]:
         """Return the names of the nodes that lead, whose faults are the most instructive."""
@@ -36,7 +36,7 @@ class Target(Protocol):
         ...
 
     def lose(self, share: float) -> None:
-        """Lose this share of the messages."""
+        """Drop this fraction of the messages."""
         ...
 
     def heal(self) -> None:

@@ -29,7 +29,7 @@ def seeded(seed: int) -> Iterator[None]:
 
 @contextmanager
 def without_threads() -> Iterator[None]:
-    """Call the functions directly that would run in threads; a virtual clock waits for none."""
+    """Run thread functions inline, because a virtual clock does not wait for threads."""
     replacements: tuple[tuple[object, str, Callable[..., Any]], ...] = (
         (trio.to_thread, "run_sync", _run_inline),
         (trio.from_thread, "run", _run_without_waiting),

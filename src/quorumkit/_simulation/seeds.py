@@ -82,7 +82,7 @@ def run_seeds(
 
 
 def require_valid(*, seconds: float, **counts: int) -> None:
-    """Raise `ValueError` for a duration without an end, or a number of nodes below 1."""
+    """Raise `ValueError` for an infinite duration, or for fewer than one node."""
     if not 0 <= seconds < inf:
         raise ValueError(f"seconds is {seconds}, must be finite and not negative")
     for name, count in counts.items():

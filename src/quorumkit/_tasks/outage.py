@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 REMINDER_SECONDS: Final = 300.0
-"""The interval at which an outage that goes on is logged again."""
+"""The interval at which an ongoing outage is logged again."""
 
 REASONS_MAX: Final = 4
-"""Different reasons that are logged within one such interval."""
+"""The maximum number of distinct reasons logged per `REMINDER_SECONDS`."""
 
 
 class Outage:

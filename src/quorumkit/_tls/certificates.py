@@ -192,7 +192,7 @@ class Certificates:
         context = PrivateContext(side)
         context.minimum_version = self._minimum_version
         context.check_hostname = False  # callers check the names, which are not addresses
-        # With a password, an encrypted key is an error and not a question on the terminal.
+        # With a password, an encrypted key raises an error instead of prompting on the terminal.
         context.load_cert_chain(self._certificate, self._key, password="")
         if self._authority is not None:
             context.verify_mode = ssl.CERT_REQUIRED
@@ -359,7 +359,7 @@ async def start_tls(
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(b"")  # the alert, which sets a refusal apart from giving up
         if uses_secret(stream):
-            # The end that finds another secret hangs up, so the other end can only guess.
+            # The end that detects a wrong secret hangs up, so the other end can only guess.
             is_certain = isinstance(cause, ssl.SSLCertVerificationError)
             guess = f"it broke the TLS handshake off; if this lasts, {SECRET_HINT}"
             raise failure(WRONG_SECRET_MESSAGE if is_certain else guess) from error

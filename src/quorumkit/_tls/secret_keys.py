@@ -34,7 +34,7 @@ VALID_UNTIL: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 
 def derive_keys(secret: str, purpose: str) -> list[bytes]:
-    """Return a key of 32 bytes for each line. It tells nothing about those for other purposes."""
+    """Derive a 32-byte key from each line. Keys for different purposes are independent."""
     info = f"quorumkit {purpose}".encode()
     return [HKDF(SHA256(), 32, None, info).derive(line.encode()) for line in secret.split()]
 
@@ -74,7 +74,7 @@ class SecretCertificates:
 
 @contextmanager
 def _temporary_file() -> Iterator[Path]:
-    """On Linux the file is in memory, because all disks may be full or read-only."""
+    """Yield a temporary file; in memory on Linux, because all disks may be full or read-only."""
     descriptors = Path("/proc/self/fd")
     if hasattr(os, "memfd_create") and descriptors.is_dir():
         with os.fdopen(os.memfd_create("own.pem"), "rb") as file:
@@ -86,7 +86,7 @@ def _temporary_file() -> Iterator[Path]:
 
 
 def _certificate(owner: Ed25519PrivateKey, *, signer: Ed25519PrivateKey) -> bytes:
-    """Return a certificate as PEM. One that its owner signs is that of an authority."""
+    """Return a certificate as PEM. A self-signed certificate is a CA."""
     return (
         x509.CertificateBuilder()
         .subject_name(_name(owner))
@@ -102,5 +102,5 @@ def _certificate(owner: Ed25519PrivateKey, *, signer: Ed25519PrivateKey) -> byte
 
 
 def _name(key: Ed25519PrivateKey) -> x509.Name:
-    """TLS finds an authority by its name, so those of two secrets must differ."""
+    """Return a name that is unique to the key, because TLS looks up a CA by its name."""
     return x509.Name.from_rfc4514_string(f"CN={key.public_key().public_bytes_raw().hex()}")
