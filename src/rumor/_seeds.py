@@ -33,13 +33,13 @@ Seed: TypeAlias = Address | str | Discovery
 """An `Address`, a ``"host:port"`` string, an SRV record name, or a `Discovery` function."""
 
 ADDRESSES_MAX: Final = 1_024
-"""Addresses of one seed; more are ignored."""
+"""The maximum number of addresses per seed; further ones are ignored."""
 
 SRV_SECONDS: Final = 15.0
-"""Limit for the SRV records of a seed; it leaves time to pass two silent name servers."""
+"""The timeout for a seed's SRV lookup. It allows for two unresponsive name servers."""
 
 STRAGGLER_SECONDS: Final = 2.0
-"""Limit for the other host names of a seed, once one of them is resolved."""
+"""The timeout for a seed's remaining host names, once one of them is resolved."""
 
 
 def check_seed(seed: Seed) -> Seed:
@@ -135,7 +135,7 @@ async def _look_up_host(address: Address) -> list[Address]:
 
 
 async def _look_up_srv(name: str) -> list[Seed]:
-    """Return host and port of each SRV record, those with the best priority first."""
+    """Return host and port of each SRV record, best priority first."""
     try:
         import dns.asyncresolver  # noqa: PLC0415  # an optional dependency
         import dns.exception  # noqa: PLC0415

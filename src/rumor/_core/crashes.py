@@ -62,7 +62,7 @@ ACK_FRACTION = 0.2
 """The fraction of the probe timeout for which the monitor waits for an ack before it accuses."""
 
 SKIPPED_MAX = 8
-"""The most members in a row that a monitor skips. This limits the monitors of each member."""
+"""The limit on consecutive members that a monitor skips. It bounds the monitors per member."""
 
 
 def monitorable(me: Peer) -> Peer:

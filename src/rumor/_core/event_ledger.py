@@ -20,10 +20,10 @@ from attrs import define, field
 from rumor._core.messages import EventCount, Name
 
 SERIES_MAX = 4_096
-"""Series in a ledger. Events of a series that is older than all of them are ignored."""
+"""The maximum number of series in a ledger. Events of any older series are ignored."""
 
 OUT_OF_ORDER_MAX = 4_096
-"""Events of one series that may overtake a missing one; then that one is given up."""
+"""How many events of a series may overtake a missing event before it counts as lost."""
 
 EventOrigin: TypeAlias = tuple[Name, int]
 
@@ -48,7 +48,7 @@ class OriginProgress:
         self._advance()
 
     def skip_to(self, count: int) -> int:
-        """Wait no longer for events up to this number; return how many are missing."""
+        """Stop waiting for events up to this number; return how many are missing."""
         if count <= self.count:
             return 0
         out_of_order = {number for number in self.out_of_order if number > count}

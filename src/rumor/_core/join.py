@@ -47,7 +47,7 @@ from rumor._core.messages import Compare, Health, Join, Name, Ping, Refusal, Ref
 from rumor._core.state import Contact, PendingJoin, PendingRequest, PendingSeed, State, TimerKind
 
 PARALLEL_DIALS = 8
-"""Addresses of one seed, or failed members, that are tried at the same time."""
+"""How many addresses of one seed, or how many failed members, are tried concurrently."""
 
 PARALLEL_SEED_DIALS = 32
 """Addresses of all seeds that :func:`reconnect` tries at the same time."""
@@ -158,7 +158,7 @@ def _ping_if_dead(state: State, name: Name | None) -> None:
 
 
 def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -> None:
-    """Go on with the join that a request belongs to."""
+    """Continue the join that a request belongs to."""
     if request.join is None:
         return
     tag, seed_id = request.join

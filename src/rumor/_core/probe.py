@@ -9,7 +9,7 @@
       │ StreamPing ──────────────────────────────────────► │    and at the same time over a stream
 
 Targets are taken from a shuffled list, not chosen at random each time. This bounds the time until a
-failure is detected (§4.3). A target that has not answered at the end of the period is suspected. An
+failure is detected (§4.3). A target that has not answered at the end of the period is suspected. A
 response over a stream also counts, as in memberlist, so blocking UDP alone does not get a member
 declared dead. A member with poor local health lengthens its probe interval and its probe timeout.
 """

@@ -46,10 +46,10 @@ FORWARDED_MAX = 64
 """More deltas at once mean that this member was behind, so their versions are no news to others."""
 
 FLOORS_MAX = 4
-"""Processes of one member whose floors are kept."""
+"""The maximum number of processes per member whose version floors are kept."""
 
 STREAM_SHARE = 4
-"""The deltas of one frame take at most about this part of ``stream_bytes_max``."""
+"""The deltas of one frame take at most about this fraction of ``stream_bytes_max``."""
 
 
 def publish(state: State, key: str, value: bytes | None) -> None:

@@ -30,7 +30,7 @@ from rumor._seeds import resolve
 log = logging.getLogger("rumor")
 
 LOOKUP_INTERVAL: Final = 3.0
-"""Seconds between two lookups. They are fewer than the others need to declare a member failed."""
+"""Seconds between two lookups; less than the others need to declare a member failed."""
 
 ROUTES_MAX: Final = 8
 """The number of other members whose routes are looked at."""
@@ -68,7 +68,7 @@ class AdvertisedName:
         self._hosts = [host for host, _ in found if self._is_usable(host)]
 
     def choose(self, current: Address | None = None, others: Iterable[Address] = ()) -> Address:
-        """Return the address to advertise; that is the `current` one while it is still right."""
+        """Return the address to advertise, keeping the `current` one while it is still valid."""
         hosts = self._hosts or self._local_hosts(others)
         if current is not None and (current[0] in hosts or not hosts):
             return current

@@ -29,7 +29,7 @@ log = logging.getLogger("rumor")
 MISMATCH_SECONDS = 60.0
 """The shortest time between two warnings about the key of one host."""
 MISMATCHES_MAX = 16
-"""The number of hosts that get such a warning in this time."""
+"""The maximum number of hosts that are warned about per `MISMATCH_SECONDS`."""
 
 
 @frozen

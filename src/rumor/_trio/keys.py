@@ -216,7 +216,7 @@ class ClusterKeys:
         return _require_complete("remove", report, "no member uses it any more")
 
     async def _list_keys_before(self, step: str, *, force: bool) -> KeyReport:
-        """Return the keys of all members, or refuse the step if those of one are unknown."""
+        """Return the keys of all members, or refuse the step if any member's keys are unknown."""
         report = await self._broadcast_operation(LIST if force else CHECK)
         if report.failed:
             raise KeysIncomplete(

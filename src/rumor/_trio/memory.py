@@ -19,7 +19,7 @@ from attrs import define, field
 from rumor._core.messages import Address
 
 QUEUE_MAX = 4_096
-"""Datagrams that wait at one address, and streams; further datagrams are lost, streams refused."""
+"""The queue limit at one address. Further datagrams are lost, and further streams refused."""
 
 
 @define

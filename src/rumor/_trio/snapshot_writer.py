@@ -31,7 +31,7 @@ from rumor._snapshot import (
 log = logging.getLogger("rumor")
 
 WRITE_INTERVAL = 0.5
-"""Seconds between two writes; a crash can lose the changes of this time."""
+"""Seconds between two writes; a crash can lose the changes made since the last one."""
 
 
 class SnapshotWriter:

@@ -56,7 +56,7 @@ _PLAIN: Final = frozenset(
 
 
 def _encodable(value: Any) -> Any:
-    """Return the representation of a field in CBOR: lists, numbers, texts, bytes and null."""
+    """Return the representation of a field in CBOR: lists, numbers, strings, bytes and null."""
     if type(value) in (int, str, bytes, bool, NoneType):
         return value
     if isinstance(value, tuple):

@@ -56,10 +56,10 @@ WINDOW: Final = 1_024
 """A datagram is refused if this many later ones of its sender have arrived before it."""
 
 RUNS_MAX: Final = 65_536
-"""Senders that are remembered. With more, the process begins a new run and forgets all of them."""
+"""The limit on tracked senders. Beyond it, the process starts a new run and forgets them all."""
 
 SENT_MAX: Final = 512
-"""Datagrams that are kept in case of a challenge."""
+"""The number of sent datagrams that are kept in case of a challenge."""
 
 
 @frozen
