@@ -148,11 +148,11 @@ class NoPath(Unavailable):
 
 
 NO_TOKEN = "ACL not found"  # noqa: S105 - a message
-"""Ends the text of `TokenNotFound`, as in Consul."""
+"""The suffix of the `TokenNotFound` message, as in Consul."""
 DISABLED = "ACL support disabled"
 """The text of `AccessDisabled`, as in Consul."""
 IN_PRIMARY = "tokens, policies and roles are managed in the data centre "
-"""Begins the denial by which a secondary data centre sends a caller to the primary one."""
+"""The prefix of the denial with which a secondary data centre redirects to the primary."""
 
 
 class TokenNotFound(Denied):

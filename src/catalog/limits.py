@@ -14,14 +14,14 @@ from typing import Any, TypeAlias
 from attrs import Attribute, field
 
 NAME_CHARS_MAX = 1024
-"""Length of a name or an ID. DNS finds only names whose parts have at most 63 characters."""
+"""The maximum length of a name or an ID. DNS also limits each label to 63 characters."""
 NAMES_MAX = 64
-"""Names in one list."""
+"""The maximum number of names in one list."""
 META_PAIRS_MAX = 64
 META_KEY_CHARS_MAX = 128
 META_VALUE_CHARS_MAX = 512
 OUTPUT_CHARS_MAX = 4096
-"""Longer outputs and descriptions are cut, as in Consul."""
+"""Longer outputs and descriptions are truncated, as in Consul."""
 SERVERS_MAX = 9
 """The maximum number of voters. More would slow every write for little gain in safety."""
 VALUE_BYTES_MAX = 512 * 1024

@@ -108,5 +108,5 @@ class _LeadingAgent(Agent):
 
 
 def for_node(work: LeaderWork) -> Callable[[RunningNode], Awaitable[float | None]]:
-    """Return an application's work for the leader in the form that a node takes."""
+    """Adapt an application's `on_leader` function to the signature that a node calls."""
     return lambda node: work(_LeadingAgent(node))

@@ -572,7 +572,7 @@ class Catalog(BaseCatalog):
             agent_contact = (
                 self._access.last_contact() if isinstance(self._access, RemoteAgent) else inf
             )
-            # Of a more distant hop we only know that it has not timed out yet.
+            # All we know about a more distant hop is that it has not timed out yet.
             remote_contact = trio.current_time() - SILENCE_SECONDS_MAX if self._datacenter else inf
             return min(agent_contact, remote_contact)
 

@@ -49,9 +49,9 @@ KeepCommand: TypeAlias = Callable[[Any, Row, Holder], object]
 """A command that passes a row and a holder to `KeptTable.hold`."""
 
 RENEW_FRACTION: Final = 0.25
-"""The part of its time to live after which a row is renewed."""
+"""The fraction of its TTL after which a row is renewed."""
 SAFE_FRACTION: Final = 0.9
-"""The part of the time to live for which a holder relies on a renewal. The rest allows for clocks
+"""The fraction of the TTL for which a holder relies on a renewal. The rest allows for clocks
 that run at different speeds, and for the block to end."""
 REMOVED_REASON: Final = "it has expired, or a command has removed it"
 ENDED_REASON: Final = "its block or its connection has ended"
@@ -142,7 +142,7 @@ class KeptRow(Generic[Row]):
         self._renewal.lose()
 
     async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
-        """Renew or release the hold. With access control that is denied once it has ended."""
+        """Renew or release the hold. With access control, this is denied once the hold is gone."""
         try:
             return await self._servers().do(command, self._holder.id)
         except Denied:

@@ -33,7 +33,7 @@ REGISTER_PAUSE_SECONDS = (0.25, 5.0)
 HOLD_PAUSE_SECONDS = (0.25, 0.5)
 """The range of the pause after a registration has lost its connection to the agent."""
 PROGRAM = uuid4().hex[:8]
-"""With the process ID it names this process, also among containers."""
+"""Together with the process ID, this identifies the process, even across containers."""
 
 
 class Listing(int):

@@ -249,7 +249,7 @@ class RemoteAgent:
             await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
 
     async def _watch_agent(self) -> None:
-        """Learn which servers there are, from a given agent or else from them, until cancelled."""
+        """Keep discovering the servers, through a configured agent or else a known server."""
         last_warning = ""
         while True:
             with trio.move_on_after(WATCH_SECONDS), suppress(NoServers):

@@ -1,4 +1,4 @@
-"""Renewal and release, as far as they are the same for sessions and kept rows."""
+"""The renewal and release logic shared by sessions and kept rows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from quorumkit._tasks.leased import LeaseHolder
 Renew: TypeAlias = Callable[[], Awaitable[object]]
 
 RETRY_FRACTION: Final = 1 / 20
-"""The part of the time to live after which a failed renewal is repeated."""
+"""The fraction of the TTL after which a failed renewal is retried."""
 PAUSE_SECONDS: Final = (0.05, 2.0)
 """The first and the longest pause between two attempts to get a lock or a row."""
 RELEASE_SECONDS: Final = 2.0

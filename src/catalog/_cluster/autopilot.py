@@ -51,15 +51,15 @@ class ServerState:
     status: GossipStatus
     healthy: bool = False
     stable: float = 0.0
-    """Seconds for which it has been healthy without interruption."""
+    """Seconds for which the server has been healthy without interruption."""
     silent: bool = False
     """True for a voter that does not answer the leader."""
     seconds_since_contact: float = 0.0
-    """Seconds since its last answer to the leader."""
+    """Seconds since the server's last answer to the leader."""
     is_responsive: bool = True
-    """False if it has not answered the question for its health. Gossip notices a failure later."""
+    """False if the server did not answer the health check. Gossip notices a failure later."""
     is_missing_commands: bool = False
-    """True if its class lacks a command that all voters have."""
+    """True if the server's class lacks a command that all voters have."""
 
     @property
     def eligible(self) -> bool:

@@ -43,7 +43,7 @@ CHANGE_SECONDS_MAX = 10.0
 """Limit for a change of the configuration; after it the outcome is reported as unknown."""
 TRANSFER_SECONDS_MAX = 5.0
 READY_SECONDS_MAX = 2.0
-"""Limit for a server's answer to a question."""
+"""The timeout for a call to another server."""
 QUORUM_LOSS_CHECK_SECONDS = 5.0
 """Interval at which a server looks for a lasting reason why it has no leader."""
 NO_RESPONSE = "does not respond"
@@ -273,7 +273,7 @@ class Autopilot:
         return health.describe_loss(lost) if lost else ""
 
     def _majority_without_data(self, members: quorum.lowlevel.Members) -> tuple[str, ...]:
-        """Return the voters that are back with empty disks, if the others are no majority."""
+        """Return the voters that are back with empty disks, if the others are not a majority."""
         empty = tuple(
             name
             for name in members.voters
@@ -358,7 +358,7 @@ class Autopilot:
         return None
 
     async def _compatible_non_voters(self, problems: Mapping[str, str]) -> set[str]:
-        """Return the servers without a vote that have each command of the voters.
+        """Return the non-voting servers that support all of the voters' commands.
 
         Any other would make the cluster refuse the commands that it lacks, even as a learner. It
         never gets the log that would stop it, so it asks for the reason.

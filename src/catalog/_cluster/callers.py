@@ -76,7 +76,7 @@ MANAGE: Final = Need("acl", WRITE)
 """The permission of a management token. Tables and built-in methods need it by default."""
 
 UNDECLARED: Final = Need("acl", WRITE, is_default=True)
-"""The need of an application's method that declares none."""
+"""The permission required by an application's method that has no `needs`."""
 
 ANY_WRITE: Final = Need("*", WRITE)
 """Write access to at least one resource.
@@ -86,7 +86,7 @@ not exist. With an empty list of needs, a caller with no permissions could fill 
 """
 
 NeedsOf: TypeAlias = Callable[..., Need | Iterable[Need]]
-"""Returns the needs of a call. It gets `self`, and those of the call's arguments that it names."""
+"""Returns a call's required permissions. It receives `self`, and the arguments that it names."""
 
 
 def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:

@@ -33,7 +33,7 @@ class KnownAgents:
         self.servers: Mapping[str, Address] = {}
         """The live servers of this agent's Raft cluster, with their addresses."""
         self.conflicting: tuple[str, ...] = ()
-        """The live servers with the data of another cluster, such as that before a recovery."""
+        """The live servers with the data of another cluster, such as a pre-recovery one."""
         self.advertise_access_control: bool = False
         """True if a live agent or a failed server says that the cluster has access control."""
         self.missed_others = False

@@ -141,7 +141,7 @@ class KnownAgent:
         return self.metadata.role is Role.SERVER
 
     def to_member(self) -> Member:
-        """Return it as a result for users."""
+        """Convert this agent to a public `Member`."""
         data = self.metadata
         where = format_address(self.address)
         return Member(

@@ -49,7 +49,7 @@ async def spread_recoveries(
 
 
 def _choose(agents: KnownAgents, random: Random, *, tell: bool) -> list[Address]:
-    """Return some live agents with a newer ID, preferably servers, and with `tell` an older one."""
+    """Choose live agents with a newer ID, preferably servers; with `tell`, also outdated ones."""
     ours, present = agents.identity.id, agents.present.values()
     others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != ours]
     random.shuffle(others)  # or agents that never answer would fill every round

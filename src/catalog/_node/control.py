@@ -18,7 +18,7 @@ Reloader: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
 """Reads the program's configuration again; returns what changed, one line for each."""
 
 RESPONSE_SECONDS: Final = 0.5
-"""The time between the answer to `leave` and the end of the agent, in which the caller gets it."""
+"""The delay between answering `leave` and stopping the agent, so that the answer can arrive."""
 
 
 class AgentControl:

@@ -22,15 +22,15 @@ from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog.errors import QuorumError
 
 UPDATE_SECONDS: Final = 15.0
-"""The least time between two updates of a node's coordinate, as in Consul."""
+"""The minimum interval between two updates of a node's coordinate, as in Consul."""
 RATE_MAX: Final = 64.0
-"""Updates per second of all agents together."""
+"""The maximum number of updates per second from all agents together."""
 MOVED_SECONDS: Final = 0.0001
 """Smaller changes, in seconds, are not sent."""
 JUMPED_SECONDS: Final = 0.005
 """Larger changes, in seconds, are sent at once."""
 PAUSE_SECONDS_MAX: Final = 3600.0
-"""The longest time for which a change between those two sizes waits."""
+"""The longest delay of a change that is between `MOVED_SECONDS` and `JUMPED_SECONDS`."""
 
 
 async def send_coordinates(

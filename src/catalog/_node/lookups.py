@@ -47,7 +47,7 @@ RETRY_SECONDS: Final = 1.0
 INDEX_MAX: Final = 2**53
 """A reader with a higher index has not got it from an agent."""
 CACHED_MAX: Final = 1024
-"""Reads whose last result is kept, and lookups for which the servers' last answer is kept."""
+"""The size limit of each cache: the last results of reads, and the servers' last answers."""
 
 EMPTY_REPLY: Final[Reply[Any]] = Reply(None, 0)
 """The servers' part of a read that needs none."""
@@ -74,7 +74,7 @@ class Read(NamedTuple):
 
 
 class SharedResult(NamedTuple):
-    """The last result of a read, with what it was made of."""
+    """The last result of a read, with the inputs from which it was computed."""
 
     raft: Reply[Any]
     gossip_index: int
@@ -374,7 +374,7 @@ class Lookups:
         self._unavailable_reads.discard(mode)
 
     def _shared_raft_reply(self, read: Read, raft: Reply[Any]) -> Reply[Any]:
-        """Return a waiting reader's part of the servers as the one object that all others get."""
+        """Return the servers' part for a waiting reader, as an object that all readers share."""
         if self._is_local(read):
             return raft
         servers = self._servers.with_token(read.token)
@@ -423,7 +423,7 @@ def _cache_put(values: dict[Hashable, Any], key: Hashable, value: object) -> Non
 
 
 def _with_min_index(reply: Reply[Any], after: int | None) -> Reply[Any]:
-    """Raise the index to that which another agent gave the reader; its fingerprint stays."""
+    """Raise the index to the one that another agent gave the reader, keeping its fingerprint."""
     if after is None or not reply.index < after < INDEX_MAX:
         return reply
     index = after + (reply.index - after) % FINGERPRINT_MODULUS

@@ -23,14 +23,14 @@ from catalog._node.servers.servers import Servers, nothing
 from catalog.errors import NoLeader, QuorumError, Unavailable
 
 CLIENTS_MAX: Final = 2048
-"""Connections of agents and programs to the replica. `quorum` accepts no more than this."""
+"""The maximum number of agent and program connections to the replica, as limited by `quorum`."""
 FAULT_SECONDS: Final = 5.0
 """The pause after an unexpected error in an application's work for the leader."""
 LAG_CHECK_SECONDS: Final = 0.5
 """The pause between two checks whether the replica is behind."""
 BEHIND_SECONDS: Final = 3.0
 BEHIND_ELECTION_TIMEOUTS: Final = 3
-"""A replica is behind if it was not current for both times, so an ordinary election is no lag."""
+"""A replica is behind once its age exceeds both limits, so an ordinary election does not count."""
 
 LAG_CHECKS_MIN: Final = 3
 """The number of checks that must detect the lag. After a pause of this process, such as a garbage
@@ -192,7 +192,7 @@ class _ReplicaRoute(Route):
 
 
 async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> float:
-    """Run the leader's work. A fault in it would otherwise end one leader after the other."""
+    """Run the leader's work and log its errors, which would otherwise stop each leader in turn."""
     try:
         seconds = await work()
     except QuorumError:

@@ -59,7 +59,7 @@ class Reconciler:
         self._is_restored = False
 
     async def note_restore(self) -> None:
-        """Trust no health of a backup, and tell the agents: it lacks their latest registrations."""
+        """After a restore, distrust the backup's node health, and tell the agents to resync."""
         self._is_restored = True
         with suppress(rumor.AgentClosed):  # the intervals of the agents remain
             await self._gossip.publish(RESTORED_RECORD_KEY, str(self._raft.applied_index).encode())
@@ -96,7 +96,7 @@ class Reconciler:
         return any(not one.node_checks and (one.ttl or 0) > one.lock_delay for one in sessions)
 
     async def _nodes(self) -> dict[str, NodeView]:
-        """Return the nodes. Of their instances they have only those of `SERVERS`."""
+        """Return the nodes, with only the instances of the `SERVERS` service."""
         views = (await self._servers.read(Services.nodes, instances=False)).value
         nodes = {view.node.name: view for view in views}
         for one in (await self._servers.read(Services.lookup, SERVERS)).value.instances:

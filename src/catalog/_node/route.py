@@ -109,7 +109,7 @@ class HomeRoute(Route):
             )
 
     async def serve_client(self, accept: Accept, *, for_program: bool) -> None:
-        """Serve a client of quorum. An agent that is no server copies its bytes to one."""
+        """Serve a `quorum` client. A client agent relays the bytes to a server."""
         if (server := self._server()) is not None and server.is_serving:
             async with server.client_slots.occupy(for_program=for_program):
                 await server.serve_client(await accept())

@@ -24,7 +24,7 @@ class Gauge:
 
 @frozen
 class NodeStatistics:
-    """Numbers about a running node."""
+    """The statistics of a running node."""
 
     gossip: rumor.AgentStatistics
     connections: int
@@ -36,7 +36,7 @@ class NodeStatistics:
     gossip_wan: rumor.AgentStatistics | None
     """The WAN gossip pool; `None`: this node is not in it."""
     gauges: tuple[Gauge, ...]
-    """The numbers of its components."""
+    """The gauges of the node's components."""
 
 
 class Monitored(Protocol):
@@ -51,4 +51,4 @@ class Monitored(Protocol):
         """The Raft server, once it runs."""
 
     def statistics(self) -> NodeStatistics:
-        """Return its numbers."""
+        """Return the agent's statistics."""

@@ -66,5 +66,5 @@ def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
         return [MANAGE]
     try:
         return needs_of(call.method, owner, call.arguments)
-    except ValueError as error:  # the caller's mistake, which is no error in the server's log
+    except ValueError as error:  # the caller's mistake, which is not an error in the server's log
         raise Denied(f"an argument is invalid: {error}") from None

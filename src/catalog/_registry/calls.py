@@ -76,7 +76,7 @@ def _current_call_or_none() -> quorum.Call | None:
     try:
         return quorum.current_call()
     except RuntimeError:
-        if _served_moment(None) is not quorum.NOW:  # a server runs a class that is no registry
+        if _served_moment(None) is not quorum.NOW:  # a server runs a class that is not a registry
             raise
         return None
 

@@ -21,7 +21,7 @@ OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)
 
 TOPIC: Final = "coordinates"
 COORDINATES_MAX: Final = 128
-"""The number of coordinates in a command."""
+"""The maximum number of coordinates in a command."""
 COORDINATE_DIMENSIONS_MAX = 16
 check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
 

@@ -30,13 +30,13 @@ class TableSummary:
     """A table of an application."""
 
     name: str
-    """The fields that lead to it, joined by dots."""
+    """The table's field path, joined by dots."""
     feature: str
-    """The class that has it."""
+    """The class that contains the table."""
     rows: int
     """The number of rows that the caller may read."""
     indexes: tuple[str, ...]
-    """The fields of its rows."""
+    """The fields of the table's rows."""
 
 
 class _TableInfo(NamedTuple):

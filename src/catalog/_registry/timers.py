@@ -76,7 +76,7 @@ class Timers:
 def expire_due_timers(
     timers: Timers, end: Callable[[str], object], describe: Callable[[str], str]
 ) -> None:
-    """Call `end` for each deadline that has passed. One that fails does not delay the others.
+    """Call `end` for each deadline that has passed. A failure does not delay the others.
 
     `end` must undo its writes if it raises, as a command does. `describe` names a deadline's
     subject for the log, because the name itself may be a secret.

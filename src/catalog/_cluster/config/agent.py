@@ -37,7 +37,7 @@ A cluster that starts elects its leader without waiting for an election timeout.
 """
 
 RAFT_COMMAND_BYTES_MIN = 2 * 1024 * 1024
-"""The least `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
+"""The minimum `raft.command_bytes_max`: agents make batches of up to 1 MiB, which must fit."""
 
 DEFAULT_CLUSTER = "default"
 """Unrelated clusters may have this name, so it does not prove that two agents belong together."""
@@ -46,10 +46,10 @@ DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 """Matches a valid data centre name, which is also used as a DNS label."""
 
 POOL_BYTES_MAX = 60
-"""Length of the names of cluster and data centre together; each gossip packet contains them."""
+"""The maximum combined length of the cluster and data centre names, which each packet contains."""
 
 META_BYTES_MAX = 256
-"""Length of all keys and values in `meta` together: they travel in one datagram."""
+"""The maximum total length of the keys and values in `meta`, which must fit into one datagram."""
 
 GOSSIP_SERVICES_BYTES_CEILING = 1024 * 1024
 """Half of what gossip carries for one member; the rest is for the results of checks."""

@@ -43,4 +43,4 @@ class ActiveAutopilotConfig:
     config: AutopilotConfig
     create_index: int = 0
     modify_index: int = 0
-    """0 if the configuration is that of the leader's settings."""
+    """The index of the last change; 0 if the configuration comes from the leader's settings."""

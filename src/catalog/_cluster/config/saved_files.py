@@ -26,7 +26,7 @@ FORMAT: Final = 3
 lost at the next write."""
 
 UNNAMED_FORMAT: Final = 2
-"""The version of a JSON file without that key. Such a file is refused as old, not as damaged."""
+"""The version of a JSON file without a `format` key, which is refused as old, not as damaged."""
 
 
 @frozen
@@ -34,7 +34,7 @@ class SavedFile(Generic[T]):
     """A file with one value, which people can read: JSON if its name says so, else one line."""
 
     directory: Path | None
-    """`None`: the agent has no data directory, so nothing is saved."""
+    """The data directory; `None` if the agent has none, so that nothing is saved."""
     name: str
     kind: type[T]
     remedy: str

@@ -25,7 +25,7 @@ HEADER: Final = Struct(">BxqH")
 CHUNK_BYTES: Final = 65_536
 """The size of a write."""
 UNSENT_BYTES_MAX: Final = 1 << 20
-"""`wait_writable` waits while more than this waits to be sent."""
+"""`wait_writable` blocks while more than this many bytes are unsent."""
 SEND_SECONDS_MAX: Final = 30.0
 """A peer that does not accept `CHUNK_BYTES` in this time counts as gone."""
 TRANSPORT_ERRORS: Final = (
@@ -90,7 +90,7 @@ class FrameStream:
             self._has_unsent.set()
 
     async def wait_writable(self) -> None:
-        """Wait until the queue is short enough. This is no checkpoint."""
+        """Wait until the queue is short enough. This is not a checkpoint."""
         while len(self._send_buffer) > UNSENT_BYTES_MAX:
             await self._senders.park()
 

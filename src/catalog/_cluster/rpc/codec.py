@@ -18,7 +18,7 @@ from quorumkit._net.strict_cbor import load_message
 CALL_BYTES_MAX: Final = 2 << 20
 RESULT_BYTES_MAX: Final = 64 << 20
 FRAMING_BYTES: Final = 1024
-"""A frame may be so much larger than its call or its result."""
+"""The maximum overhead that a frame adds to its call or result."""
 
 
 @frozen

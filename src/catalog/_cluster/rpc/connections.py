@@ -50,7 +50,7 @@ T = TypeVar("T")
 DIAL_SECONDS_MAX: Final = 3.0
 """The limit for connecting, including the handshake, but not the lookup of a name."""
 DIALERS_MAX: Final = 1024
-"""Addresses for which the last good answer of the name service is kept."""
+"""The maximum number of addresses whose last successful DNS lookup is cached."""
 IDLE_SECONDS_MAX: Final = 60.0
 """An idle connection is closed after this time, which is well before the other end does that."""
 PING_SECONDS: Final = 2.0
@@ -112,7 +112,7 @@ class Connection:
         return self._channel.last_contact if self._pending else inf
 
     async def call(self, name: str, body: bytes) -> object:
-        """Send an encoded call, and return its result: encoded, unless it came as a difference."""
+        """Send an encoded call, and return its result: encoded, unless it came as a delta."""
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
         if self.ended.is_set():
@@ -221,7 +221,7 @@ class Connections:
 
     @property
     def last_contact(self) -> float:
-        """When the most silent of the agents for which calls wait last sent anything."""
+        """The oldest last-contact time among the agents with pending calls."""
         return min((one.last_contact for one in self._open_connections.values()), default=inf)
 
     async def call(
@@ -264,7 +264,7 @@ class Connections:
     async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
         """Return the first of these agents that is connected, or else the first that answers.
 
-        Each has a head start over the next one; `in_order`: also over one that is connected. Raise
+        Each has a head start over the next one; with `in_order`, even over a connected one. Raise
         `Unreachable` if none answers.
         """
         if not in_order and (connected := next(filter(self._usable_connection, addresses), None)):

@@ -41,7 +41,7 @@ CODES: Final[dict[str, type[Exception]]] = {
 }
 """The most specific classes come first. A code never changes its meaning."""
 REFUSED: Final = "refused:"
-"""Begins the code of `Refused`; the code of the refusal follows."""
+"""The prefix of the code of `Refused`; the refusal's own code follows."""
 NOT_UPGRADED: Final = "not upgraded: "
 """Begins the message of `NotUpgraded`. With a new code, 0.9 would not raise `ProtocolError`."""
 

@@ -55,11 +55,11 @@ class Hello:
     """The first frame of each end. An agent resends it when its cluster ID changes."""
 
     cluster: str
-    """Empty: the caller accepts any cluster."""
+    """The cluster name; empty if the caller accepts any cluster."""
     name: str
-    """The name of the agent; empty: the caller is a client."""
+    """The agent's name; empty if the caller is a client."""
     cluster_id: str = ""
-    """Empty: the sender knows no cluster yet."""
+    """The sender's cluster ID; empty if it knows none yet."""
     purpose: str = RPC_PURPOSE
     detail: str = ""
     versions: Versions = VERSIONS
@@ -93,7 +93,7 @@ class Handshake:
     """Identifies this end of a connection and checks the peer. Methods raise `TRANSPORT_ERRORS`."""
 
     cluster: str
-    """The other end must belong to it; empty: to any."""
+    """The cluster that the other end must belong to; empty to accept any."""
     name: str
     """The name of this agent; empty for a client."""
     datacenter: str = ""
@@ -101,7 +101,7 @@ class Handshake:
     claims_of_called: Callable[[Address, Hello], Sequence[str]] = lambda _address, _hello: ()
     """Returns the names that the certificate of the agent at an address must have."""
     claims_of_caller: Callable[[Hello], Sequence[str]] | None = None
-    """The same for callers. `None`: they need a role in this data centre."""
+    """Returns the names that a caller's certificate must have. `None` requires a local role."""
     identity: ClusterIdentity = Factory(ClusterIdentity)
 
     def hello(self) -> Frame:

@@ -57,7 +57,7 @@ class ClusterIdentity:
             self.replace(theirs)
 
     def replace(self, cluster_id: str) -> None:
-        """Take this ID in any case."""
+        """Adopt this ID unconditionally."""
         if cluster_id != self.id:
             self.id = cluster_id
             self._changed.set()

@@ -28,7 +28,7 @@ from quorumkit._tasks.outage import Outage
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
 WAITING_MAX = 64
-"""Connections that wait until one protocol accepts them; one more is closed."""
+"""The maximum number of connections queued for one protocol; further ones are closed."""
 HOLD_SECONDS_MAX = 10.0
 """A connection for a protocol that is not ready yet is closed after this time. Callers give up
 earlier, with the message that there is no answer."""

@@ -43,7 +43,7 @@ class Offer:
 
     method: Callable[..., Awaitable[Any]]
     signature: inspect.Signature
-    """Without `self` and the caller."""
+    """The method's signature, without `self` and the caller."""
     to_anyone: bool
     servers_only: bool
     repeatable: bool

@@ -44,13 +44,13 @@ CONNECTIONS_MAX: Final = 2048
 """Connections for each purpose. Programs and agents are counted separately, here and per host, so
 that programs cannot use up the connections that agents need."""
 PER_HOST_MAX: Final = 100
-"""Connections for calls from one host, as in Consul."""
+"""The maximum number of RPC connections from one host, as in Consul."""
 CALLS_MAX: Final = 16_384
-"""Calls under way on one connection. Most of them wait for a change."""
+"""The maximum number of concurrent calls on one connection. Most of them are blocking queries."""
 CALL_BYTES: Final = 10_000
 """The memory of a call, besides its arguments."""
 MEMORY_BYTES_MAX: Final = 1 << 30
-"""The memory for the calls of all connections."""
+"""The memory limit for the calls of all connections together."""
 HANDSHAKE_SECONDS_MAX: Final = 5.0
 IDLE_SECONDS_MAX: Final = 300.0
 """A connection that is idle for this time is closed."""
@@ -144,7 +144,7 @@ class Serving:
             self._by_host -= Counter({source: is_limited})  # it drops hosts without connections
 
     def _log_closed(self, host: str, error: Exception) -> None:
-        """Warn of each reason only now and then, because a refused caller keeps coming back."""
+        """Rate-limit the warnings for each reason, because a refused caller keeps reconnecting."""
         reason, level = str(error) or "too slow", DEBUG
         is_notable = isinstance(error, ProtocolError | HandshakeAborted)
         if is_notable and self._refusals.failed(reason, trio.current_time()):
@@ -228,7 +228,7 @@ class _Calls:
             channel.put(handshake.hello())
 
     async def _send_first_cluster_id(self, channel: FrameStream) -> None:
-        """A client's services are registered in that cluster too, so it must stay with it."""
+        """Send a client the cluster ID once it is known, because its services tie it there."""
         await self._serving.handshake.identity.wait_known()
         self._send_cluster_id(channel)
 

@@ -26,13 +26,13 @@ from catalog.errors import QuorumError, StartError, TokenNotFound, Unavailable
 
 FILE: Final = "permissions.json"
 TOKENS_MAX: Final = 1024
-"""If more tokens are watched or saved, those that were used least recently are forgotten."""
+"""The maximum number of watched or saved tokens. The least recently used are evicted."""
 IDLE_SECONDS: Final = 600.0
 """A token is watched until this time after its last use."""
 RESOLVE_SECONDS: Final = 1.0
 """The longest wait for the servers if a token's earlier permissions are known."""
 BACKOFF_SECONDS: Final = 3.0
-"""After such a wait was in vain, no call with a known token waits for this time."""
+"""After the servers time out, calls with a known token do not wait for them for this long."""
 SAVE_SECONDS: Final = 0.25
 """The pause after each write of the file, so that changes share the next one."""
 
@@ -102,7 +102,7 @@ class KnownTokens:
 
     @contextmanager
     def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
-        """During the block, report each change of a token that was just found; `None`: its end."""
+        """During the block, report each change to a just-resolved token; `None` if it is gone."""
         listeners = self._watched_tokens[secret].listeners if secret in self._watched_tokens else {}
         listeners[changed] = None
         try:

@@ -19,7 +19,7 @@ from catalog._registry.services.values import GOSSIP, RAFT, CheckState, Service
 from catalog.errors import ProtocolError
 
 TEXT_CHARS_MAX: Final = 128
-"""The part of a check's output and notes that is published."""
+"""The length to which a check's output and notes are truncated for publishing."""
 ID_BYTES_MAX: Final = 510
 """With `PREFIX`, this is the longest key of a record."""
 OVERHEAD_BYTES: Final = 64
@@ -50,7 +50,7 @@ class RecordPublisher:
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
         self._sizes: dict[str, int] = {}
-        """The bytes that each of them counts towards the limit."""
+        """The bytes that each service counts towards the limit."""
         self._dirty_keys: dict[str, None] = {}
         self._failed_keys: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
@@ -162,7 +162,7 @@ class RecordPublisher:
                 self._wakeup.set()
 
     async def _write(self, key: str) -> bool:
-        """Publish a record, if need be without texts; return false if it does not fit."""
+        """Publish a record, without outputs and notes if necessary; false if it does not fit."""
         if size := self._size(key):
             self._sizes[key] = size
         else:
@@ -202,7 +202,7 @@ class RecordPublisher:
 
 
 def _without_defaults(service: Service, *, terminating: bool) -> Service:
-    """Defaults take no space; the reader restores the ID and the replication."""
+    """Reset fields to their defaults to save space. The reader restores the ID and replication."""
     return evolve_unchecked(
         service, id=service.name, checks=(), replication=RAFT, terminating=terminating
     )

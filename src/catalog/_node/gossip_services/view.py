@@ -38,11 +38,11 @@ Topic: TypeAlias = tuple[str, str]
 FINGERPRINT_MODULUS: Final = 2**18
 """Two indexes stand for the same values if they differ by a multiple of this number."""
 TICK_NANOSECONDS: Final = 125_000_000
-"""The unit of the time in an index. So indexes stay below 2**53, which JavaScript can count."""
+"""The unit of time in an index. It keeps indexes below 2**53, which is safe in JavaScript."""
 CATCH_UP_SECONDS: Final = 0.25
 """The time in which the records of the other agents follow the first contact."""
 EMPTY_SERVICES_MAX: Final = 10_000
-"""Services without instances that are still known as gossip services."""
+"""The maximum number of services without instances that are remembered as gossip services."""
 
 SERVICES: Final = ("services", "")
 EVERYTHING: Final = ("everything", "")

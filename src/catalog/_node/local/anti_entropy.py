@@ -47,7 +47,7 @@ class AntiEntropy:
         self.index: int = 0
         """The index at which the catalog had all changes that are written."""
         self._started_at = self._full_sync_at = self._output_sync_at = trio.current_time()
-        """When the agent started, when to compare everything, and when also the outputs."""
+        """The agent's start time, and the times of the next full sync and the next output sync."""
         self._indexes: dict[str, int] = {}
         """The index of the last write of each registration."""
         self._is_full_sync_due, self._compares_outputs = True, True

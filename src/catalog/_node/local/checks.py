@@ -119,7 +119,7 @@ class CheckRunner:
 
 
 async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
-    """Cancel a probe after a time, of which a stall of this agent uses up only one step.
+    """Cancel a probe after a timeout. A stall of this agent uses up only one step of it.
 
     A service must not become critical because the agent was busy, as it is while it imports httpx.
     """

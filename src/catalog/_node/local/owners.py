@@ -23,9 +23,9 @@ from catalog._node.local.writer import NodeWriter
 from catalog._registry.services.values import Service
 
 REREGISTER_SECONDS: Final = 10.0
-"""The time after its start in which an agent waits for programs to register again."""
+"""How long after startup an agent waits for programs to register again."""
 RECONNECT_SECONDS: Final = 1.0
-"""The time after its start in which the programs that are running find an agent again."""
+"""How long running programs need to reconnect after their agent has started."""
 ORPHAN_SECONDS: Final = 0.1
 """The time after which a service without owners is critical. The end of a `hold` may just precede
 a deregistration, or the end of this agent."""
@@ -45,7 +45,7 @@ class Owners:
     ) -> None:
         self._local, self._writer = local, writer
         self._on_change = changed
-        """Is told the ID of a service that has changed without a call."""
+        """Called with the ID of a service that has changed without a call."""
         self._on_deadlines_change = deadlines_changed
         self._started_at = trio.current_time()
         self._hold_counts: Counter[tuple[str, str]] = Counter()
@@ -140,7 +140,7 @@ class Owners:
                 self.vacate(key, "the process that registered it has ended")
 
     def displace_others(self, claim: Claim, known: Service | None) -> set[str]:
-        """Make the services critical whose address an owner has just taken; return their IDs.
+        """Mark services critical if an owner has just taken their address; return their IDs.
 
         One process may serve several names at a port. A token displaces only what it registered.
         """

@@ -48,7 +48,7 @@ SAVE_SECONDS: Final = 5.0
 CONFIRM_SECONDS: Final = 30.0
 """Time after which an agent notes on its disk that its unchanged results still hold."""
 RESULT_SECONDS: Final = 60.0 + CONFIRM_SECONDS
-"""Probe results count for so long after that, and so after each downtime of less than a minute."""
+"""How long probe results stay valid after their last confirmation; covers a minute's downtime."""
 
 
 @frozen
@@ -141,7 +141,7 @@ class RegistrationFiles:
             log_event(WARNING, "checks_not_saved", text, error=str(error))
 
     def confirm_results(self) -> None:
-        """Note that the saved results still hold. If that fails, they only end sooner."""
+        """Note that the saved results still hold. If that fails, they only expire sooner."""
         with suppress(OSError):
             os.utime(self._results)
 

@@ -42,7 +42,7 @@ NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_VACATED = "_service_vacated:"
 """The prefix of the critical check for a service that no longer listens at its address."""
 ABSENT_MAX = 1024
-"""The absent services whose draining or maintenance is remembered; the oldest is forgotten."""
+"""How many absent services keep their draining or maintenance state; the oldest is evicted."""
 
 
 @frozen
@@ -53,7 +53,7 @@ class Claim:
     keep: bool
     """True if the agent registers the service again after a restart; this needs a `data_dir`."""
     owner: str
-    """The process that registers the service, as a text that sorts by the time of its first
+    """The process that registers the service, as a string that sorts by the time of its first
     registration. The part after its last `-` is the same within a process. A service may have
     several owners: it has the definition of the latest one, and stays until the last one
     deregisters it. Empty: the call acts alone, and the service belongs to no owner then."""
@@ -102,7 +102,7 @@ class Registration:
     claims: dict[str, Claim] = Factory(dict)
     """The claim of each owner that has not ended. They are not saved: owners repeat them."""
     replaced: dict[str, Service] = Factory(dict)
-    """By owner, the `accepted` definitions that those of later owners have replaced."""
+    """Each owner's `accepted` definition, if a later owner's has replaced it."""
     token: str = ""
     """The secret of the token by which it was registered. The catalog is written with it."""
     retagged: bool = False
@@ -156,9 +156,9 @@ class LocalState:
         self._saved_results: Mapping[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
         self._maintenance_reasons: dict[str, str] = {}
-        """The reasons of maintenance of services that are absent, by ID."""
+        """The maintenance reasons of absent services, by ID."""
         self._drained_ids: dict[str, None] = {}
-        """The IDs of the services that an operator has drained, also of absent ones."""
+        """The IDs of the services that an operator has drained, including absent ones."""
 
     # Reading.
 
@@ -221,7 +221,7 @@ class LocalState:
         return evolve_unchecked(service, terminating=True) if is_changed else service
 
     def sharing_address(self, service: Service) -> dict[str, Registration]:
-        """Return the services of other names that have the address and the port of this one."""
+        """Return the differently named services that have this service's address and port."""
 
         def place(one: Service) -> tuple[str, int]:
             return one.address or self.node.address, one.port
@@ -322,7 +322,7 @@ class LocalState:
         self._mark_changed(service_id)
 
     def vacate(self, service_id: str, reason: str | None) -> None:
-        """Mark a service critical that no longer listens at its address; `None` clears this."""
+        """Mark a service critical because it has left its address; `None` clears the mark."""
         found, check_id = self._require_registration(service_id), SERVICE_VACATED + service_id
         if reason is not None:
             found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
@@ -426,7 +426,7 @@ class LocalState:
         return self._deadlines.next
 
     def expire(self, *, now: float) -> tuple[list[str], list[str]]:
-        """Make checks critical whose TTL is over, and remove services that were critical too long.
+        """Mark expired TTL checks critical, and remove services that were critical for too long.
 
         Returns:
             The IDs of the affected checks, and the IDs of the affected services.

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from random import Random
 
 FEW_AGENTS: Final = 128
-"""Up to this number of agents, the time does not depend on their number."""
+"""Up to this number of agents, the sync interval does not grow with the cluster."""
 RETRY_SECONDS: Final = (0.5, 15.0)
 """The first and the longest pause after an error, with few agents."""
 SERVER_SECONDS: Final = 3.0

@@ -28,9 +28,9 @@ from quorumkit._deltas import apply_spans, new_items, spans_between
 from quorumkit._net.strict_cbor import load_message
 
 INSTANCES_MAX: Final = 200_000
-"""The instances in all slots of a connection. Above this, the least recently used slots end."""
+"""The limit on instances in a connection's slots. Above it, the least recently used are evicted."""
 SLOT_INSTANCES: Final = 10
-"""The additional charge for each slot."""
+"""The overhead of each slot, counted in instances."""
 REPLY_BYTES: Final = 1024
 PART_HEADER_BYTES: Final = 5
 """The room in a frame for the reply without its instances, and for the length of each instance."""
@@ -48,7 +48,7 @@ class _Slot(NamedTuple):
 
 
 class SentLookups:
-    """The agent's end."""
+    """The agent's side of a connection, which encodes lookup results as deltas."""
 
     def __init__(self) -> None:
         self._slots: dict[Hashable, _Slot] = {}
@@ -102,7 +102,7 @@ def _check_whole_size(name: str, parts: list[bytes]) -> None:
 
 
 class ReceivedLookups:
-    """The caller's end."""
+    """The caller's side of a connection, which rebuilds lookup results from deltas."""
 
     def __init__(self) -> None:
         self._slots: dict[int, tuple[Instance, ...]] = {}

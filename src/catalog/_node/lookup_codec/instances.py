@@ -23,7 +23,7 @@ Encoded: TypeAlias = tuple[tuple[Instance, ...], list[bytes]]
 """Instances, and the encoding of each."""
 
 _cache: Final[dict[str, Encoded]] = {}
-"""By the name of the service. An entry never changes, so that threads need no lock."""
+"""The encoded instances by service name. Entries are immutable, so threads need no lock."""
 
 
 def encode_instances(

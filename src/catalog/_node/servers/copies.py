@@ -46,10 +46,10 @@ class CacheEntry:
         self.connected = False
         """True while a server with a leader reports the changes."""
         self.current_at = -inf
-        """The last time at which it was known to be current."""
+        """The last time at which the result was known to be current."""
         self._replied_at = -inf
         self.lost_at = trio.current_time()
-        """When it began, last lost its server, or last saw a watch ahead of it start."""
+        """When the entry was created, last lost its server, or last saw an earlier watch start."""
         self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()

@@ -17,7 +17,7 @@ from quorumkit._errors import reason_of
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 Handle: TypeAlias = "quorum.Client[Any] | quorum.Replica[Any]"
-"""Both have `do`, `read`, `read_stale_with_age`, `watch`, `with_token` and `part`."""
+"""A client or a replica. Both have the same methods for commands, reads, watches and parts."""
 OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 
 DIAGNOSIS_SECONDS: Final = 1.0
@@ -25,7 +25,7 @@ DIAGNOSIS_SECONDS: Final = 1.0
 LAN_ONLY_MESSAGE: Final = "this address is used only within its own data centre"
 """Why a client does not dial what the servers of another data centre have told it."""
 UNUSED_ROUTES_MAX: Final = 64
-"""Routes to data centres that were named, but never reached."""
+"""The maximum number of routes to data centres that were named, but never reached."""
 
 
 class Route:
@@ -45,7 +45,7 @@ class Route:
         diagnose: Callable[[], Awaitable[None]],
     ) -> None:
         self.watches: InterruptibleWaits = InterruptibleWaits()
-        """The watches, which are interrupted when `handle` has another result."""
+        """The watches, which are interrupted when `handle` returns a different handle."""
         self.client: quorum.Client[Any] | None = None
         self.parts: dict[Hashable, Any] = {}
         """The results of `Servers.part_with`."""
@@ -58,7 +58,7 @@ class Route:
         return self._nursery.cancel_scope.cancel_called
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - for subclasses
-        """Return what takes the next call. The client fails over between servers automatically."""
+        """Return the handle for the next call. A client fails over between servers by itself."""
         if self.is_closed:
             raise NoServers("this agent or client is closed")
         if self.client is None:

@@ -76,7 +76,7 @@ COPY_SECONDS: Final = 5.0
 """The longest wait for a new token to reach the secondary data centre in which it was created."""
 COPY_POLL_SECONDS: Final = 0.02
 PARTS_MAX: Final = 1024
-"""The handles that a route keeps, each for one method and one token."""
+"""The maximum number of handles that a route caches, one per method and token."""
 
 
 @frozen
@@ -185,7 +185,7 @@ class Servers:
     ) -> Reply[T]:
         if options.consistency is Consistency.STALE:
             reply, age = await self.read_stale_with_age(query, *args, **kwargs)
-            # An infinite age is that of a server that has not caught up since its start.
+            # A server reports an infinite age until it has caught up after its start.
             if age < inf and (options.max_stale is None or age <= options.max_stale):
                 return evolve_unchecked(reply, age=age, known_leader=age < STALE_AFTER_SECONDS)
         return await self.read(query, *args, **kwargs)
@@ -344,7 +344,7 @@ class Results(AsyncIterator[T], Generic[T]):
 
 
 def nothing(_registry: object) -> None:
-    """Be the query of a read that only waits for a replica, or measures its age."""
+    """Do nothing. This query is for reads that only wait for a replica, or measure its age."""
 
 
 async def _follow(

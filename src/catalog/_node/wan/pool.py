@@ -196,9 +196,9 @@ class PoolChanges:
     """The changes that the WAN pool needs."""
 
     to_join: tuple[Address, ...] = ()
-    """Addresses of servers of this data centre that are missing there."""
+    """Addresses of this data centre's servers that are missing from the WAN pool."""
     to_force_leave: tuple[str, ...] = ()
-    """Names of servers that have left this data centre, and count as failed there."""
+    """Names of servers that have left this data centre, and count as failed in the WAN pool."""
 
 
 def plan_pool_changes(

@@ -42,9 +42,9 @@ from quorumkit._errors import reason_of
 from quorumkit._net.addresses import Address
 
 VIEW_AGE_SECONDS_MAX: Final = 0.5
-"""The longest age of the view of the other data centres by which a call is sent."""
+"""The maximum age of the WAN view that is used to route a call."""
 TUNNELS_MAX: Final = 1024
-"""The clients of other data centres whose bytes one agent copies."""
+"""The maximum number of client connections that one agent relays to other data centres."""
 DEMOTED_MAX: Final = 1024
 """The number of demoted servers that an agent remembers."""
 DEMOTE_SECONDS: Final = 10.0

@@ -55,11 +55,11 @@ class WanMember:
 
     @property
     def alive(self) -> bool:
-        """True if requests can be sent to it."""
+        """True if requests can be sent to the server."""
         return self.health.alive
 
     def to_server(self) -> WanServer:
-        """Return it as a result for users."""
+        """Convert this member to a public `WanServer`."""
         where = format_address(self.address)
         member = Member(self.name, where, Role.SERVER, self.datacenter, self.health, {})
         return WanServer(member, self.point)

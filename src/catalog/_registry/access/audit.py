@@ -28,7 +28,7 @@ from catalog.errors import StartError
 from quorumkit._event_log import one_line
 
 LINES_MAX: Final = 10_000
-"""Lines that wait to be written."""
+"""The maximum number of lines queued for writing."""
 TEXT_BYTES_MAX: Final = 400
 REASONS_BYTES_MAX: Final = 2000
 """The limits for each name or reason, and for all reasons. Callers must not flood the log."""

@@ -24,11 +24,11 @@ from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._event_log import one_line
 
 COMPILED_MAX: Final = 10_000
-"""Tokens whose compiled permissions are remembered."""
+"""The maximum number of tokens whose compiled permissions are cached."""
 REPORT_SECONDS: Final = 60.0
 """Report-only mode logs the same denial again after this time."""
 REPORTS_MAX: Final = 1000
-"""Different denials that it logs in this time."""
+"""The maximum number of distinct denials logged per `REPORT_SECONDS`."""
 IMPLICIT: Final = (
     ". The anonymous token is used implicitly when a request does not specify a token."
 )
@@ -65,7 +65,7 @@ class CheckedCaller(Caller):
 
     @property
     def filtered(self) -> bool:
-        """Anonymous callers must not learn that there is more."""
+        """Whether results were hidden. An anonymous caller is told only after `disclose`."""
         return self._discloses_filtering and self._has_filtered and not self.report_only
 
     def disclose(self) -> None:

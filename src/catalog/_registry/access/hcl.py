@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from attrs import frozen
 
 DEPTH_MAX: Final = 16
-"""The number of levels of blocks and lists."""
+"""The maximum nesting depth of blocks and lists."""
 
 TOKEN: Final = re.compile(
     r"""(?P<space> \s+ | (?:\#|//)[^\n]* | /\*.*?\*/ )
@@ -129,7 +129,7 @@ class _Reader:
             if self._is_json:
                 return str(json.loads(quoted))
             text = ESCAPE.sub(_unescape, quoted[1:-1].encode()).decode(errors="surrogatepass")
-            # Texts that were written by a JSON encoder have pairs of surrogates.
+            # Strings written by a JSON encoder may contain surrogate pairs.
             return text.encode("utf-16", "surrogatepass").decode("utf-16")
         except (KeyError, ValueError, OverflowError):
             raise self._syntax_error(line, f"invalid escape in {quoted[:40]}") from None

@@ -30,7 +30,7 @@ IGNORED_SETTINGS: Final = frozenset({"intentions", "sentinel"})
 """Settings of Consul's service mesh and enterprise edition: accepted, and never asked for."""
 
 RULES_BYTES_MAX: Final = 64 * 1024
-"""The largest text of a policy in bytes; a thousand rules are about half of that."""
+"""The maximum size of a policy's text in bytes; a thousand rules take about half of it."""
 
 
 @frozen

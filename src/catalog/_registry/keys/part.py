@@ -169,7 +169,7 @@ class Keys(quorum.lowlevel.Expiring):
             self._remove(locked_entries)
 
     def _after_recovery(self, at: quorum.Moment) -> None:
-        """Let lock indexes leap over those that the former cluster gave out after its backup."""
+        """Advance lock indexes past any that the former cluster issued after its backup."""
         self.floors.put("lost", Tombstone(at.index, at.index))
 
     def _scan_prefix(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:

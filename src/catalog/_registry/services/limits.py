@@ -19,20 +19,20 @@ from catalog.limits import (
 from quorumkit._net.addresses import WILDCARDS
 
 SERVICE_ID_CHARS_MAX = NAME_CHARS_MAX - 64
-"""Length of a service's ID. The IDs of its checks contain it, and must be valid IDs as well."""
+"""The maximum length of a service ID. Its checks' IDs contain it, and must be valid as well."""
 URL_CHARS_MAX = 8192
 TAGS_MAX = 1024
 TAGS_CHARS_MAX = 64 * 1024
-"""Length of all tags of one service together: a single tag may be a long routing rule."""
+"""The maximum total length of one service's tags. A single tag may be a long routing rule."""
 EXTENSIONS_MAX = 16
 EXTENSIONS_CHARS_MAX = 64 * 1024
-"""Length of all extensions of one value together, see `catalog.Service`."""
+"""The maximum total length of one value's extensions; see `catalog.Service`."""
 CHECKS_MAX = 64
-"""Checks of one service."""
+"""The maximum number of checks per service."""
 WEIGHT_MAX = 65535
 """The weight of an SRV record has 16 bits."""
 LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
-"""A part of a name in DNS that all resolvers accept."""
+"""Matches a DNS label that all resolvers accept."""
 
 
 def is_host_name(name: str) -> bool:

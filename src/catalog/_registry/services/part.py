@@ -48,7 +48,7 @@ UNKNOWN_NODE: Final = "unknown node"
 UNKNOWN_SERVICE: Final = "unknown service"
 UNKNOWN_CHECK: Final = "unknown check"
 CHECK_TAKEN: Final = "check id taken"
-"""The codes of refusals; the last means that the node has another check with this ID."""
+"""The node already has another check with this ID."""
 
 _SERVICE: Final = "service %r on node %r"
 _CHECK: Final = "check %r on node %r"
@@ -509,7 +509,7 @@ def has_meta(one: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
 
 
 def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
-    """Return each of these names of services once, with all the tags that come with it."""
+    """Group the tags by service name."""
     found: dict[str, set[str]] = {}
     for name, tags in listings:
         found.setdefault(name, set()).update(tags)
@@ -524,7 +524,7 @@ def readable(tags: Tags, reader: Caller) -> Tags:
 
 
 def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need:
-    """Return the need to change a service, or a check of it.
+    """Return the permission needed to change a service or one of its checks.
 
     Args:
         node: where it is registered.

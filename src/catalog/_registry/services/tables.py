@@ -274,7 +274,7 @@ def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
 
 
 def _with_indexes(states: States, before: States) -> States:
-    """Return checks with their indexes. One that has not changed stays the same object."""
+    """Return checks with their indexes set. An unchanged check stays the same object."""
     stamped = {}
     for check_id, state in states.items():
         old, new = before.get(check_id), state.clipped()
@@ -285,7 +285,7 @@ def _with_indexes(states: States, before: States) -> States:
 def _record_check_changes(
     node: str, before: States, after: States, *, is_redefined: bool = False
 ) -> None:
-    """Move the indexes of the statuses that a change concerns, and report the checks it loses."""
+    """Advance the indexes of the affected statuses, and report the checks that a change loses."""
     for check_id in {**before, **after}:
         old, new = before.get(check_id), after.get(check_id)
         if old is not new or is_redefined:

@@ -30,10 +30,10 @@ TTL, and the leader's clock may differ."""
 UNKNOWN_SESSION: Final = "unknown session"
 """The session does not exist, or has ended."""
 CHECK_CRITICAL: Final = "check critical"
-"""The codes of refusals; the second means that a session would depend on a critical check."""
+"""The session would depend on a critical check."""
 
 ANY_SESSION: Final = "sessions"
-"""The topic of the beginning and the end of all sessions. A renewal is no change."""
+"""The topic for the creation and invalidation of all sessions. Renewals do not count."""
 
 
 @define
