@@ -138,7 +138,7 @@ async def _run_portal(
 async def open_servers(
     make: Callable[[], Any], count: int, options: dict[str, Any]
 ) -> AsyncIterator[Servers]:
-    """Run servers of a replicated class, or agents of a registry, from their first leader on."""
+    """Run a replicated class's servers or a registry's agents; yield once there is a leader."""
     if not callable(make):
         raise TypeError("give `quorum_cluster` one class, and not an object of it")
     if count < 1:

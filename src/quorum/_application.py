@@ -25,10 +25,10 @@ STOP_SECONDS_MAX: Final = 45.0
 """How long the application may take to exit after its server has failed. gunicorn needs 30 s."""
 
 SIGNAL_STATUS: Final = 128
-"""As in a shell, a process that a signal has killed has this status plus the signal's number."""
+"""As in a shell, a process killed by a signal exits with this status plus the signal number."""
 
 PID_VARIABLES: Final = ("LISTEN_PID", "WATCHDOG_PID")
-"""With these, systemd names the process that owns the passed sockets and the watchdog."""
+"""The variables in which systemd names the process that owns the sockets and the watchdog."""
 
 BROADCAST_SECONDS: Final = 0.05
 """How long a signal is held back, because some managers signal the processes one by one."""
@@ -140,9 +140,9 @@ class BroadcastDetector:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     async def has_received(self, number: int) -> bool:
-        """Return whether the signal that has just arrived was a broadcast. In doubt it was not."""
+        """Return whether the signal that just arrived was a broadcast; False if in doubt."""
         if self._process is None:
-            return IS_WINDOWS  # there, each signal comes from the console
+            return IS_WINDOWS  # on Windows, every signal comes from the console
         requests, answers = self._process.stdin, self._process.stdout
         assert requests is not None
         assert answers is not None

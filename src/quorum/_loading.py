@@ -16,7 +16,7 @@ def load_object(target: str) -> object:
     Provisional: this may change in any release.
     """
     if "" not in sys.path and str(Path.cwd()) not in sys.path:
-        sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, but an installed command not
+        sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, unlike an installed command
     try:
         make = resolve_name(target)
     except (ImportError, AttributeError, ValueError) as error:

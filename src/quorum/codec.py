@@ -36,7 +36,7 @@ from quorum._core.messages import (
 __all__ = ["pack", "pack_mark", "unpack", "unpack_mark"]
 
 COMMANDS_MAX = 1 << 16
-"""Commands in one `Forward`, and so in one call of `propose_many`."""
+"""The maximum number of commands in one `Forward`, and so in one call of `propose_many`."""
 
 _HEADER = struct.Struct("<QIII")
 _MARK = struct.Struct("<QQQQI")
@@ -45,7 +45,7 @@ MARK_BYTES_MAX = MEMBERS_BYTES_MAX + _MARK.size
 
 _RUN = struct.Struct("<QI")
 _SINGLE = struct.Struct("<QIIIQIQIcI")
-"""All that precedes the payload in a run of one entry."""
+"""The header that precedes the payload in a single-entry run."""
 _KINDS = bytes(Kind)
 
 

@@ -41,7 +41,7 @@ NO_VOTE = "its vote does not count yet"
 Provisional: this may change in any release.
 """
 NOT_COMPARED = "its state has not been compared with that of the other servers yet"
-"""The reason of a server that lacks nothing else."""
+"""The `Readiness.why` of a server that is waiting only for its state to be compared."""
 
 
 @frozen

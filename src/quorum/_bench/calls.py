@@ -30,8 +30,8 @@ SAMPLE_ARGUMENTS: Final = {
 class CallTemplate:
     """A command or a query of an object, and the expressions that make its arguments.
 
-    These may use the names in the module of the object's class, and `n`, which counts the calls
-    from 0. Raises `Failed` if the text is not a call of one of the object's methods.
+    The expressions may use names from the module of the object's class, and `n`, which counts the
+    calls from 0. Raises `Failed` if the text is not a call of one of the object's methods.
     """
 
     def __init__(self, text: str, state: object) -> None:

@@ -34,7 +34,7 @@ from quorumkit._system import NEW_PROCESS_GROUP, temporary_root
 from quorumkit._tasks.nursery import background_tasks
 
 READY_SECONDS_MAX: Final = 60.0
-"""The timeout for a program's start, and for the first election. A busy machine needs long."""
+"""The timeout for a program's start and for the first election; generous for busy machines."""
 HINT_SECONDS: Final = 10.0
 """After this time the user is told which program is not ready yet."""
 START_SECONDS: Final = 3.0
@@ -64,11 +64,11 @@ class Node:
     process: trio.Process
     argv: Sequence[str]
     pids: Sequence[int] = ()
-    """All of its processes, once it is ready."""
+    """The IDs of the node's processes, once it is ready."""
     _unread_output: bytes = field(init=False, default=b"")
 
     async def wait_ready(self) -> None:
-        """Wait until the process accepts orders; raise `Failed` if that takes too long."""
+        """Wait until the process accepts commands; raise `Failed` if that takes too long."""
         message = f'`{shlex.join(self.argv)}` has not printed the line {{"ev": "ready"}}'
         for seconds in (HINT_SECONDS, READY_SECONDS_MAX - HINT_SECONDS):
             with trio.move_on_after(seconds):
@@ -84,7 +84,7 @@ class Node:
         await self.wait_ready()
 
     async def tell(self, **command: object) -> None:
-        """Send an order."""
+        """Send a command."""
         assert self.process.stdin is not None
         with suppress(trio.BrokenResourceError):  # `hear` reports that the process has ended
             await self.process.stdin.send_all(json.dumps(command).encode() + b"\n")
@@ -106,7 +106,7 @@ class Node:
             self._unread_output += data
 
     async def ask(self, cmd: str, **fields: object) -> dict[str, Any]:
-        """Send an order, and return the event of the same name."""
+        """Send a command, and return the event of the same name."""
         await self.tell(cmd=cmd, **fields)
         return await self.hear(cmd)
 
@@ -162,7 +162,7 @@ class Cluster:
         return await self.client_of(self.leader, 0)
 
     async def client_of(self, server: Node, number: int) -> Node:
-        """Start a client unless it runs. The event `role` may name an address for clients."""
+        """Start a client unless it is running. The `role` event may give the address to use."""
         if (server, number) not in self._clients:
             role = await server.ask("role")
             address = role.get("address", self.addresses[self.nodes.index(server)])

@@ -55,7 +55,7 @@ class Window:
         self.errors = 0
         self.is_open = self.is_over = False
         self.latencies: dict[int, int] = defaultdict(int)
-        """The number of requests for each latency in microseconds, which stays small."""
+        """A histogram: the number of requests by latency in microseconds."""
         self._started_at = 0.0
 
     def begin(self) -> None:

@@ -32,7 +32,7 @@ from quorumkit._tasks.wakeup import Wakeup
 R = TypeVar("R")
 
 BATCH_CALLS_MAX: Final = 128
-"""The most calls in one batch.
+"""The maximum number of calls in one batch.
 
 Nothing else runs on a server while it applies a batch. With larger batches, a client and its server
 would take turns instead of working at the same time.
@@ -60,7 +60,7 @@ class QueuedCall(Generic[R]):
 
     batch: CallBatch | None = None
     is_done: bool = False
-    """True if it has an outcome, or was cancelled."""
+    """True if the call has an outcome, or was cancelled."""
     _outcome: Any
     _task: Task | None = None
     _reply: Reply[R] | None = None
@@ -222,7 +222,7 @@ class CallBatch:
         return [OMITTED_CALL if call.is_done else call.request for call in self.calls]
 
     def settle(self, answers: Iterable[Any]) -> None:
-        """Complete each call with its answer. That of an `OMITTED_CALL` is None, and is skipped."""
+        """Complete each call with its answer, skipping the None that answers an `OMITTED_CALL`."""
         seconds = self.waited
         for call, answer in zip(self.calls, answers, strict=True):
             if type(answer) is bytes:

@@ -29,7 +29,7 @@ BACKOFF_MIN: Final = 0.01
 """Seconds before the second attempt; doubled for each that follows."""
 
 BACKOFF_MAX: Final = 1.0
-"""Seconds between attempts, at most."""
+"""The maximum delay between attempts, in seconds."""
 
 
 class FinalError(Exception):
@@ -82,7 +82,7 @@ async def retry(
         except (Indeterminate, Stopped) as error:
             in_doubt = writes
             has_timed_out = not writes and trio.current_time() >= started_at + timeout
-            # A timeout says less than the error of the attempt before.
+            # A timeout is less informative than the previous attempt's error.
             last_error = last_error if last_error and has_timed_out else error
         except Unavailable as error:
             last_error = error
@@ -106,7 +106,7 @@ async def attempt_with_timeout(seconds: float, attempt: Callable[[], Awaitable[T
 
 
 def backoff_delays(random: Random) -> Iterator[float]:
-    """Yield the seconds to wait between attempts, without end: doubling, and varied at random."""
+    """Yield retry delays in seconds for ever, using exponential backoff with jitter."""
     return backoff.pauses(BACKOFF_MIN, BACKOFF_MAX, random)
 
 

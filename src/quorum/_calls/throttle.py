@@ -28,7 +28,7 @@ from quorumkit._tasks.outage import Outage
 T = TypeVar("T")
 
 WINDOW_INITIAL: Final = 8
-"""The calls that may be sent at first, and for each recent answer when a burst begins."""
+"""The initial window, in calls. At the start of a burst, each recent answer allows this many."""
 
 QUERY_WINDOW_MIN: Final = 4
 """Queries may run concurrently, so one slow query must not hold up all others."""
@@ -52,10 +52,10 @@ OVERSHOOT_SECONDS: Final = 4.0
 """The latency that quick growth may cause if the base latency turns out to be all work."""
 
 CAUTION_SECONDS: Final = 30.0
-"""After congestion, a window takes no such risk for this long."""
+"""How long a window grows cautiously after congestion."""
 
 RESERVE_DECAY: Final = 0.9
-"""One quick answer lowers the expected latency only this far, as a crowd's queue comes in waves."""
+"""Limits how far one quick answer lowers the expected latency, because queues come in waves."""
 
 BATCH_SECONDS: Final = 0.1
 """The work in one batch, during which a server sends no heartbeats. Also the most by which the

@@ -37,13 +37,13 @@ from quorum._values.immutable import is_shareable
 from quorum.errors import QuorumError
 
 TIME_SHARE: Final = 0.25
-"""The part of a server's time that all watches together may take."""
+"""The fraction of a server's time that all watches together may use."""
 
 BURST_SECONDS: Final = 0.05
 """A group may save up its share of this much time, so that cheap queries run without a delay."""
 
 SLICE_SECONDS: Final = 0.01
-"""After running queries for so long, a group lets other tasks run, and looks for cheaper work."""
+"""After running queries this long, a group lets other tasks run, and looks for cheaper work."""
 
 THROTTLE_SECONDS_MAX: Final = 10.0
 """The longest throttling after one run, which may have been slow because the process was paused."""
@@ -69,7 +69,7 @@ _NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
 
 @define
 class _TimeBudget:
-    """Keeps some work to a share of the time."""
+    """Limits work to a fraction of the elapsed time."""
 
     throttled_until: float = -inf
 
@@ -100,9 +100,9 @@ class _SharedWatch:
 
     query: Query
     number: int = field(factory=count().__next__)
-    """Rises with each new watch."""
+    """The watch's sequence number, in order of creation."""
     last: Update = _NO_RESULT
-    """Without its answer, so that idle watches need little memory."""
+    """The latest update, without its answer, so that idle watches need little memory."""
     run_count: int = 0
     """How many runs have begun."""
     is_run_requested: bool = False
@@ -180,7 +180,7 @@ class _SharedWatch:
         caller.woken.set()
 
     def release_all(self) -> None:
-        """Let each caller run the query itself, and so get an error of its own."""
+        """Release all callers, so that each runs the query itself and gets its own error."""
         self.last = _NO_RESULT
         for caller in list(self.callers):
             self.release(caller)
@@ -326,7 +326,7 @@ class _WatchGroup:
         return due
 
     def _time_share(self) -> float:
-        """Return the part of the server's time that this group may take at present."""
+        """Return the fraction of the server's time that this group may take at present."""
         now = self._now()
         others = (group for group in self._groups.values() if group is not self)
         return TIME_SHARE / (1 + sum(group.budget.throttled_until > now for group in others))

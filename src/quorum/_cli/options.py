@@ -60,13 +60,13 @@ def _read_token(file: str) -> str:
 
 
 def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:
-    """Declare `--secret-file`. The secret itself is no argument, which other users could see."""
+    """Declare `--secret-file`. There is no `--secret`, because other users can see arguments."""
     text = "the file from `quorum secret`; default: QUORUM_SECRET_FILE or QUORUM_SECRET"
     parser.add_argument("--secret-file", metavar="FILE", default=default, help=text)
 
 
 def tls_of(options: Namespace) -> BaseTls | None:
-    """Return TLS as the options say, or else the variables that a server reads too."""
+    """Return the TLS settings from the options, or else from the server's environment variables."""
     if options.tls or options.secret_file is not None:
         return choose_tls(Tls(*options.tls) if options.tls else None, None, options.secret_file)
     found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)

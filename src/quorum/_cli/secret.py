@@ -30,7 +30,7 @@ def run(_options: Namespace) -> int:
 
 
 def _make_output_private() -> None:
-    """The shell has made the file with its umask, which usually lets every account read it."""
+    """Restrict the output file, which the shell's umask usually leaves readable by everyone."""
     with suppress(OSError):  # if the mode cannot be changed, the readers of the file warn of it
         output = sys.stdout.fileno()
         mode = os.fstat(output).st_mode

@@ -45,7 +45,7 @@ from quorum._core.messages import Index, NodeId, ServerId
 from quorum._core.state import State
 
 CLOCK_RATIO_MAX = 1.25
-"""A leader waits so many times the length of a lease, because the holder's clock may be slower."""
+"""A leader waits this multiple of the lease duration, because the holder's clock may be slower."""
 
 UNKNOWN_HOLDERS = ("", "")
 """Stands for the holders of older terms in `State.lease_holders`. It acknowledges nothing."""
@@ -102,7 +102,7 @@ def acquire(state: State, started_at: float, length: float) -> None:
 
 
 def lease_end(state: State) -> float:
-    """Return until when no server has a higher commit index than ours; minus infinity if unknown.
+    """Return the time until which no server's commit index exceeds ours; -inf if unknown.
 
     This is the first half of rule 4. A follower may have acknowledged all its durable entries.
     """
@@ -113,7 +113,7 @@ def lease_end(state: State) -> float:
 
 
 def readable_until(state: State) -> float:
-    """Rule 4: return until when the state machine can be read as it is, or minus infinity."""
+    """Rule 4: return the time until which the state machine can be read directly, or -inf."""
     is_current = state.applied >= state.commit and not (state.diverged or state.comparison.is_tied)
     return lease_end(state) if is_current else -inf
 

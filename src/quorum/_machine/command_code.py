@@ -39,7 +39,7 @@ class CommandCode:
     schemas: bytes = b""
     """Describes the commands for the other members; see `quorum._core.extensions.schemas`."""
     on_member_schemas: Callable[[Mapping[NodeId, bytes]], None] = lambda _: None
-    """Gets the `schemas` of the members that have others, whenever they change."""
+    """Called with the `schemas` of the members whose schemas differ, whenever they change."""
     is_stable: bool = True
     """False if the identity is random, because the code has neither files nor a `__release__`."""
     follows_library_version: bool = False

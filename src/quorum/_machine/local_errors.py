@@ -55,7 +55,7 @@ def is_local(error: BaseException) -> bool:
 
 
 def _with_causes(error: Exception) -> Iterator[BaseException]:
-    """Yield an exception, those that it was raised from or during, and the members of groups."""
+    """Yield an exception, its chained causes and contexts, and the members of exception groups."""
     to_visit: list[BaseException] = [error]
     seen = {id(error)}
     while to_visit:

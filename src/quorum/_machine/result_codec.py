@@ -17,7 +17,7 @@ DEPTH_MAX: Final = 32
 """The maximum nesting depth of containers."""
 
 TUPLE_TAG: Final = 60
-"""The CBOR tag of a tuple. Like those of the failures, it is our own."""
+"""The CBOR tag of a tuple. Like the tags for failures, it is specific to quorumkit."""
 _FAILED, _WITHOUT_RESULT, _RESULTS = 58, 59, 61
 _POSITIVE_BIGNUM, _NEGATIVE_BIGNUM = 2, 3
 

@@ -76,7 +76,7 @@ class RunningCommand:
     encode_result: Callable[[Any], object] = lambda _result: None
     """Encodes a result in the active schema. It returns no bytes object if that is impossible."""
     changed: set[Hashable] | None = None
-    """Gets the topics that the command changes. None if no watch needs them."""
+    """Collects the topics that the command changes. None if no watch needs them."""
 
 
 RUNNING_COMMAND: ContextVar[RunningCommand | None] = ContextVar("running", default=None)
@@ -85,7 +85,7 @@ IN_QUERY: ContextVar[bool] = ContextVar("in_query", default=False)
 """True while a query reads the object, which it must not change."""
 
 _SERVERS: Final[list[Callable[[object], bool]]] = []
-"""For each server in this process, a function that recognizes its object and the parts of that."""
+"""For each server in this process, a function that recognizes the server's object and its parts."""
 
 
 def context_of(running: RunningCommand) -> Context:

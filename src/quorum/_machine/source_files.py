@@ -119,7 +119,7 @@ def _modules_in(package: str) -> Iterator[str]:
 
 @lru_cache(PARSED_FILES_MAX)
 def _imports(source: bytes, package: str) -> set[str]:
-    """Return all modules that the `import` statements may name, also those within functions."""
+    """Return all modules that the `import` statements may name, even inside functions."""
     names: set[str] = set()
     nodes: list[ast.AST] = [ast.parse(source)]
     for node in nodes:  # unlike `ast.walk`, this skips expressions, which are most of the nodes

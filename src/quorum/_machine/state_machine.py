@@ -305,7 +305,7 @@ def check_version(machine: StateMachine, version: int, index: Index) -> None:
 
 
 TRACEBACK_CHARACTERS_MAX = 16_000
-"""Of a longer traceback, a caller gets the beginning and the end."""
+"""A longer traceback is truncated in the middle before it is sent to the caller."""
 
 
 class ServerTraceback(Exception):
@@ -318,7 +318,7 @@ class ServerTraceback(Exception):
 
     @classmethod
     def later(cls, error: BaseException) -> Callable[[], ServerTraceback]:
-        """Return a function that formats it, and keeps neither the exception nor its frames.
+        """Return a function that formats the exception without keeping it or its frames alive.
 
         They would form a cycle that refers to the whole state; see `quorumkit._collector`.
         """

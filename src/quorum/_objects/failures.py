@@ -42,7 +42,7 @@ _NEVER_RERAISED: Final = (
     StopAsyncIteration,
     BaseExceptionGroup,
 )
-"""Classes that are not raised as themselves, because the caller would misunderstand them."""
+"""Exception classes that are never re-raised, because the caller would misinterpret them."""
 
 
 def failure_of(error: Exception) -> Failed:
@@ -147,7 +147,7 @@ _ENCODERS: Final[dict[type, Any]] = {**TUPLE_ENCODERS, **dict.fromkeys(_SETS, _r
 
 
 def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
-    """Return those of the named exception classes that this process has, base classes first."""
+    """Return the named exception classes that are defined in this process, base classes first."""
     exception_classes: list[type[Exception]] = [Exception]
     if [Denied.__module__, Denied.__qualname__] in map(list, classes):
         exception_classes.append(Denied)  # the one error of ours that a method is meant to raise

@@ -31,7 +31,7 @@ from quorum.errors import Denied
 R = TypeVar("R")
 
 WHILE_OPEN: Final = "?"
-"""Begins the caller of a logged call that is valid only while its object checks nobody."""
+"""The prefix of the caller in a logged call that is valid only while access control is off."""
 
 
 @frozen
@@ -92,7 +92,7 @@ class Guarded(ABC):
         return False
 
     def _allows_operator(self, caller: str, host: str) -> bool:  # noqa: ARG002 - a default
-        """Decide about a request that only operators may make. Override this to log them."""
+        """Authorize an operator-only request. Override this to log such requests."""
         return self._is_operator(caller)
 
 
@@ -127,7 +127,7 @@ def attachment() -> Any:
 
 
 def run_as(call: Call, function: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
-    """Call a function, for which this is the `current_call`."""
+    """Call a function with `current_call` set to the given call."""
     token = _CURRENT.set(call)
     try:
         return function(*args, **kwargs)
@@ -148,7 +148,7 @@ def is_access_control_off(state: object) -> bool:
 
 
 def authorized_caller(state: object, logged: str) -> str:
-    """Return the caller of a logged call; raise `Denied` if it had needed a check after all."""
+    """Return the caller of a logged call; raise `Denied` if it skipped a required check."""
     if logged.startswith(WHILE_OPEN) and not is_access_control_off(state):
         raise Denied("the servers have just begun to check callers: try again")
     return logged.removeprefix(WHILE_OPEN)

@@ -48,7 +48,7 @@ class Listener:
         return old is None or new is None or not all(map(is_, old, new))
 
     def _immutable_values(self, state: object) -> list[Any] | None:
-        """Return all that the part has outside tables; None if some of it can change in place."""
+        """Return the part's values outside tables, or None if any of them is mutable."""
         part = state
         for name in self._path:
             part = getattr(part, name, None)

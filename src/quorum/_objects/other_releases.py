@@ -30,7 +30,7 @@ class OtherReleases:
     def __init__(self, own: Schemas) -> None:
         self._own = own
         self._readers: dict[NodeId, dict[str, Translator]] = {}
-        """For each such member: how it reads our calls, by the name of their command."""
+        """The readers with which each differing member decodes our calls, by command name."""
 
     def __bool__(self) -> bool:
         return bool(self._readers)
@@ -40,7 +40,7 @@ class OtherReleases:
         return zlib.compress(encode_schemas(self._own))
 
     def update(self, packed: Mapping[NodeId, bytes]) -> None:
-        """Replace what is known of the others. Callers' threads may use `refusal` meanwhile."""
+        """Replace the other members' schemas. Other threads may call `refusal` concurrently."""
         readers = {}
         for member, data in packed.items():
             with suppress(Exception):  # no message of a peer may stop this server
@@ -52,7 +52,7 @@ class OtherReleases:
         self._readers = readers
 
     def refusal(self, command: str, arguments: Any) -> str:
-        """Return why some member could not apply this call; an empty text if all could."""
+        """Return why some member could not apply this call; an empty string if all could."""
         for member, readers in self._readers.items():
             if command not in readers:
                 return f"{member} runs a release without the command {command!r}; {_ADVICE}"

@@ -99,7 +99,7 @@ def _with_parts(wrapper: Any, parts: dict[Any, Any]) -> Any:
 
 
 def locate_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowLocation | None:
-    """Return where the results of this type have their rows; None if they must travel whole."""
+    """Return the location of the rows in a result of this type; None if it must be sent whole."""
     members = [member for member in members_of(annotation) if member is not NoneType]
     if len(members) != 1:  # `Sequence` is such a union, of a list and a tuple
         options = {locate_rows(member, outer) for member in members}

@@ -38,7 +38,7 @@ Spans: TypeAlias = Sequence[Sequence[Span]]
 """The spans for each collection of a result."""
 
 _PATCH: Final = b"\x1e"
-"""Begins a patch. It is invalid CBOR, so no other answer begins so."""
+"""The prefix of a patch. It is invalid CBOR, and therefore unambiguous."""
 
 
 @define(eq=False, slots=False)
@@ -68,7 +68,7 @@ class Rows(_SplitResult):
 
     @classmethod
     def of(cls, location: RowLocation, result: Any) -> Rows | None:
-        """Take a result apart. Return None if a quick look shows that it must travel whole."""
+        """Split a result into rows; None if a quick check shows that it must be sent whole."""
         if (found := location.collections_in(result)) is None:
             return None
         envelope = location.with_rows(result, repeat(()))
@@ -79,7 +79,7 @@ class Rows(_SplitResult):
 
     @cached_property
     def envelope_bytes(self) -> int:
-        """The estimated size of the frame."""
+        """The estimated size of the envelope."""
         return estimated_bytes(self.envelope)
 
     @cached_property
@@ -188,7 +188,7 @@ class Patch(NamedTuple):
     def to_bytes(self, client_digest: bytes) -> bytes:
         """Return the answer for a client whose last one had this digest.
 
-        That is a part of the answer, so that its own digest again stands for the whole result.
+        The answer includes that digest, so the answer's own digest identifies the whole result.
         """
         if self.spans is None:
             return self.body
@@ -204,7 +204,7 @@ def is_patch(answer: bytes) -> bool:
 
 
 def split_patch(answer: bytes) -> tuple[Spans | None, bytes]:
-    """Return the spans and the body of an answer; one that is no patch has no spans."""
+    """Return the spans and the body of an answer. Only a patch has spans."""
     if not is_patch(answer):
         return None, answer
     _seen, *spans, body = cbor2.loads(answer.removeprefix(_PATCH))
@@ -222,7 +222,7 @@ class ReceivedRows(_SplitResult):
     def of(
         cls, location: RowLocation, result: Any, rows_min: int, *, is_shared: bool
     ) -> Self | None:
-        """Take a result apart, unless it has too few rows. A shared result is immutable."""
+        """Split a result into rows, unless it has too few. A shared result is immutable."""
         found = location.collections_in(result)
         if found is None or sum(map(len, found)) < rows_min:
             return None
@@ -237,7 +237,7 @@ class ReceivedRows(_SplitResult):
         return not self.are_immutable and any(field_names(type(part)) for part in parts)
 
     def result(self) -> Any:
-        """Return a result that belongs to its caller."""
+        """Return a result that the caller may modify."""
         collections = (
             self.collections if self.are_immutable else map(defensive_copies, self.collections)
         )

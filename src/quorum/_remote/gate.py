@@ -20,11 +20,11 @@ from quorum.errors import Denied
 R = TypeVar("R")
 
 CLIENT_HOST: Final[ContextVar[str]] = ContextVar("client_host", default="")
-"""The host of the client that the present task serves."""
+"""The host of the client that the current task serves."""
 
 
 class Authorizer:
-    """The checks at one server. If it has no guarded object, they let everything pass."""
+    """One server's access checks. Without a guarded object, everything is allowed."""
 
     def __init__(self, server: Server, machine: Replicated[Any] | None) -> None:
         self._server = server
@@ -76,7 +76,7 @@ class Authorizer:
                 error.__cause__ = None
 
     def redact(self, problem: str) -> str:
-        """Return what any client may know of a problem whose text can quote stored values."""
+        """Redact a problem's description for any client, because it may quote stored values."""
         return "see the server's log" if problem and self._guarded else problem
 
     async def _read(self, function: Callable[[], R]) -> R:

@@ -45,7 +45,7 @@ START_SECONDS_MAX: Final = 2.0
 async def check_seeds(
     seeds: Sequence[str], tls: BaseTls | None, ours: Members, directory: Path | None = None
 ) -> bool:
-    """Return whether a seed has a cluster. Raise `ConfigError` if they lead away from ours."""
+    """Return whether a seed has a cluster. Raise `ConfigError` if it is not our cluster."""
     cluster = KnownCluster(seeds)
     answers = await handshake_with_all(cluster.names, cluster, tls, START_SECONDS_MAX)
     return bool(_replies_from_own_cluster(ours, answers, directory))

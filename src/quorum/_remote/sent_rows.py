@@ -23,7 +23,7 @@ OBJECT_BYTES: Final = 64
 """Python's overhead for each entry, for each row of a result, and for each distinct row."""
 
 RESULTS_PER_READ: Final = 16
-"""The places for the results of one read on one connection. Several calls may be under way."""
+"""How many results are kept per read and connection, since several calls may be in flight."""
 
 
 class _SentResult(NamedTuple):
@@ -53,7 +53,7 @@ class SentRows:
         return sent.rows
 
     def find_read(self, read: Hashable, client_digest: bytes) -> Rows | None:
-        """Like `find`. The client no longer has the result before this one, so forget that."""
+        """Like `find`, but also forget the preceding result, which the client no longer has."""
         if (rows := self.find(slot := _slot_of(read, client_digest), client_digest)) is not None:
             previous = self._entries[slot].previous
             if previous != client_digest and self.find(_slot_of(read, previous), previous):

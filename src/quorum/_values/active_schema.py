@@ -31,7 +31,7 @@ Schemas: TypeAlias = Mapping[str, Schema]
 """The schemas of a class: of its `STATE`, of each command's arguments, and of each `result_key`."""
 
 STATE: Final = ""
-"""The key of the state's schema. That of a command's arguments is the command's name."""
+"""The key of the state's schema. The key of a command's arguments is the command's name."""
 
 PARSED_MAX: Final = 8
 """How many encoded schemas are cached in parsed form, because snapshots and calls repeat them."""
@@ -178,7 +178,7 @@ class ActiveSchema:
         return self.read(STATE, self.write(STATE, plain) | defaults)
 
     def changes(self, key: str) -> bool:
-        """Return whether this release has another schema for these values than the recorded one."""
+        """Return whether this release's schema for these values differs from the recorded one."""
         return key in self and self.recorded[key].encoded != self._own_schemas[key].encoded
 
     def write(self, key: str, plain: Any) -> Any:

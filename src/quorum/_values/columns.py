@@ -67,11 +67,11 @@ ATOMS: Final[dict[type, type[layouts.Atoms]]] = {
 """The layouts of the classes without parts. `Columns._choose_layout` has all others."""
 
 _UNTYPED: Final = (*SCALARS, list[Any], dict[str, Any])
-"""The types that are proven where the annotation is `Any`."""
+"""The types that need no round-trip check where the annotation is `Any`."""
 
 
 class Columns:
-    """Proves the values of one type, and converts them to and from columns."""
+    """Verifies that one type's values survive a round trip; converts them to and from columns."""
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ def _union_layout(
 
 
 def _choice_layout(members: Sequence[Any], rows: Layout) -> Layout:
-    """Return the layout for members of one class that are stored as texts or numbers."""
+    """Return the layout for members of one class that are stored as strings or numbers."""
     values = [member.value if isinstance(member, Enum) else member for member in members]
     if len(set(map(type, members))) != 1 or not {str, int}.issuperset(map(type, values)):
         return rows

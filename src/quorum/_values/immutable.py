@@ -28,7 +28,7 @@ CACHE_BYTES_MAX: Final = 2 << 20
 """The size of all calls and encoded answers that a server or a client keeps with their results."""
 
 ENTRY_BYTES: Final = 256
-"""The additional charge for each of them."""
+"""The overhead that is charged for each cache entry."""
 
 
 class Immutable:

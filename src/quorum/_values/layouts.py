@@ -54,7 +54,7 @@ class NeedsRoundTrip(Exception):
 
 @frozen
 class Layout:
-    """Stores values as rows, and proves nothing. Subclasses fall back to this."""
+    """The fallback layout, which stores values as rows and always needs a round-trip check."""
 
     serializer: Hooks
     depth_max: int
@@ -69,7 +69,7 @@ class Layout:
 
     @property
     def scalars(self) -> frozenset[type]:
-        """The classes whose values are all proven, apart from strings that are not ASCII."""
+        """The classes whose values need no round-trip check, except for non-ASCII strings."""
         return frozenset()
 
     def fits(self, _values: list[Any], /) -> bool:
@@ -135,7 +135,7 @@ class Atoms(Layout):
 
 @frozen
 class Scalars(Atoms):
-    """Such a class that needs no conversion."""
+    """A class whose values survive a round trip and need no conversion."""
 
     def fits(self, values: list[Any]) -> bool:
         return _are_all(self.kind, values)
@@ -150,7 +150,7 @@ class Scalars(Atoms):
 
 @frozen
 class Strings(Scalars):
-    """CBOR rejects surrogates. They are not proven, so that the error names their place."""
+    """Strings. CBOR rejects surrogates, so these take a round trip, whose error has their path."""
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is not str:
@@ -175,7 +175,7 @@ class Floats(Scalars):
 
 @frozen
 class Decimals(Atoms):
-    """A block with -0, infinity or NaN has rows, because those have another converted form."""
+    """Decimals. A block with -0, infinity or NaN uses rows, as these are converted differently."""
 
     def fits(self, values: list[Any]) -> bool:
         return (
@@ -193,7 +193,7 @@ class Decimals(Atoms):
 
 @frozen
 class Times(Atoms):
-    """Times are proven in UTC and without a zone. The rows of those in UTC are made in bulk."""
+    """Datetimes. Naive and UTC values need no round trip, and UTC values are converted in bulk."""
 
     def row(self, value: Any, _seen: list[int]) -> Any:
         if type(value) is datetime and not value.fold:
@@ -254,7 +254,7 @@ class Choices(Layout):
 
 @frozen
 class Unions(Layout):
-    """Rows, of which each is proven by the member of exactly its class."""
+    """Unions, stored as rows. Each value is checked by the layout of its exact class."""
 
     members: Mapping[type, tuple[Any, Callable[[], Layout]]]
     """Each annotation and its layout, which is made lazily because most are never needed."""
@@ -322,7 +322,7 @@ class Lists(Layout):
 
 @frozen
 class Sets(Layout):
-    """Sets have rows, because they must be sorted."""
+    """Sets, stored as rows because they must be sorted."""
 
     kind: type[set[Any] | frozenset[Any]]
     items: Layout
@@ -336,7 +336,7 @@ class Sets(Layout):
 
 @frozen
 class Dicts(Layout):
-    """Dicts, or read-only views of dicts, which the converter of their field makes again."""
+    """Dicts, or read-only views of dicts, which their field's converter recreates."""
 
     kind: type[dict[Any, Any] | MappingProxyType[Any, Any]]
     keys: Layout
@@ -442,7 +442,7 @@ class _Fields(Layout):
     is_simple: bool
     """False if the class runs code of its own when an object is restored, which proves nothing."""
     may_have_extras: bool
-    """True if a proof must look for attributes that are no fields."""
+    """True if a proof must look for attributes that are not fields."""
     _parts: Sequence[tuple[str, frozenset[type], Callable[..., Any]]] = field(init=False)
 
     @_parts.default

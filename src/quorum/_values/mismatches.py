@@ -40,7 +40,7 @@ from quorumkit._caching import cached_property
 from quorumkit._read_only import DICTS, FROZEN_DICTS, plain_class
 
 _NUMPY: Final = "numpy."
-"""Begins the label of a scalar of NumPy."""
+"""The prefix of a NumPy scalar's label."""
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 _BUILT_IN: Final = (
@@ -70,7 +70,7 @@ class TolerantSerializer:
         return self.hooks_of(self._annotation).typed(plain)
 
     def can_name(self, kind: type) -> bool:
-        """Return whether a value of this class can be kept where the annotation has another."""
+        """Return whether a value of this class can be stored under a different annotation."""
         return self._classes.get(kind.__name__) is kind
 
     @cached_property
@@ -170,7 +170,7 @@ class TolerantSerializer:
 
 
 def _convert_if_lossless(hooks: Hooks, value: Any) -> list[Any]:
-    """Return a list of the converted value if that comes back unchanged, or else an empty one."""
+    """Return `[converted value]` if the value survives a round trip, or else an empty list."""
     try:
         plain = hooks.plain(value)
         copy = hooks.typed(cbor2.loads(cbor2.dumps(plain)))
@@ -188,7 +188,7 @@ def _is_numpy_scalar(value: Any) -> bool:
 
 
 def _numpy_scalar(name: str, content: Any) -> Any:
-    """Return a scalar of NumPy. A client without NumPy gets Python's own value."""
+    """Return a NumPy scalar. A client without NumPy gets Python's own value."""
     try:
         return import_module("numpy").dtype(name).type(content)
     except ModuleNotFoundError:

@@ -27,7 +27,7 @@ SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
 
 DEPTH_MAX: Final = 200
-"""Levels of nesting in a state or a result. More come too close to Python's recursion limit."""
+"""The maximum nesting depth of a state or a result, safely below Python's recursion limit."""
 
 BLOCK: Final = 2048
 """How many values one loop in C handles at a time. No other thread runs during such a loop."""
@@ -40,7 +40,7 @@ _EXACT_FORMS: Final[dict[type, Any]] = {
     Decimal: str,
     datetime: lambda moment: (moment, moment.fold, moment.tzinfo),
 }
-"""Two values of such a class have no `difference` if this function gives equal results."""
+"""For each class, a function whose results are equal only for values without a `difference`."""
 
 _MISSING: Final = object()
 """Stands for an attribute that a copy lacks."""
@@ -136,7 +136,7 @@ def exceeds_depth(root: object, depth_max: int) -> bool:
 
 
 def records_in(root: object) -> list[Any]:
-    """Return the root, and once each object with fields that is stored anywhere in it."""
+    """Return the root and every distinct record nested in it."""
     found, to_visit = {id(root): root}, deque(_parts(root))
     while to_visit:
         value = to_visit.popleft()
@@ -283,7 +283,7 @@ def _paired_children(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | 
 
 
 def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the attributes that hold data but are no fields. Only `__init__` can restore them."""
+    """Return the attributes that hold data but are not fields. Only `__init__` can restore them."""
     return tuple(
         name
         for name, part in vars(value).items()

@@ -76,7 +76,7 @@ def writes_fields_set() -> bool:
 
 
 def with_fields_set(plain: dict[str, Any], model: Any, required: set[str]) -> dict[str, Any]:
-    """Add to the converted fields of a model which of the optional ones were given."""
+    """Record in a model's converted fields which optional fields were set explicitly."""
     fields_set = model.model_fields_set - required
     return (
         plain | {FIELDS_SET_KEY: sorted(fields_set)}
@@ -86,7 +86,7 @@ def with_fields_set(plain: dict[str, Any], model: Any, required: set[str]) -> di
 
 
 def without_fields_set(plain: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a model that another release wrote, for a class that is no model."""
+    """Return the fields of a model that another release wrote, for a class that is not a model."""
     return {name: value for name, value in plain.items() if name != FIELDS_SET_KEY}
 
 
@@ -168,7 +168,7 @@ def _stored_type(kind: Any, field: Any) -> Any:
 
 
 def _default_has_other_type(default: type, annotation: Any) -> bool:
-    """Return True for a number or a text in place of an object, as in `price: Decimal = 0`."""
+    """Return True for a number or a string in place of an object, as in `price: Decimal = 0`."""
     objects = (Decimal, PurePath, Enum, date, timedelta)
     is_object = isinstance(annotation, type) and issubclass(annotation, objects)
     return is_object and default in (int, float, str)
@@ -257,7 +257,7 @@ def is_field_type(kind: Any) -> bool:
 
 
 def field_type_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
-    """Return the conversions of such a class. A value becomes a tuple with its content."""
+    """Return the hooks for an `is_field_type` class. A value becomes a tuple with its content."""
     origin = get_origin(kind) or kind
     bases = (kind, *getattr(origin, "__orig_bases__", ()))  # `Secret[date]`, or a subclass of it
     content = hooks_of(next((arg for base in bases for arg in get_args(base)), Any))
@@ -278,7 +278,7 @@ def field_type_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
 
 
 def content_of(value: Any) -> Any:
-    """Return the secret or the text in an object of such a class."""
+    """Return the secret or string wrapped by an instance of an `is_field_type` class."""
     if type(value).__name__ == "NameEmail":
         return [value.name, value.email]
     return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)

@@ -76,7 +76,7 @@ class Node(NamedTuple):
     kind: str
     """`any`, `list`, `tuple`, `dict`, `record`, `choice`, `flags`, or a scalar type's name."""
     parts: Sequence[Type] = ()
-    """The type of a list's items, those of a tuple's, or those of a dict's keys and values."""
+    """The item types of a list or a tuple, or the key and value types of a dict."""
     fields: Mapping[str, Field] = {}
     """The fields of a record."""
     values: Sequence[bytes] = ()
@@ -132,7 +132,7 @@ class Schema:
 
     @cached_property
     def width(self) -> int:
-        """The most classes, fields and enum members with which one value may be compared."""
+        """The maximum number of classes, fields and enum members that a value is compared with."""
         fields = [[field.type for field in node.fields.values()] for node in self.nodes]
         sizes = [
             1 + sum(map(len, (node.fields, node.values, node.names, node.former, *types)))

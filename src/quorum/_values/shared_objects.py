@@ -26,7 +26,7 @@ _CONTAINERS: Final = (list, dict, set, deque, bytearray)
 
 
 def shared_paths(root: object) -> list[list[ValuePath]]:
-    """Return the places of each mutable object that has several, or raise `ValueError`.
+    """Return the paths to each mutable object with several references, or raise `ValueError`.
 
     The error names both places of an object that contains itself.
     """
@@ -71,7 +71,7 @@ def may_have_shared(root: object) -> bool:
 
 
 def restore_sharing(root: object, shared: Iterable[Sequence[ValuePath]]) -> None:
-    """Put one object into all places of each group that `shared_paths` has returned.
+    """Make all paths in each group from `shared_paths` refer to the same object.
 
     Places that do not exist are skipped, because an older release lacks the newer fields.
     """
@@ -86,7 +86,7 @@ def restore_sharing(root: object, shared: Iterable[Sequence[ValuePath]]) -> None
 
 
 def replace_at(root: object, paths: Iterable[ValuePath], function: Callable[[Any], object]) -> None:
-    """Replace the value at each place that exists by the function's result."""
+    """Replace the value at each existing path with the function's result."""
     walker = _Walker()
     for path in paths:
         with suppress(LookupError, AttributeError):
@@ -94,7 +94,7 @@ def replace_at(root: object, paths: Iterable[ValuePath], function: Callable[[Any
 
 
 def name_of(root: object, path: ValuePath) -> str:
-    """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
+    """Return a path as Python would write it, like `jobs['sweep'].steps[0]`."""
     walker, name = _Walker(), ""
     value: Any = root
     for step in path:
@@ -125,12 +125,12 @@ def children_of(value: Any) -> Iterable[tuple[str | int, Any]]:
 
 
 def _current_field_name(record: object, step: str | int) -> str:
-    """Return the name of a field, which may have had another one when the place was written."""
+    """Return a field's current name, which may have changed since the path was written."""
     return former_fields_of(type(record)).get(str(step)) or str(step)
 
 
 class _Walker:
-    """Follows places, and finds the key at a position of a dict in constant time."""
+    """Follows paths, and finds the key at a position of a dict in constant time."""
 
     def __init__(self) -> None:
         self._keys: dict[int, tuple[object, list[Any]]] = {}
@@ -154,7 +154,7 @@ class _Walker:
         return value
 
     def put(self, container: Any, path: ValuePath, value: object) -> Any:
-        """Store a value at a place, and return the holder. An immutable holder is replaced."""
+        """Store a value at a path, and return the holder. An immutable holder is replaced."""
         step, *rest = path
         if rest:
             value = self.put(self.get(container, (step,)), rest, value)

@@ -114,7 +114,7 @@ def _copy_container(value: Any) -> Any:
 
 
 def _has_value(record: object, name: str, value: Any) -> bool:
-    """Return True also for an equal value of another class, such as a read-only view of a dict."""
+    """Return True even for an equal value of another class, such as a read-only view of a dict."""
     actual = getattr(record, name, dataclasses.MISSING)
     return actual is value or (actual == value) is True
 

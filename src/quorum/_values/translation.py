@@ -54,7 +54,7 @@ _ABSENT: Final = object()
 
 
 class Untranslatable(ValueError):
-    """The target schema has no place for a value, or needs a field that the value lacks."""
+    """The target schema cannot represent a value, or needs a field that the value lacks."""
 
     def __init__(self, value: Any, field: str = "") -> None:
         super().__init__()
@@ -153,7 +153,7 @@ class Translator:
         return self._translate_column(column, 1, self._source.root, self._target.root)
 
     def differences(self) -> list[Difference]:
-        """Return everything that the source has and the target has not."""
+        """Return everything that the source has and the target lacks."""
         found = self._differences(self._source.root, self._target.root, "", set())
         return [diff for diff in found if not (diff.fields and self._same_default(*diff.fields))]
 
@@ -438,7 +438,7 @@ class Translator:
         return cbor2.dumps(default) == theirs.default
 
     def _counterpart(self, position: int, source: Type, target: Type) -> int | None:
-        """Return the member of the target that is the same class or container as this one."""
+        """Return the target's member that has the same class or container type as this member."""
         other = _most_similar(self._source.nodes[position], self._target, target)
         if other is None or self._source.nodes[position].kind != "record":
             return other
@@ -542,7 +542,7 @@ def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
 
 
 def _match(schema: Schema, members: Type, value: Any) -> Node | None:
-    """Return the member of a type that fits a value; of several records, that with most fields."""
+    """Return the type's member that fits a value, preferring the record with the most fields."""
     nodes = [schema.nodes[position] for position in members]
     nodes = [node for node in nodes if _fits(node, value)]
     if len(nodes) > 1 and isinstance(value, Mapping):
@@ -572,7 +572,7 @@ def _fits(node: Node, value: Any) -> bool:
 
 
 def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
-    """Return whether the `Literal` fields fit, by which the records of a union may differ."""
+    """Return whether the `Literal` fields match. They may discriminate a union's records."""
     for name, field in node.fields.items():
         choices: Sequence[Node] = [schema.nodes[position] for position in field.type]
         is_tag = name in value and all(choice.kind == "choice" for choice in choices)
@@ -582,7 +582,7 @@ def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
 
 
 def _opaque_kinds(schema: Schema, members: Type) -> set[str]:
-    """Return the scalar types that are encoded as another one, as a date is."""
+    """Return the scalar types that are encoded as a different type, such as dates."""
     nodes = (schema.nodes[position] for position in members)
     kinds = {node.kind for node in nodes if not (node.parts or node.fields or node.values)}
     return kinds - {*_SCALARS, "any", "record"}

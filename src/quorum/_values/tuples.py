@@ -28,7 +28,7 @@ _UNTYPED_ENCODERS: Final[dict[type, Any]] = {UntypedTuple: _encode_tuple}
 _MARK: Final = cbor2.dumps(cbor2.CBORTag(TUPLE_TAG, 0))[:-1]
 
 BYTES_AT_ONCE_MAX: Final = 256 << 10
-"""Other threads can run while a larger value is decoded."""
+"""A larger value is decoded in a way that lets other threads run meanwhile."""
 
 TUPLE_DECODERS: Final[dict[int, Any]] = {TUPLE_TAG: lambda items, _: tuple(items)}
 """The `semantic_decoders` of `cbor2.loads` that read marked tuples."""

@@ -50,7 +50,7 @@ NATIVE_TYPES: Final = (
 """Types that CBOR itself encodes, and that cattrs does not know."""
 
 _KEY_SETS_MAX: Final = 256
-"""The combinations of keys for which a union remembers the class."""
+"""The maximum number of key sets for which a union caches the class."""
 
 _SCALARS: Final = SCALARS | set(NATIVE_TYPES)
 

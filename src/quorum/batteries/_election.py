@@ -176,7 +176,7 @@ async def _keep_leading(hold_lock: HoldLock, job: AsyncJob, name: str | None) ->
 
 @contextmanager
 def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
-    """Log when this process begins to lead, and when that ends for whatever reason."""
+    """Log when this process gains and loses leadership."""
     lock = "the lock" if name is None else f"the lock {name!r}"
     text = "this process now leads: it holds %(lock)s with the token %(token)s"
     log_event(INFO, "leading_began", text, lock=lock, token=int(token))
@@ -212,7 +212,7 @@ def _logging_errors() -> Iterator[None]:
 
 
 async def _sleep(seconds: float) -> None:
-    """Sleep in trio or asyncio. Repeat a cancellation of asyncio that the job has swallowed."""
+    """Sleep in trio or asyncio. Re-raise an asyncio cancellation that the job has swallowed."""
     if trio.lowlevel.in_trio_task():
         await trio.sleep(seconds)
     elif (task := asyncio.current_task()) and task.cancelling():

@@ -243,7 +243,7 @@ class Changes:
         """True once a server is known to have reached `after`. Until then, only its revision is
         watched."""
         self._may_be_future_revision = False
-        """True if a server has not. It may just be lagging, so a linearizable read decides."""
+        """True if a server is behind `after`. It may just lag, so a linearizable read decides."""
         self._request(HISTORY_MAX)
         self._buffered_changes: deque[Change[Any]] = deque()
         self._lost_reason = ""

@@ -93,7 +93,7 @@ RELEASE_SECONDS: Final = 1.0
 """Seconds for which the end of a block waits for the release, before that moves to a task."""
 
 PAUSE_SECONDS_MIN: Final = 0.25
-"""A renewal that begins so late shows that the holder's own process did not let it run."""
+"""A renewal that starts this late indicates that the holder's own process was paused."""
 
 
 class LeaseLost(QuorumError):
@@ -302,7 +302,7 @@ class Locks:
         return name not in self.held or self.held[name].is_turn_of(ticket)
 
     def _lock_for(self, name: str, at: Moment) -> Lock:
-        """Delete the locks that have expired. Return this one, which is created if necessary."""
+        """Delete expired locks, and return the named lock, creating it if necessary."""
         for expired in [key for key, lock in self.held.items() if lock._has_expired(at)]:  # noqa: SLF001 - of this module
             note_change(self, expired)
             del self.held[expired]
@@ -454,7 +454,7 @@ async def do_eventually(
 
 @contextmanager
 def _ignoring_failure() -> Iterator[None]:
-    """Ignore that something could not be given back, because it expires anyway."""
+    """Ignore a failure to release something that will expire anyway."""
     try:
         yield
     except ClusterRecovered:

@@ -109,7 +109,7 @@ class Announcer:
                     nursery.start_soon(self._keep_probing, peer, process)
 
     def probe_itself(self, nursery: trio.Nursery, server_id: ServerId) -> None:
-        """Probe the only member once, unless its port is another one at each start."""
+        """Probe the only member once, unless its port changes at each start."""
         if self.has_fixed_port and not self._has_probed_itself:
             self._has_probed_itself, stored = True, self._stored_address()
             addresses = candidates(self.announcement, stored, observed_host="")
@@ -123,7 +123,7 @@ class Announcer:
         return format_address(chosen) if chosen and chosen != stored else None
 
     async def own_address_seen_by(self, name: NodeId, address: Address) -> Address:
-        """Return the address at which a peer probably reaches this server, which is no member yet.
+        """Return the address at which a peer probably reaches this server, before it is a member.
 
         Raise `DialError` unless that peer accepts this server, as one of another cluster would not.
         """

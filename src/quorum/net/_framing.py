@@ -40,7 +40,7 @@ KEEPALIVE = frame(b"")
 """An empty frame, which readers skip."""
 
 RECEIVING = b"\x00\x43"
-"""The body that answers a part of a large message. No message is that short."""
+"""The frame body that acknowledges part of a large message. No real message is this short."""
 
 
 class FrameReader:

@@ -35,9 +35,9 @@ class PeerProcess:
     server_id: ServerId
     announcement: Announcement
     host: str = ""
-    """The IP address of that end; empty if it is not known."""
+    """The IP address of the process; empty if it is not known."""
     probed_addresses: list[Address] = field(factory=list)
-    """The addresses at which it is being looked for, or was last."""
+    """The addresses at which the process is being probed, or was last probed."""
 
 
 @define(eq=False)
@@ -55,7 +55,7 @@ class Peer:
     processes: dict[Connection, PeerProcess] = field(factory=dict)
     """Who is at the other end of each connection, in the order in which they were opened."""
     needs_dial: bool = False
-    """True if it is to be dialed once, although there is nothing to send."""
+    """True if the peer must be dialed once, even though there is nothing to send."""
     is_dialing: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
     crash_probes_left: int = 0
@@ -147,7 +147,7 @@ class Peer:
             self.clear_outbox()
 
     def closed(self, connection: Connection, *, was_stable: bool) -> None:
-        """Stop using a connection. If it had `was_stable`, the peer's process may have stopped."""
+        """Stop using a connection. If it `was_stable`, the peer's process may have stopped."""
         self.connections.remove(connection)
         del self.processes[connection]
         if was_stable:
@@ -155,7 +155,7 @@ class Peer:
             self.dialer.reset_backoff()
 
     def clear_outbox(self) -> None:
-        """Drop the frames that wait."""
+        """Drop the queued frames."""
         self.outbox.clear()
         self._outbox_bytes = 0
 

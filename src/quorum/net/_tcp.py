@@ -69,7 +69,7 @@ from quorumkit._tls.certificates import CertificateExpiry, certificate_names, us
 __all__ = ["MAGIC", "TcpLinks"]
 
 CONNECTIONS_MAX = 128
-"""Accepted connections of servers, after their handshakes; more are closed."""
+"""The maximum number of established inbound peer connections; further ones are closed."""
 
 PARTIAL_SECONDS_MAX = 600.0
 """Seconds for which the beginning of an interrupted snapshot is kept."""
@@ -409,7 +409,7 @@ class TcpLinks(FindsCluster):
         return stream, *await accept_handshake(stream, ours, limit=FRAME_BYTES_MAX, check=check)
 
     def _check_certificate(self, stream: TlsStream, hello: Hello) -> None:
-        """A caller need not be a known member, because we may be new, or behind its addition."""
+        """Check a caller's certificate. It need not be a known member, as our log may be behind."""
         sender, names = hello.sender, certificate_names(stream)
         if sender not in names:
             raise ProtocolError(

@@ -184,7 +184,7 @@ class SecretTls(BaseTls):
 def choose_tls(
     tls: BaseTls | None, secret: str | None, secret_file: str | Path | None
 ) -> BaseTls | None:
-    """Return TLS from one of these, or else from the secret in the variables; see `read_secret`."""
+    """Return TLS from the arguments, or else from the environment's secret; see `read_secret`."""
     secret = read_secret(secret, secret_file, has_certificates=tls is not None, error=ConfigError)
     return tls if secret is None else SecretTls(secret)
 

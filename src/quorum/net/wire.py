@@ -89,7 +89,7 @@ _V8, _V9 = 8, 9
 """The first byte of a body: the protocol version that introduced its layout."""
 
 CHUNK_BYTES_MAX = 1 << 20
-"""Payload bytes in one `SnapshotChunk`."""
+"""The maximum payload of one `SnapshotChunk`, in bytes."""
 
 
 class Purpose(IntEnum):
@@ -109,7 +109,7 @@ class Announcement:
     """The server's own entry in the setting `members`."""
     bind: Address | None = None
     members_index: Index = 0
-    """The index of its configuration, which tells the newer of two servers with one name."""
+    """The index of the server's configuration. It shows which of two namesakes is newer."""
 
 
 @frozen
@@ -144,7 +144,7 @@ _DIGESTS, _COMMIT_OFFER = 13, 14
 _HELLO, _CHUNK = 0x40, 0x41
 
 _VERSIONS = {_VOTE_REPLY: (_V8, _V9), _COMMIT_OFFER: (_V9,)}
-"""The versions of each type's layouts. All other types have only that of version 8."""
+"""The layout versions of each message type. Unlisted types have only version 8."""
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")

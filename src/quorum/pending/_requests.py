@@ -68,7 +68,7 @@ LEADER_LOST_TIMEOUTS = 10
 """Election timeouts for which a proposal waits for its result after the leader was lost."""
 
 SINGLE_REQUEST_BATCHES = 8
-"""After so many batches in a row with a single request, the next one is expected to be alone."""
+"""After this many consecutive single-request batches, the next request is expected alone too."""
 
 
 F = TypeVar("F", bound=Future)

@@ -22,11 +22,11 @@ def accept(directory: Path) -> None:
     """Accept the current state of the server with this directory. Raise `OSError`."""
     file = directory / ACCEPTED_FILE
     file.write_bytes((directory / APPLIED_FILE).read_bytes())
-    file.chmod(0o644)  # the server must be able to read it, also after `sudo` with a strict umask
+    file.chmod(0o644)  # the server must be able to read it, even after `sudo` with a strict umask
 
 
 async def load_accepted(storage: Storage) -> AppliedRecord | None:
-    """Return the record that an operator has accepted last, if any."""
+    """Return the record that an operator accepted most recently, if any."""
     if (directory := directory_of(storage)) is None:
         return None
     try:
@@ -36,7 +36,7 @@ async def load_accepted(storage: Storage) -> AppliedRecord | None:
 
 
 async def forget_accepted(storage: Storage) -> None:
-    """Delete the file, because a quiet cluster could repeat the very same finding."""
+    """Delete the file, because a quiet cluster could repeat the very same incident."""
     if directory := directory_of(storage):
         await trio.Path(directory, ACCEPTED_FILE).unlink(missing_ok=True)
 

@@ -96,7 +96,7 @@ class Disk(Protocol):
         ...
 
     def truncate(self, path: Path, size: int) -> None:
-        """Cut a file to this size."""
+        """Truncate a file to this size."""
         ...
 
     def remove(self, path: Path) -> None:
@@ -104,7 +104,7 @@ class Disk(Protocol):
         ...
 
     def sync_directory(self, directory: Path) -> None:
-        """Return when all changes of names in this directory are durable."""
+        """Make all changes to this directory's entries durable."""
         ...
 
 

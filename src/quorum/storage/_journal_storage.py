@@ -339,7 +339,7 @@ class JournalStorage:
     # Threads.
 
     async def _call(self, call: Callable[[], T]) -> T:
-        """Run a call after all calls before; if it fails, this storage is unusable."""
+        """Run a call after all earlier ones. If it fails, this storage becomes unusable."""
         guarded = partial(self._close_on_error, call)
         if not self._is_threaded:
             return guarded()

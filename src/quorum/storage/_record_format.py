@@ -55,7 +55,7 @@ class ChainEnd:
     sequence: int = 0
     """Sequence number of the last record."""
     checksum: int = 0
-    """CRC-32 in its trailer."""
+    """The CRC-32 in the last record's trailer."""
 
 
 @frozen
@@ -63,9 +63,9 @@ class Record:
     """A complete record with a correct checksum."""
 
     start: int
-    """Offset of its first byte in the file."""
+    """The offset of the record's first byte in the file."""
     stop: int
-    """The offset just after its last byte."""
+    """The offset just after the record's last byte."""
     body: memoryview
     chain_end: ChainEnd
     """The end of the chain if this is its last record."""

@@ -62,7 +62,7 @@ class LastRecord:
     """The record's offset in the last segment."""
     data: bytes = b""
     file_size: int = 0
-    """The present size of that segment's file."""
+    """The current size of the last segment's file."""
 
 
 @define
@@ -81,7 +81,7 @@ class Recovery:
     dropped: int = 0
     """Bytes of a torn write at the end. It was never acknowledged and is not part of the state."""
     may_be_hot_copy: bool = False
-    """True if the only damage is that of a copy which read the last segment while it grew."""
+    """True if the only damage could come from copying the last segment while it grew."""
 
 
 def recover(

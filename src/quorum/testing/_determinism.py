@@ -86,7 +86,7 @@ def _digests(
 
 
 def require_success(results: Sequence[object]) -> None:
-    """Raise `ValueError` unless one of these results is that of a successful command."""
+    """Raise `ValueError` unless at least one of these commands succeeded."""
     reasons = [result.reason for result in results if isinstance(result, Failed)]
     if len(reasons) == len(results):
         last = f"; the last one failed with {reasons[-1]}" if reasons else ""

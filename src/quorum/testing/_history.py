@@ -2,7 +2,7 @@
 
 A store is linearizable if each `put` and `get` appears to take effect at one instant between its
 call and its return. `quorum.testing._linearizability` searches for such an order. This module
-models each key as a register, and explains any history that has no such an order.
+models each key as a register, and explains any history that has no such order.
 
 Calls and returns are ordered by sequence numbers, not by their times: virtual time stands still
 while a client computes, so its write and its next read may have the same time.

@@ -62,7 +62,7 @@ from quorum.testing._link_cluster import LinkCluster, LinkFactory, exchange_addr
 
 DEFAULTS = Config()
 SLOW_ATTEMPTS = 3
-"""Large messages that must all be slow, because a busy machine can delay a single one."""
+"""How many large messages must all be slow, because a busy machine can delay a single one."""
 
 MARK = SnapshotMark(7, 3, 20, Members(voters=("ann", "bob")))
 

@@ -71,7 +71,7 @@ class Reference:
                 self._report_divergence(name, description)
 
     def compare_state(self, name: NodeId, machine: StateMachine, index: Index, when: str) -> None:
-        """Fail the run if a server has another state at this index, or breaks the invariant."""
+        """Fail the run if a server's state at this index differs, or breaks the invariant."""
         if self.run.failure is not None:
             return
         with self._fail_run_on_error(f"State machine of {name}, at entry {index}"):
@@ -140,7 +140,7 @@ class ComparingObserver:
     name: NodeId
     reference: Reference
     machine: StateMachine | None = None
-    """The server's machine, once that has changed."""
+    """The server's state machine; None until it has applied or restored something."""
 
     def applied(self, machine: StateMachine, entries: Entries, results: Sequence[Any]) -> None:
         """See `Observer`."""

@@ -36,7 +36,7 @@ def withhold_effects(state: State) -> None:
 
 
 def withhold_snapshots(state: State) -> None:
-    """Copy no state that is wrong, or may be so in a tie. The follower has to wait."""
+    """Send no snapshot of a state that is wrong or tied. The follower has to wait."""
     effects, state.effects = state.effects, []
     for effect in effects:
         if isinstance(effect, SendSnapshot):

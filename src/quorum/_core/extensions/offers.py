@@ -60,7 +60,7 @@ def send(state: State) -> None:
 
 
 def _is_worth_offering(state: State, peer: Progress) -> bool:
-    """A busy leader (see `thrift`) saves the message, unless a caller at the follower waits."""
+    """Return False on a busy leader (see `thrift`), unless a caller at the follower is waiting."""
     is_awaited = peer.awaited_index > max(state.commit, peer.offered)
     return (is_awaited or not state.thrift.deferred) and peer.mode is Mode.REPLICATE
 

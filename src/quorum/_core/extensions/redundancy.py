@@ -54,7 +54,7 @@ def _why_not_promoted(state: State, name: NodeId, peer: Progress) -> str:
 
 
 def _lag_reason(state: State, peer: Progress) -> str:
-    """Return why a member lacks what was committed at the last review; "" if it has that."""
+    """Return why a member lacks entries that were committed at the last review, or ""."""
     if 0 < peer.state_needed_at <= peer.expected_match:
         return "it cannot compute the state from its log, and waits for a snapshot"
     if peer.match >= peer.expected_match:

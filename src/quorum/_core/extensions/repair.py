@@ -30,9 +30,9 @@ def on_state_discarded(state: State) -> None:
 def request_if_due(state: State, leader: ServerDigests | None) -> None:
     """On a diverged follower: decide whether to ask. `leader` is None if it has diverged too.
 
-    With other code, the state would soon differ again. So would it with a command that is not
-    deterministic, which is why there is only one repair in a term. A restart allows one more with
-    any code, because it may have brought a correction.
+    With different code, the state would soon diverge again. The same goes for a nondeterministic
+    command, so there is only one repair per term. A restart allows one more with any code, because
+    it may have brought a correction.
     """
     comparison = state.comparison
     state.needs_state = (

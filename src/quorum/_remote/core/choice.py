@@ -39,7 +39,7 @@ DIAL_LEADER_AFTER_BATCHES: Final = 10
 """Writes and reads at a follower after which a connection to the leader is worth its cost."""
 
 MOVE_SECONDS: Final = 5.0
-"""The least time between two attempts to move to the leader, or to return home."""
+"""The minimum interval between two attempts to move to the leader, or to return home."""
 
 AWAY_SECONDS_MIN: Final = 2.0
 AWAY_SECONDS_MAX: Final = 60.0
@@ -88,7 +88,7 @@ class ServerChoice:
 
     @property
     def home(self) -> Address | None:
-        """The server that the client prefers to the leader. One name for all servers is none."""
+        """The server that the client prefers to the leader; None if its name has several hosts."""
         home, is_only_address = self._cluster.home, len(self._cluster.given) == 1
         return None if home and is_only_address and self._dialer.has_several_hosts(home) else home
 

@@ -53,7 +53,7 @@ class ClientDriver(ABC):
 
     @abstractmethod
     def _wake(self, call: RemoteCall[Any]) -> None:
-        """Let the caller of a call that is over continue."""
+        """Wake the caller of a finished call."""
 
     @abstractmethod
     def _transmit(self, connection: ClientConnection, data: bytes) -> None:

@@ -38,7 +38,7 @@ interrupted the thread that holds it."""
 
 
 class _Socket:
-    """The socket of one connection, and the bytes that it has not taken yet."""
+    """The socket of one connection, and its unsent bytes."""
 
     def __init__(self, connected: socket.socket, connection: ClientConnection) -> None:
         self.socket, self.connection = connected, connection

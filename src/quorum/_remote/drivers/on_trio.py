@@ -28,7 +28,7 @@ CLOSE_SECONDS: Final = 0.25
 
 
 class _Stream:
-    """The stream of one connection, and the bytes that it has not taken yet."""
+    """The stream of one connection, and its unsent bytes."""
 
     def __init__(self, stream: trio.abc.Stream, connection: ClientConnection) -> None:
         self.stream, self.connection = stream, connection
@@ -62,7 +62,7 @@ class TrioDriver(ClientDriver):
         return call.result()
 
     async def wait(self, call: RemoteCall[Any]) -> None:
-        """Make a call, and wait until it is over."""
+        """Make a call, and wait until it has finished."""
         if self._core.is_closed:
             raise closed(in_doubt=False)
 
@@ -84,7 +84,7 @@ class TrioDriver(ClientDriver):
         self._advance()
 
     async def wait_sent(self) -> None:
-        """Wait until the network has taken all bytes."""
+        """Wait until all buffered bytes have been sent."""
         if self._sender_count:
             await self._has_sent_all.park()
 

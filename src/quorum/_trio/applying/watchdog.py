@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 CHECK_SECONDS: Final = 1.0
 STUCK_CHECKS: Final = 10
-"""A call is reported at this check. Unlike a clock, a count ignores a suspension of the process."""
+"""The number of checks after which a call is reported. Unlike a clock, it ignores suspensions."""
 
 
 class Watchdog:

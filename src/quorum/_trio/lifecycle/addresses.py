@@ -19,10 +19,10 @@ POLL_SECONDS = 0.1
 """Seconds between two checks of the configuration, while the server is behind or misses a voter."""
 
 STABLE_POLL_SECONDS = 0.5
-"""The same at other times. Ten checks a second would double the CPU time of an idle follower."""
+"""The poll interval otherwise. Ten checks a second would double an idle follower's CPU time."""
 
 STORE_SECONDS_MAX = 2.0
-"""Seconds after which a change of the address that has got no answer is given up, and repeated."""
+"""The timeout after which an unanswered address change is retried, in seconds."""
 
 
 async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.Nursery) -> None:

@@ -35,7 +35,7 @@ POLL_SECONDS: Final = 0.5
 
 
 async def handle_divergence(loop: Loop) -> None:
-    """Handle each finding, until cancelled."""
+    """Handle each change of the server's divergence status, until cancelled."""
     recorded = loop.core.statistics().divergence
     while True:
         loop.divergence_changed = trio.Event()
@@ -69,7 +69,7 @@ async def _await_operator(loop: Loop, divergence: Divergence) -> None:
 
 
 async def _allow_repair(loop: Loop, divergence: Divergence) -> None:
-    """Save the state, which alone has what this server has answered, and then tell the core."""
+    """Back up the state, the only record of this server's answers, and then notify the core."""
     while directory := directory_of(loop.storage):
         try:
             await _back_up(loop, directory / f"before-repair-{divergence.last:020}.backup")

@@ -75,7 +75,7 @@ async def _call_in_asyncio(job: Callable[[Run], object], run: Run) -> None:
         if isawaitable(result := job(run)):
             await result
     except asyncio.CancelledError:
-        # The end of `asyncio.run` cancels all tasks. That interrupts the run, and is no failure.
+        # The end of `asyncio.run` cancels all tasks. That interrupts the run, and is not a failure.
         if (task := asyncio.current_task()) and task.cancelling():
             run.token.end()
         raise
@@ -115,7 +115,7 @@ def _in_thread(job: Callable[[Any], object], awaited_by: Sequence[Opening[Any]])
         try:
             return results[0].unwrap()
         except LeaseLost:
-            trio.from_thread.check_cancelled()  # the end of the block is no loss
+            trio.from_thread.check_cancelled()  # leaving the block is not a lost lease
             raise
 
     return lambda argument: trio.to_thread.run_sync(

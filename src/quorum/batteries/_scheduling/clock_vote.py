@@ -20,19 +20,19 @@ from typing import Final
 from attrs import define, field
 
 TOLERANCE_SECONDS: Final = 5.0
-"""Clocks that differ by less agree. An election of Raft shifts all offsets by less than this."""
+"""Clocks within this tolerance agree. A Raft election shifts all offsets by less than this."""
 
 VOTE_SECONDS: Final = 3.0
-"""The time that the copies have to report their clocks."""
+"""How long the workers have to report their clocks."""
 
 VOTE_SECONDS_MAX: Final = 15.0
-"""The time that they have while most voters are missing, which may be reconnecting."""
+"""The longer deadline that applies while most voters are missing, as they may be reconnecting."""
 
 PERIODIC_VOTE_SECONDS: Final = 60.0
-"""The least interval of votes without a cause. They find a clock that was always wrong."""
+"""The minimum interval between routine votes, which detect a clock that was always wrong."""
 
 LIVENESS_VOTE_SECONDS: Final = 5.0
-"""The least interval of votes while the copies have different schedules for a job."""
+"""The minimum interval between votes while workers have different schedules for a job."""
 
 
 def machine_of(worker: str) -> str:
@@ -53,7 +53,7 @@ class ClockVote:
     counted: dict[str, float] = field(factory=dict)
     """The offsets of the copies in the last vote that has ended."""
     offset: float = 0.0
-    """The result of that vote."""
+    """The agreed offset: the result of the last completed vote."""
     is_in_doubt: bool = False
     """True while the open vote must be awaited, because a clock has jumped."""
 
@@ -74,7 +74,7 @@ class ClockVote:
             self.is_in_doubt = True
 
     def time_for(self, worker: str, clock: float, cluster_time: float) -> float | None:
-        """Return a copy's clock if it is right, or else the agreed time; None during a doubt."""
+        """Return a copy's clock if it is right, or else the agreed time; None while in doubt."""
         own_offset = clock - cluster_time
         if not self.number:
             self.offset = own_offset
@@ -133,6 +133,6 @@ class ClockVote:
         self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
 
     def _median(self, offsets: list[float]) -> float:
-        """Return the median. Of two in the middle, believe the clock that has jumped less."""
+        """Return the median. Of two middle values, choose the clock that has jumped less."""
         middle = median_low(offsets), median_high(offsets)
         return min(middle, key=lambda offset: abs(offset - self.offset))

@@ -143,7 +143,7 @@ def every(
 
 
 def _check_takes_run(job: Any) -> None:
-    """Other schedulers pass no argument. This mistake would first show when the job is due."""
+    """Check now that the job takes a `Run`, or it would fail only when it is due."""
     try:
         inspect.signature(job, follow_wrapped=False).bind(None)
     except TypeError as error:

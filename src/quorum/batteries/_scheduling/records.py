@@ -14,7 +14,7 @@ PERIODS_MAX: Final = 16
 """The number of settled periods that a job keeps apart. All replicas must agree on it."""
 
 FORGET_SECONDS: Final = 30 * 24 * 3600.0
-"""A job that no copy has had for so long is deleted. All replicas must agree on this number."""
+"""A job without a worker for this long is deleted. All replicas must agree on this number."""
 
 
 @define
@@ -35,7 +35,7 @@ class JobRecord:
     planned_at: datetime | None = None
     """When the next due time was stored. If that is in the future, the clocks were set back."""
     workers: dict[str, str] = field(factory=dict)
-    """The workers that have the job, with their schedules. That of the last one applies."""
+    """The workers that schedule the job, with their schedules. The last worker's applies."""
     avoided: list[str] = field(factory=list)
     """The workers whose last attempt has not succeeded, or not yet. The latest comes last."""
     is_requested: bool = False

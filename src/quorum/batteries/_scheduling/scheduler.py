@@ -32,14 +32,14 @@ from quorum.batteries._scheduling.worker import Worker
 from quorumkit._tasks.nursery import background_tasks
 
 CATCH_UP_SECONDS: Final = 10.0
-"""A job that is late by at most so much runs for each due time, so that a rollout skips none.
+"""A job that is late by at most this much runs for each due time, so that a rollout skips none.
 A job that is later runs only for the last time that it has missed."""
 
 HEAD_START_SECONDS: Final = 2.0
-"""The time for which a worker leaves a run to each better rank; see `JobRecord.rank`."""
+"""The head start that a worker gives to each better rank; see `JobRecord.rank`."""
 
 OTHER_SCHEDULE_SECONDS: Final = 10.0
-"""A worker follows another one's schedule for so long before it asks whether that one is alive."""
+"""How long a worker follows another worker's schedule before checking that it is still alive."""
 
 RANK_MAX: Final = 3
 """Worse ranks wait no longer than this one, so that the job does not count as late."""
@@ -51,7 +51,7 @@ RETRY_PAUSE_SECONDS: Final = 15.0
 """The time between a failed attempt and the next. If a deploy caused it, its worker exits first."""
 
 ERROR_CHARACTERS_MAX: Final = 500
-"""The length of the text that is stored for a run that has failed."""
+"""The maximum length of the error message stored for a failed run."""
 
 
 @frozen
@@ -128,7 +128,7 @@ class Scheduler:
         )
 
     async def _wait_until_due(self, record: JobRecord, changed: trio.Event, seconds: float) -> None:
-        """If the schedule is that of another worker, keep asking whether that one is alive."""
+        """Wait for the due time. If another worker set the schedule, keep checking it is alive."""
         worker = self.worker
         if record.status.schedule == self._timetable.text or seconds <= OTHER_SCHEDULE_SECONDS:
             await _wait(changed, seconds)
@@ -220,7 +220,7 @@ class Scheduler:
                 await self._complete(run, started_at, error)
 
     async def _call_job(self, run: RunStatus, token: Token) -> str:
-        """Return the job's error, or an empty text. Raise if it was interrupted."""
+        """Return the job's error, or an empty string. Raise if it was interrupted."""
         token.check()
         text = "the job %(job)s runs for %(due)s, in attempt %(attempt)s"
         log_event(

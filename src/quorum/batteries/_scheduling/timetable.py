@@ -30,7 +30,7 @@ class Timetable(ABC):
     def __init__(self, zone: tzinfo, text: str) -> None:
         self._zone = zone
         self.text = text
-        """The schedule as people read it. Another text means that the schedule has changed."""
+        """The human-readable schedule. A different string means that the schedule has changed."""
 
     @abstractmethod
     def first_after(self, time: datetime) -> datetime:
@@ -57,7 +57,7 @@ class Timetable(ABC):
     def local(self, due: datetime) -> datetime:
         """Return a due time with the offset that the schedule's time zone has then.
 
-        With the zone itself, Python would find both 02:30 of the night of a change equal.
+        With the zone itself, the two 02:30s at the end of summer time would compare equal.
         """
         return due.astimezone(timezone(due.astimezone(self._zone).utcoffset() or timedelta()))
 

@@ -35,7 +35,7 @@ It is long because each comparison writes to the disks of all servers.
 """
 
 POLL_SECONDS: Final = 1.0
-"""The interval at which a worker looks whether its clock was set. That needs no request."""
+"""The interval at which a worker checks whether its clock was set. That needs no request."""
 
 JUMP_SECONDS: Final = 0.5
 """A clock that has moved by more than this against trio's clock was set."""
@@ -48,7 +48,7 @@ class Worker:
         self.schedules = schedules
         machine = socket.gethostname() if isinstance(schedules, Client) else schedules.server.id
         self.process_name = f"{machine}/{os.getpid()}"
-        """The name that people see."""
+        """The process's display name."""
         self.id = f"{machine}-{_machine_id()}/{uuid.uuid4().hex[:12]}"
         """A name that also differs between clones, whose host names and process IDs are equal."""
         self._vote_number = 0
@@ -148,7 +148,7 @@ class Worker:
 
 
 def _machine_id() -> str:
-    """Return a text that is equal for the processes of one machine, and differs for its clones."""
+    """Return an ID that all processes on one machine share, and that differs on its clones."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii")[:8]
     except OSError:
