@@ -4,7 +4,7 @@ The cluster has three servers, two client agents and a service with 500 instance
 subscriptions. If Consul is installed, its consumers use blocking queries and do not parse the JSON.
 There is one connection per token. The benchmark needs an idle Linux machine.
 
-To measure another release, run this command in an environment where that release is installed.
+To measure another release, run this command in a checkout of that release.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class Stage:
         async with AsyncExitStack() as stack:
             consume = partial(self._poll, agent.http, token)
             if not self.is_consul:
-                client = catalog.connect(agents.at(agent.gossip), token=token, hold=PATIENCE)
+                client = catalog.connect(agents.at(agent.gossip), token=token, timeout=PATIENCE)
                 consume = partial(self._subscribe, await stack.enter_async_context(client))
             async with trio.open_nursery() as nursery:
                 for number in numbers:

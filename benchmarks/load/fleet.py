@@ -107,7 +107,9 @@ class Fleet:
             async with quorum.connect(self.addresses, timeout=READY_SECONDS_MAX) as client:
                 status = await client.status()
                 return str(status.leader), status.term
-        async with catalog.connect(self.addresses, hold=READY_SECONDS_MAX, wait=True) as registry:
+        async with catalog.connect(
+            self.addresses, timeout=READY_SECONDS_MAX, wait=True
+        ) as registry:
             await registry.get("any")
             info = await registry.info()
             return info["leader"], info["term"]

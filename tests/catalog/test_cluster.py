@@ -145,7 +145,7 @@ async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
 @pytest.mark.long
 async def test_without_a_majority_reads_go_stale_and_writes_fail(agents, eventually):
     """A lone server reports the outage, answers stale reads, and registers services later."""
-    servers = await agents.start_three(hold=0.5)
+    servers = await agents.start_three(timeout=0.5)
     await servers["s1"].put("key", b"old")
 
     async def is_there() -> bool:
@@ -186,7 +186,7 @@ async def test_servers_with_different_bootstrap_expect_do_not_bootstrap(agents, 
     first = await agents.start_server("s1", bootstrap_expect=4)
     for name in ("s2", "s3"):
         await agents.start_server(name, bootstrap_expect=4, join=[first.address])
-    odd = await agents.start_server("s4", bootstrap_expect=3, join=[first.address], hold=0.1)
+    odd = await agents.start_server("s4", bootstrap_expect=3, join=[first.address], timeout=0.1)
 
     async def is_said() -> bool:
         return "start all of them with the same bootstrap_expect" in caplog.text
@@ -213,7 +213,7 @@ async def test_a_client_fails_over_when_its_agent_dies(agents, eventually):
     """Requests and subscriptions move to another agent; agent-local requests fail."""
     servers = await agents.start_three()
     lost = next(name for name in servers if name != "s1")
-    async with connect(servers[lost].address, hold=3) as client, client.subscribe("web") as web:
+    async with connect(servers[lost].address, timeout=3) as client, client.subscribe("web") as web:
         await anext(web)
 
         async def has_learned() -> bool:

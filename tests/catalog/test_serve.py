@@ -47,9 +47,9 @@ APPLICATION = """
 import catalog.blocking
 from fleet import Fleet
 os.chdir("/")
-with catalog.blocking.connect(registry_type=Fleet, token="boss", hold=60) as fleet:
+with catalog.blocking.connect(registry_type=Fleet, token="boss", timeout=60) as fleet:
     print(next(names for names in fleet.watch(Fleet.names) if len(names) == 2))
-with catalog.blocking.connect(registry_type=Fleet, hold=60) as unauthorized:
+with catalog.blocking.connect(registry_type=Fleet, timeout=60) as unauthorized:
     try:
         unauthorized.read(Fleet.names)
     except catalog.Denied:
@@ -154,10 +154,10 @@ def test_a_registry_that_is_a_dataclass_is_told_to_use_attrs():
 
 OTHER_ACCOUNT = """
 import catalog.blocking
-catalog.blocking.connect(hold=60).open()
+catalog.blocking.connect(timeout=60).open()
 del os.environ["QUORUM_SECRET"]
 try:
-    catalog.blocking.connect(hold=1).open()
+    catalog.blocking.connect(timeout=1).open()
 except catalog.QuorumError:
     print("refused")
 """

@@ -44,7 +44,7 @@ GOSSIP = rumor.Config.wan()
 LONG_LEASE_SECONDS = 60
 """The lease of the lock that the first client holds from its start to its end."""
 IS_PREVIOUS = hasattr(Settings, "directory")
-PREVIOUS_NAMES = {"data_dir": "directory"}
+PREVIOUS_NAMES = {"data_dir": "directory", "timeout": "hold"}
 
 
 def keywords(**arguments: Any) -> dict[str, Any]:
@@ -368,7 +368,11 @@ async def open_registry(name: str, servers: dict[str, str], _version: int):
     if "QUORUM_SECRET" in os.environ:
         tls = {}
     if name.endswith("client"):
-        options: Any = {"trust": catalog.Trust(*files) if tls else None, "wait": True, "hold": 60}
+        options: Any = {
+            "trust": catalog.Trust(*files) if tls else None,
+            "wait": True,
+            **keywords(timeout=60),
+        }
         async with catalog.connect(addresses, ShopRegistry, **options) as client:
             await (user := RegistryUser(client)).wait_for_token()
             yield user

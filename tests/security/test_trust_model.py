@@ -141,7 +141,7 @@ async def test_the_gossip_key_gives_no_access_to_keys(agents, issue):
     settings = issue("s1", ROLE)
     agent = await start(agents, **settings, acl=AccessConfig())
     await agent.put("color", b"green")
-    eve = await agents.start("eve", encrypt=settings["encrypt"], join=[agent.address], hold=1)
+    eve = await agents.start("eve", encrypt=settings["encrypt"], join=[agent.address], timeout=1)
     with pytest.raises(catalog.Unavailable):
         await eve.get("color")
 

@@ -47,7 +47,7 @@ class Load:
         """Append and read at one server, whatever becomes of it."""
         while not self.stopped:
             try:
-                async with connect(address, hold=2.0) as catalog:
+                async with connect(address, timeout=2.0) as catalog:
                     while not self.stopped:
                         await self.once(catalog)
                         await trio.sleep(0.005)
@@ -141,7 +141,7 @@ async def first_answer(address: str) -> None:
     """Wait until a server answers linearizable reads."""
     while True:
         try:
-            async with connect(address, hold=2.0) as catalog:
+            async with connect(address, timeout=2.0) as catalog:
                 await catalog.get("first")
                 return
         except QuorumError:
@@ -165,7 +165,7 @@ async def test_the_history_is_linearizable_while_servers_are_killed_and_paused(s
         found = []
         for name in NAMES:
             await first_answer(servers.address(name))
-            async with connect(servers.address(name), hold=7.0) as catalog:
+            async with connect(servers.address(name), timeout=7.0) as catalog:
                 found.append(await catalog.items("list/"))
 
     assert found[0] == found[1] == found[2]

@@ -116,7 +116,7 @@ async def create_token() -> None:
         identities=(Identity("service", "warehouse"),),
     )
     agent, management = os.environ["CATALOG_AGENT"], os.environ["MANAGEMENT_TOKEN"]
-    async with catalog.aio.connect(agent, Warehouse, token=management, hold=60) as registry:
+    async with catalog.aio.connect(agent, Warehouse, token=management, timeout=60) as registry:
         await registry.do(Tokens.set_policy, policy)
         await registry.do(Tokens.set_token, token)
 
@@ -134,7 +134,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     with Balancers(agent) as state.balancers:
         async with (
             catalog.aio.connect(
-                agent, Warehouse, token=token, wait=True, hold=60
+                agent, Warehouse, token=token, wait=True, timeout=60
             ) as state.registry,
             httpx.AsyncClient(transport=AsyncTransport(state.balancers)) as state.http,
             state.registry.keep(Warehouse.add_worker, Worker(uuid4().hex)),

@@ -25,7 +25,7 @@ from catalog._client.base import BaseCatalog
 from catalog._client.key_subscription import KeySubscription
 from catalog._client.locks import Held, LiveSession
 from catalog._client.registered import Listing, open_registration
-from catalog._client.remote import HOLD_SECONDS, RemoteAgent
+from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._client.subscriptions import Subscribing, Subscription, answer_of
 from catalog._cluster.agent_info import Member
 from catalog._cluster.config.addresses import parse_address
@@ -604,7 +604,7 @@ async def connect(
     registry_type: type[BaseRegistry] = Registry,
     *,
     cluster: str | None = None,
-    hold: float = HOLD_SECONDS,
+    timeout: float = TIMEOUT_SECONDS,
     secret: str | None = None,
     secret_file: str | Path | None = None,
     trust: Trust | None = None,
@@ -623,13 +623,13 @@ async def connect(
         registry_type: the class that the servers replicate, or one with the parts that you call.
         cluster: the expected cluster name, or `None` to accept any. Either way, the client stays
             with the first cluster it reaches.
-        hold: how long to retry a call while no agent is reachable, in seconds.
+        timeout: how long to retry a call while no agent is reachable, in seconds.
         secret, secret_file: the cluster's secret, or a file containing it; by default
             `QUORUM_SECRET` or `QUORUM_SECRET_FILE`.
         trust: the TLS certificate files, if the agents use them instead of a secret.
         token: the secret of an access token, if the agents use them; see
             docs/registries/access-control.md.
-        wait: also retry the first connection for `hold` seconds, in case the agent is still
+        wait: also retry the first connection for `timeout` seconds, in case the agent is still
             starting. By default it fails immediately.
 
     Raises:
@@ -649,6 +649,8 @@ async def connect(
     handshake = Handshake(cluster or "", "", trust=trust if secret is None else SecretTrust(secret))
     async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up
         connections = Connections(nursery, handshake, deltas=LOOKUP_DELTAS)
-        agent = RemoteAgent(connections, addresses, nursery, registry_type, hold=hold, token=token)
+        agent = RemoteAgent(
+            connections, addresses, nursery, registry_type, timeout=timeout, token=token
+        )
         await agent.start(wait=wait)
         yield Client(agent)

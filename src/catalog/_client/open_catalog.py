@@ -37,7 +37,7 @@ async def open_catalog(
 ) -> AsyncIterator[Agent]:
     """Run an agent for the duration of the block.
 
-    A server enters the block before its cluster has formed, and calls wait up to `config.hold`
+    A server enters the block before its cluster has formed, and calls wait up to `config.timeout`
     seconds for a leader. Use `Agent.wait_leader` to wait longer. On exit, a leader transfers
     leadership, and a server saves its state so that it replays no commands on its next start.
 

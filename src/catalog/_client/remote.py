@@ -53,8 +53,8 @@ from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
-HOLD_SECONDS: Final = 7.0
-"""The default of `hold`. A blocking query reports an outage after this time in any case."""
+TIMEOUT_SECONDS: Final = 7.0
+"""The default of `timeout`. A blocking query reports an outage after this time in any case."""
 WATCH_SECONDS: Final = 10.0
 """The time between two polls of the agent. A closed connection is noticed at once."""
 IDLE_SECONDS: Final = 15.0
@@ -79,13 +79,13 @@ class RemoteAgent:
         nursery: trio.Nursery,
         registry_type: type,
         *,
-        hold: float,
+        timeout: float,
         token: str = "",
         random: Random | None = None,
     ) -> None:
         self.nursery, self.random, self.identity = nursery, random or Random(), connections.identity
         self.servers = Servers(self._route_to, QueryCache(nursery.start_soon), registry_type)
-        self._connections, self._hold_timeout, self._token = connections, hold, token
+        self._connections, self._timeout, self._token = connections, timeout, token
         self._configured_addresses = self.random.sample(addresses, len(addresses))
         self._pin_candidates = addresses
         """The agents that may be pinned, in the order of preference."""
@@ -104,7 +104,7 @@ class RemoteAgent:
 
     async def start(self, *, wait: bool) -> None:
         """Make the first connection; see `connect`."""
-        await self._find_reachable(self._configured_addresses, self._hold_timeout if wait else 0.0)
+        await self._find_reachable(self._configured_addresses, self._timeout if wait else 0.0)
         with suppress(NoServers):
             await self._discover_servers(self._configured_addresses)
         if len(self._configured_addresses) == 1:
@@ -121,7 +121,7 @@ class RemoteAgent:
 
     async def answer(self, call: AgentCall) -> Any:
         """Return the response from the pinned agent, or from any agent if any will do."""
-        hold = self._hold_timeout
+        timeout = self._timeout
         if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
             try:
                 agent = await self._connections.reach(self._all_addresses())
@@ -132,14 +132,14 @@ class RemoteAgent:
         if any(
             isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
         ):
-            hold = min(hold, HOLD_SECONDS)
+            timeout = min(timeout, TIMEOUT_SECONDS)
         if call.offer.method in _ABOUT_GIVEN_AGENT:
             if self._pinned_agent is None:
                 return await self._connections.send_to_any(
-                    lambda: self._configured_addresses, call, hold
+                    lambda: self._configured_addresses, call, timeout
                 )
         elif call.offer.any_datacenter:
-            return await self._call_any_agent(call, hold)
+            return await self._call_any_agent(call, timeout)
         if call.offer.method is Registrar.register and not call.arguments["service"].address:
             self._stay_on_first_host()
         with (
@@ -147,11 +147,11 @@ class RemoteAgent:
             if call.offer.method is Registrar.hold
             else nullcontext()
         ):
-            return await self._call_pinned_agent(call, hold)
+            return await self._call_pinned_agent(call, timeout)
 
-    async def _call_any_agent(self, call: AgentCall, hold: float) -> Any:
+    async def _call_any_agent(self, call: AgentCall, timeout: float) -> Any:
         try:
-            result = await self._connections.send_to_any(self._all_addresses, call, hold)
+            result = await self._connections.send_to_any(self._all_addresses, call, timeout)
         except (NoLeader, NoServers):
             self._is_leaderless |= not call.datacenter
             raise
@@ -159,26 +159,28 @@ class RemoteAgent:
             self._is_leaderless = not result.known_leader
         return result
 
-    async def _call_pinned_agent(self, call: AgentCall, hold: float) -> Any:
+    async def _call_pinned_agent(self, call: AgentCall, timeout: float) -> Any:
         while (pinned := self._pinned_agent) is None or pinned not in self._pin_candidates:
-            first = await self._choose_pinned_agent(hold)
+            first = await self._choose_pinned_agent(timeout)
             self._pinned_agent = (
                 self._pinned_agent if self._pinned_agent in self._pin_candidates else first
             )
-        if len(self._pin_candidates) > 1:  # a long `hold` must not delay the move to the next one
-            hold = min(hold, HOLD_SECONDS)
+        if (
+            len(self._pin_candidates) > 1
+        ):  # a long `timeout` must not delay the move to the next one
+            timeout = min(timeout, TIMEOUT_SECONDS)
         try:
-            return await self._connections.send_to_any(lambda: [pinned], call, hold)
+            return await self._connections.send_to_any(lambda: [pinned], call, timeout)
         except NoServers:
             # The agent may be gone for good, so let `registered` move to the next one.
             if self._pinned_agent == pinned:
                 self._pinned_agent = None
             raise
 
-    async def _choose_pinned_agent(self, hold: float) -> Address:
+    async def _choose_pinned_agent(self, timeout: float) -> Address:
         """Try the agents in the given order, so that all processes choose the same one."""
         try:
-            return await self._find_reachable(self._pin_candidates, hold, in_order=True)
+            return await self._find_reachable(self._pin_candidates, timeout, in_order=True)
         except NoServers as error:
             if len(self._pin_candidates) == len(self._configured_addresses):
                 raise
@@ -223,7 +225,7 @@ class RemoteAgent:
             addresses,
             open_stream,
             self.servers.registry_type,
-            self._hold_timeout,
+            self._timeout,
             self.random,
             is_remote_datacenter=bool(datacenter),
             idle_timeout=IDLE_SECONDS,

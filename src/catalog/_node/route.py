@@ -53,7 +53,7 @@ class HomeRoute(Route):
             lambda: [format_address(one) for one in self._other_servers()],
             lambda address: self._connections.open_stream(parse_address(address), REGISTRY),
             registry_type,
-            self._config.hold,
+            self._config.timeout,
             random,
         )
         super().__init__(nursery, connect, partial(self.diagnose, UNRESTRICTED))
@@ -68,7 +68,7 @@ class HomeRoute(Route):
 
     async def handle(self, *, stale: bool = False) -> Handle:
         """See `Route.handle`. A server that has no other way waits until it has started."""
-        deadline = trio.current_time() + self._config.hold
+        deadline = trio.current_time() + self._config.timeout
         while self._config.server and not self.is_closed:
             if (replica := self._replica(stale=stale)) is not None:
                 return replica

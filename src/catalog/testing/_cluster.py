@@ -25,7 +25,7 @@ import quorum.storage
 import rumor
 from catalog._client.agent import Agent, LeaderWork, for_node
 from catalog._client.api import Client
-from catalog._client.remote import HOLD_SECONDS, RemoteAgent
+from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.bootstrap import BootstrapState
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig
@@ -144,7 +144,7 @@ class Cluster:
 
     @asynccontextmanager
     async def connect(
-        self, *names: str, token: str = "", hold: float = HOLD_SECONDS
+        self, *names: str, token: str = "", timeout: float = TIMEOUT_SECONDS
     ) -> AsyncIterator[Client]:
         """Connect to these agents as `catalog.connect` does. Partitions do not affect clients."""
         addresses = [self._machines[name].address for name in names]
@@ -152,7 +152,7 @@ class Cluster:
         async with background_tasks() as nursery:
             connections = self._network.connections("", Handshake("", ""), nursery)
             agent = RemoteAgent(
-                connections, addresses, nursery, kind, hold=hold, token=token, random=random
+                connections, addresses, nursery, kind, timeout=timeout, token=token, random=random
             )
             await agent.start(wait=False)
             yield Client(agent)

@@ -303,12 +303,12 @@ async def test_a_client_can_wait_for_an_agent_that_starts_later(agents, nursery)
         await agents.start("b", bind=address)
 
     nursery.start_soon(start_later)
-    async with connect(address, wait=True, hold=40) as client:
+    async with connect(address, wait=True, timeout=40) as client:
         assert "b" == (await client.info())["name"]
 
 
 async def test_an_error_says_that_the_agent_keeps_a_registration(agents):
     """It appears in the catalog when the servers are back."""
-    alone = await agents.start("c1", hold=0.1)
+    alone = await agents.start("c1", timeout=0.1)
     with pytest.raises(NoServers, match="the agent keeps the change"):
         await alone.register(Service("web"))

@@ -99,9 +99,9 @@ async def test_draining_and_maintenance_are_visible_at_other_agents(agents, even
 async def test_a_client_without_servers_answers_from_its_cache(agents, eventually):
     """Cached lookups succeed and report their age; other requests fail."""
     server = await agents.start_server("s1", bootstrap_expect=1)
-    client = await agents.start("c1", join=[server.address], hold=0.3)
+    client = await agents.start("c1", join=[server.address], timeout=0.3)
     await server.register(Service("web"))
-    async with connect(client.address, hold=0.3) as user:
+    async with connect(client.address, timeout=0.3) as user:
 
         async def is_copied() -> bool:
             try:

@@ -74,7 +74,7 @@ async def test_subscribers_report_an_outage_despite_a_long_hold_timeout(autojump
     async with open_cluster(servers=1, clients=0) as cluster:
         await cluster.nodes["s1"].register(Service("web"))
         async with (
-            cluster.connect("s1", hold=3600) as client,
+            cluster.connect("s1", timeout=3600) as client,
             client.subscribe("web") as web,
             trio.open_nursery() as readers,
         ):
@@ -126,7 +126,7 @@ async def test_a_long_hold_timeout_does_not_pin_a_service_to_a_dead_server(autoj
     """Programs choose it to outlast an outage of all servers, and here two of them answer."""
     async with (
         open_cluster(clients=0) as cluster,
-        cluster.connect("s1", "s2", "s3", hold=60) as client,
+        cluster.connect("s1", "s2", "s3", timeout=60) as client,
         client.registered(Service("web", address="10.0.0.7")),
     ):
         await cluster.crash("s1")

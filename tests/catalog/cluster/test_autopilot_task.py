@@ -52,7 +52,7 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
 @pytest.mark.long
 async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents, eventually):
     """An operator sees who is missing, and why."""
-    servers = await agents.start_three(autopilot=RULES, hold=0.5)
+    servers = await agents.start_three(autopilot=RULES, timeout=0.5)
     await agents.crash("s2")
     await agents.crash("s3")
     first = servers["s1"]

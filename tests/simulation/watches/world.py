@@ -138,7 +138,7 @@ class World:
 def _with_long_timeouts(config: AgentConfig) -> AgentConfig:
     """Large results keep the one event loop of all servers busy."""
     raft = evolve(config.raft, heartbeat=0.3, election_timeout=2.0)
-    return evolve(config, hold=TIMEOUT_SECONDS, raft=raft)
+    return evolve(config, timeout=TIMEOUT_SECONDS, raft=raft)
 
 
 @asynccontextmanager
@@ -147,7 +147,7 @@ async def open_world(design: Design, *, mutates: bool) -> AsyncIterator[World]:
     registry = registry_for(design)
     async with (
         open_cluster(registry, clients=0, configure=_with_long_timeouts) as cluster,
-        cluster.connect(*SERVERS, hold=TIMEOUT_SECONDS) as remote,
+        cluster.connect(*SERVERS, timeout=TIMEOUT_SECONDS) as remote,
         trio.open_nursery() as nursery,
     ):
         world = World(cluster, registry, Model(design), nursery, mutates=mutates)

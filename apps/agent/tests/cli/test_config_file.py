@@ -24,7 +24,7 @@ name = "s1"
 server = true
 data_dir = "/var/lib/catalog"
 join = ["10.0.0.2:8300"]
-hold = 3
+timeout = 3
 log_level = "warning"
 http = "127.0.0.1:8500"
 
@@ -66,7 +66,7 @@ def test_a_file_can_contain_all_settings():
         data_dir="/var/lib/catalog",
         join=["10.0.0.2:8300"],
         retry_join=JOIN_SECONDS,
-        hold=3,
+        timeout=3,
         meta={"rack": "r1"},
         autopilot=AutopilotConfig(stable_seconds=30),
     )
@@ -118,9 +118,11 @@ def test_an_unreadable_config_file_is_named_in_the_error(tmp_path: Path):
 def test_what_needs_a_restart_is_listed():
     """Every change needs a restart, except those of the log level and the services."""
     old = parse_settings(TEXT)
-    new = evolve(old, services=(), log_level="info", http=None, config=evolve(old.config, hold=4))
+    new = evolve(
+        old, services=(), log_level="info", http=None, config=evolve(old.config, timeout=4)
+    )
 
-    assert ("hold", "http") == old.fixed(new)
+    assert ("timeout", "http") == old.fixed(new)
 
 
 def test_wan_gossip_has_its_own_defaults():

@@ -49,10 +49,10 @@ async def test_services_are_reloaded_from_the_config_file(tmp_path, eventually):
                     return set(names) == set(await client.services()) - {SERVERS}
 
                 await eventually(lambda: has("web", "db"))
-                write(path, address, "web mail", more="hold = 3.0")
+                write(path, address, "web mail", more="timeout = 3.0")
                 process.send_signal(signal.SIGHUP)
                 await eventually(lambda: has("web", "mail"))
-                write(path, address, "web", more="hold = 4.0\nlog_level = 'debug'")
+                write(path, address, "web", more="timeout = 4.0\nlog_level = 'debug'")
                 assert (
                     "log_level is debug",
                     "needs a restart: hold",

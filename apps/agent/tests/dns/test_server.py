@@ -329,7 +329,7 @@ async def test_without_servers_the_error_comes_at_once(agents, nursery, eventual
     monkeypatch.setattr(catalog_agent.dns.server, "LOCAL_SECONDS_MAX", 3600.0)
     server = await agents.start_server("s1", bootstrap_expect=1)
     await server.wait_leader()
-    client = await agents.start("c1", join=[server.address], hold=3600.0)
+    client = await agents.start("c1", join=[server.address], timeout=3600.0)
     address = await nursery.start(partial(serve_dns, datacenter="dc1"), client, "127.0.0.1:0")
 
     async def is_answered() -> bool:

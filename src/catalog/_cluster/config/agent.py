@@ -199,7 +199,7 @@ class AgentConfig:
     node_id: str = field(default="", kw_only=True, validator=_check_node_id)
     """The node's UUID. If empty, the agent generates one on first start and saves it in
     `data_dir`."""
-    hold: float = field(default=7.0, kw_only=True, validator=_check_duration)
+    timeout: float = field(default=7.0, kw_only=True, validator=_check_duration)
     """How long a request waits for a leader before failing, in seconds. It should exceed the
     duration of an election."""
     acl: AccessConfig = field(

@@ -242,11 +242,11 @@ class Connections:
         self,
         addresses: Callable[[], Iterable[Address]],
         call: AgentCall,
-        hold: float,
+        timeout: float,
         *,
         on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
-        """Send a call to one of several agents. After a failure, keep trying for `hold` seconds."""
+        """Send a call to one of several agents. After a failure, keep trying for `timeout` seconds."""
         deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
             try:
@@ -256,7 +256,7 @@ class Connections:
             except (Unreachable, ConnectionLost) as error:
                 if isinstance(error, ConnectionLost) and not call.offer.repeatable:
                     raise
-                deadline = min(deadline, trio.current_time() + hold)
+                deadline = min(deadline, trio.current_time() + timeout)
                 if trio.current_time() >= deadline or self._nursery.cancel_scope.cancel_called:
                     raise NoServers(error.reason) from error.__cause__
             await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))

@@ -151,7 +151,7 @@ async def open_client(
     addresses: Callable[[], Iterable[str]],
     open_stream: OpenStream,
     registry_type: type,
-    hold: float,
+    timeout: float,
     random: Random,
     *,
     is_remote_datacenter: bool = False,
@@ -173,7 +173,7 @@ async def open_client(
     async with quorum.connect(
         addresses,
         registry_type,
-        timeout=hold,
+        timeout=timeout,
         idle_timeout=idle_timeout,
         prefer=prefer,
         pin_cluster=not is_remote_datacenter,

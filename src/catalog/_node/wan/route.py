@@ -130,17 +130,17 @@ class Wan:
     async def ask(self, call: AgentCall, *, retry: bool = True) -> Any:
         """Forward a call to a server in the data centre that it names, and return the result."""
         _check_forwardable(call)
-        there, hold = call.datacenter, self._config.hold if retry else 0.0
+        there, timeout = call.datacenter, self._config.timeout if retry else 0.0
         if self._pool is None:
-            return await self._forward(self._connections, self._gateways, call, hold)
+            return await self._forward(self._connections, self._gateways, call, timeout)
         pool = self._pool
 
         def addresses() -> list[Address]:
             return [one.address for one in _servers(pool, there)]
 
         with _datacenter_errors(there, servers := _servers(pool, there)):
-            hold = hold if servers[0].alive else 0.0
-            return await self._forward(pool.network.connections, addresses, call, hold)
+            timeout = timeout if servers[0].alive else 0.0
+            return await self._forward(pool.network.connections, addresses, call, timeout)
 
     def check_arrival(self, call: AgentCall) -> None:
         """Raise `ValueError` for a call at the WAN port that this server must not answer."""
@@ -185,7 +185,7 @@ class Wan:
         connections: Connections,
         addresses: Callable[[], list[Address]],
         call: AgentCall,
-        hold: float,
+        timeout: float,
     ) -> Any:
         """Send a call to the next hop. If that server seems cut off, later calls prefer another."""
         tried_addresses: list[Address] = []
@@ -207,7 +207,7 @@ class Wan:
 
         try:
             result = await connections.send_to_any(
-                ranked, call, hold, on_send=tried_addresses.append
+                ranked, call, timeout, on_send=tried_addresses.append
             )
         except (NoLeader, NoPath) as error:
             if tried_addresses and (is_last_hop or isinstance(error, NoPath)):
@@ -235,7 +235,7 @@ class Wan:
         self, caller: Caller, method: Callable[..., Any], *args: Any, **kwargs: Any
     ) -> Any:
         call = call_of(method, args, kwargs, caller.token)
-        return await self._connections.send_to_any(self._gateways, call, self._config.hold)
+        return await self._connections.send_to_any(self._gateways, call, self._config.timeout)
 
     @property
     def _lacks_wan_pool(self) -> bool:

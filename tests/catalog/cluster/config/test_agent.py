@@ -59,7 +59,7 @@ def test_an_invalid_address_is_refused(text):
         ({"bootstrap_expect": 3}, "for servers only"),
         ({"meta": {"a": "x" * 300}}, "meta takes 301 bytes"),
         ({"meta": {"a": 1}}, "str to str"),
-        ({"hold": 0}, "hold must be a number of seconds"),
+        ({"timeout": 0}, "timeout must be a number of seconds"),
         ({"cluster": ""}, "cluster must have"),
         ({"tls_cert": "x"}, "belong together"),
         ({"encrypt": "AAAA"}, "32 random bytes"),
@@ -72,7 +72,7 @@ def test_an_invalid_address_is_refused(text):
         ({"retry_join": ["10.0.0.1:8300"]}, "addresses belong in join"),
         ({"data_dir": ""}, "directory is empty"),
         ({"raft": Config(command_bytes_max=65_536)}, "command_bytes_max is 65536, must be at"),
-        ({"hold": "7s"}, "hold must be a number of seconds"),
+        ({"timeout": "7s"}, "timeout must be a number of seconds"),
     ],
 )
 def test_an_invalid_setting_is_named(settings, says):

@@ -136,7 +136,7 @@ def test_a_server_checks_its_own_certificate(issue, names, authority, says):
 async def test_agents_give_their_requests_to_servers_only(agents, issue, unchecked):
     """An agent that claims to be a server without a server certificate gets no requests."""
     fake = await agents.start("f1", server=True, bootstrap_expect=1, **issue("f1", CLIENT))
-    client = await agents.start("c1", join=[fake.address], hold=0.5, **issue("c1", CLIENT))
+    client = await agents.start("c1", join=[fake.address], timeout=0.5, **issue("c1", CLIENT))
     with pytest.raises(NoServers, match="lacks the name server"):
         await client.get("key")
 
@@ -230,7 +230,7 @@ WAN = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local()}
 async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, issue, eventually):
     """A server of dc2 gets requests only if its certificate is for dc2."""
     role = "server.dc2.catalog"
-    wan = {**WAN, "hold": 0.5}
+    wan = {**WAN, "timeout": 0.5}
     here = await agents.start("s1", server=True, bootstrap_expect=1, **wan, **issue("s1", ROLE))
     join = {"retry_join_wan": [here.address_wan], **WAN}
     true, false = {**issue("s2", role), **join}, {**issue("s3", ROLE), **join}

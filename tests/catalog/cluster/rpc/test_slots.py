@@ -45,7 +45,7 @@ async def test_an_agent_registers_while_clients_use_all_connection_slots(autojum
             for program in programs:
                 watchers.start_soon(follow, program.watch(Keys.get, "key"))
             await trio.sleep(5)
-            async with cluster.connect("c1", hold=2) as late:
+            async with cluster.connect("c1", timeout=2) as late:
                 with pytest.raises(NoServers, match="clients already"):
                     await late.get("key")
 

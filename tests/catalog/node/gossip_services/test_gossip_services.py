@@ -51,7 +51,7 @@ async def mixed(agents):
     """A server with a Raft instance of `web`, and two client agents."""
     server = await agents.start("s", server=True, bootstrap_expect=1)
     await server.register(Service("web", "stored", tags=["a"]))
-    return server, *[await agents.start(name, join=[server.address], hold=0.3) for name in "xy"]
+    return server, *[await agents.start(name, join=[server.address], timeout=0.3) for name in "xy"]
 
 
 async def test_health_follows_checks_maintenance_and_the_agent(pair):
@@ -183,7 +183,7 @@ async def test_gossip_services_outlive_the_servers(mixed, agents):
 
 async def test_a_lookup_that_waits_for_servers_finds_the_first_gossip_instance(agents):
     """The agent has never seen a server or a gossip service when the lookup begins."""
-    agent = await agents.start("x", hold=1.0)
+    agent = await agents.start("x", timeout=1.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(finds, agent, "first")
         await trio.testing.wait_all_tasks_blocked()

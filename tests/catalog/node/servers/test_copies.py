@@ -136,7 +136,7 @@ async def test_a_long_queue_of_readers_is_not_reported_as_an_outage(autojump_clo
     async def read(node):
         replies.append(await node.read(Jobs.names))
         if len(replies) == 1:
-            autojump_clock.jump(node.node.config.hold + 1)
+            autojump_clock.jump(node.node.config.timeout + 1)
 
     async with one_server() as cluster:
         node = await cluster.leader()

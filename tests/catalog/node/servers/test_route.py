@@ -62,9 +62,9 @@ async def test_a_server_without_data_forwards_to_one_with_data(autojump_clock):
 
 async def test_before_the_bootstrap_the_error_gives_the_reason(agents):
     """The server says what it waits for, also to other agents and to clients."""
-    server = await agents.start("s1", server=True, bootstrap_expect=3, hold=0.2)
-    agent = await agents.start("c1", join=[server.address], hold=0.2)
-    async with connect(agent.address, hold=0.2) as client:
+    server = await agents.start("s1", server=True, bootstrap_expect=3, timeout=0.2)
+    agent = await agents.start("c1", join=[server.address], timeout=0.2)
+    async with connect(agent.address, timeout=0.2) as client:
         for catalog in (server, agent, client):
             with pytest.raises(NoLeader, match="waits for 2 more servers"):
                 await catalog.get("key")
@@ -73,10 +73,13 @@ async def test_before_the_bootstrap_the_error_gives_the_reason(agents):
 async def test_a_client_without_servers_says_so(agents):
     """If it is meant to have none, waiting does not help."""
     for settings, error, text in (
-        ({"hold": 0.1}, NoServers, "no server is known"),
+        ({"timeout": 0.1}, NoServers, "no server is known"),
         ({"serverless": True}, ServersNeeded, "serverless"),
     ):
-        async with agents.open("c1", **settings) as agent, connect(agent.address, hold=0.1) as user:
+        async with (
+            agents.open("c1", **settings) as agent,
+            connect(agent.address, timeout=0.1) as user,
+        ):
             for catalog in (agent, user):
                 with pytest.raises(error, match=text):
                     await catalog.put("key", b"")
@@ -95,7 +98,7 @@ async def test_a_call_to_a_hanging_server_times_out(autojump_clock):
     """The agent's own hold time counts."""
 
     def configure(config):
-        return evolve(config, hold=2.0)
+        return evolve(config, timeout=2.0)
 
     async with open_cluster(Jobs, servers=1, configure=configure) as cluster:
         await cluster.nodes["c1"].read(Jobs.count)

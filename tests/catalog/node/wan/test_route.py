@@ -26,7 +26,7 @@ from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers, Overloade
 from catalog.operator import AgentStatus, Membership, Operator, Wan
 
 ALIVE, FAILED = MemberHealth.ALIVE, MemberHealth.FAILED
-CONFIG = AgentConfig("here", datacenter="a", hold=7.0)
+CONFIG = AgentConfig("here", datacenter="a", timeout=7.0)
 READ = call_of(AgentStatus.info, (), {}, datacenter="b")
 WRITE = call_of(Operator.remove_peer, ("s",), {}, datacenter="b")
 

@@ -27,7 +27,7 @@ class ServerCalls:
         connections = self._node.connections
         call = call_of(method, args, {**kwargs, "forward": False}, caller.token)
         try:
-            return await connections.send_to_any(self._addresses, call, self._node.config.hold)
+            return await connections.send_to_any(self._addresses, call, self._node.config.timeout)
         except NoLeader:
             self._leaderless_server = await connections.reach(self._addresses())
             raise
