@@ -44,7 +44,7 @@ GOSSIP = rumor.Config.wan()
 LONG_LEASE_SECONDS = 60
 """The lease of the lock that the first client holds from its start to its end."""
 IS_PREVIOUS = hasattr(Settings, "directory")
-PREVIOUS_NAMES = {"data_dir": "directory", "timeout": "hold"}
+PREVIOUS_NAMES = {"data_dir": "directory", "timeout": "hold", "ttl": "lease"}
 
 
 def keywords(**arguments: Any) -> dict[str, Any]:
@@ -121,11 +121,11 @@ class ShopUser:
 
     @asynccontextmanager
     async def locked(self):
-        async with hold(self.shop.part(lambda shop: shop.till), lease=5) as token:
+        async with hold(self.shop.part(lambda shop: shop.till), **keywords(ttl=5)) as token:
             yield int(token), lambda: token.seconds_left() > 0
 
     def locked_throughout(self):
-        return hold(self.shop.part(lambda shop: shop.office), lease=LONG_LEASE_SECONDS)
+        return hold(self.shop.part(lambda shop: shop.office), **keywords(ttl=LONG_LEASE_SECONDS))
 
     async def watch(self):
         async for number in self.shop.part(lambda shop: shop.prices).watch(Dict.__len__):
@@ -206,11 +206,11 @@ class DatabaseUser:
 
     @asynccontextmanager
     async def locked(self):
-        async with hold(self.schedules, name="till", lease=5) as token:
+        async with hold(self.schedules, name="till", **keywords(ttl=5)) as token:
             yield int(token), lambda: token.seconds_left() > 0
 
     def locked_throughout(self):
-        return hold(self.schedules, name="office", lease=LONG_LEASE_SECONDS)
+        return hold(self.schedules, name="office", **keywords(ttl=LONG_LEASE_SECONDS))
 
     async def watch(self):
         """A database has no watches, so this process watches a lock that it takes and releases."""

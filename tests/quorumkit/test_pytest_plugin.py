@@ -63,7 +63,7 @@ def test_a_kill_cancels_the_job_of_an_asyncio_test(quorum_cluster):
             finally:
                 events.put_nowait("ended")
 
-        async with leading(cluster["s1"], job, lease=3):
+        async with leading(cluster["s1"], job, ttl=3):
             first = await events.get()
             await cluster.kill("s1")
             assert "ended" == await events.get()

@@ -102,8 +102,8 @@ async def partition_a_class(seed):
         holder, rival = random.sample(sorted(cluster.replicas), 2)
         for number in range(CONTESTS):
             lease = draw_ttl(random)
-            key = f"seed={seed},lock={number},lease={lease:g}"
-            first = hold(cluster.replicas[holder], name=key, lease=lease)
+            key = f"seed={seed},lock={number},ttl={lease:g}"
+            first = hold(cluster.replicas[holder], name=key, ttl=lease)
             nursery.start_soon(contest, key, first, hold(cluster.replicas[rival], name=key), lease)
         await trio.sleep(random.uniform(2, 4))
         cluster.network.isolate(holder)

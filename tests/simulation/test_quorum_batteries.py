@@ -112,7 +112,7 @@ async def work_alone(client: Client[Any], name: str | None = None) -> None:
     """Hold the lock for a while, and check that no other client does."""
     notes = client.notes
     with suppress(LeaseLost):
-        async with hold(client.replica, name=name, lease=draw_seconds(client.random, 2.0)) as token:
+        async with hold(client.replica, name=name, ttl=draw_seconds(client.random, 2.0)) as token:
             assert token > notes["token"], "tokens rise"
             assert not notes["inside"], "two holders"
             notes["token"], notes["inside"] = token, 1

@@ -52,7 +52,7 @@ LIMITS = {
 }
 HOUR, DAY = 3600, 24 * 3600
 LEASE, MONTH = 15 * SCALE, 30 * DAY
-DURATIONS: dict[str, Any] = {"lease": LEASE, "grace": jobs.GRACE * SCALE, "timeout": 6 * HOUR}
+DURATIONS: dict[str, Any] = {"ttl": LEASE, "grace": jobs.GRACE * SCALE, "timeout": 6 * HOUR}
 BERLIN = ZoneInfo("Europe/Berlin")
 JOBS: dict[str, str | float] = {"nightly": "30 2 * * *", "hourly": HOUR}
 NAMES = ("ann", "bob", "cem")

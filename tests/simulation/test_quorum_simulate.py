@@ -540,7 +540,7 @@ async def buy_any(client):
 async def work_alone(client):
     """The battery's own code, which renews a lease and gives up in time, is what is tried."""
     with suppress(LeaseLost):
-        async with hold(client.replica, holder=client.name, lease=0.6) as token:
+        async with hold(client.replica, holder=client.name, ttl=0.6) as token:
             assert token > client.notes["token"], "an earlier holder had this token"
             client.notes["token"] = token
             client.notes["inside"] += 1

@@ -26,14 +26,14 @@ from quorum import ClusterRecovered
 from quorum._log import log_event
 from quorum.batteries._lock import (
     EXPIRY_MARGIN,
-    LEASE,
+    TTL,
     AsyncioLock,
     LeaseLost,
     LostBeforeRelease,
     ThreadLock,
     Token,
     TrioLock,
-    check_lease,
+    check_ttl,
     hold,
 )
 from quorum.batteries._scheduling.adapters import call_plain_job, open_with_thread_job
@@ -59,7 +59,7 @@ def lead(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
 ) -> Coroutine[Any, Any, None]: ...
 @overload
 def lead(
@@ -68,10 +68,10 @@ def lead(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
 ) -> None: ...
 def lead(
-    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", ttl: float = TTL
 ) -> Any:
     """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
 
@@ -79,7 +79,7 @@ def lead(
     the job returns or raises, so does this function, and another caller takes over. Errors are also
     logged, in case nothing awaits this call. See `hold` for the arguments.
     """
-    hold_lock: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, lease=lease)
+    hold_lock: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, ttl=ttl)
     if not is_blocking(lock):
         return (_lead_in_task if isinstance(lock, Facade) else _lead)(hold_lock, job, name)
     while True:
@@ -101,7 +101,7 @@ def leading(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
 ) -> AbstractAsyncContextManager[None]: ...
 @overload
 def leading(
@@ -110,7 +110,7 @@ def leading(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
 ) -> AsyncOpening[None]: ...
 @overload
 def leading(
@@ -119,10 +119,10 @@ def leading(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
 ) -> Opening[None]: ...
 def leading(
-    lock: Any, job: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE
+    lock: Any, job: Any, *, name: str | None = None, holder: str = "", ttl: float = TTL
 ) -> Any:
     """Campaign for the lock in the background, and run `job(token)` whenever elected.
 
@@ -135,12 +135,10 @@ def leading(
     the election after five seconds. If the job returns, the process keeps the lock, so the job runs
     once per holder. See `hold` for the arguments.
     """
-    check_lease(lease)
+    check_ttl(ttl)
     if is_blocking(lock):
-        return open_with_thread_job(
-            lock, job, partial(leading, name=name, holder=holder, lease=lease)
-        )
-    hold_lock = partial(hold, lock, name=name, holder=holder, lease=lease)
+        return open_with_thread_job(lock, job, partial(leading, name=name, holder=holder, ttl=ttl))
+    hold_lock = partial(hold, lock, name=name, holder=holder, ttl=ttl)
     if isinstance(lock, Facade):
         keep_leading = partial(_keep_leading, hold_lock, _in_task(job), name)
         return AsyncOpening(lambda _: _asyncio_task(keep_leading))

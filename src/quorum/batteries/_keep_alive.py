@@ -23,7 +23,7 @@ from quorum import Client, ClusterRecovered, Indeterminate, Replica, Unavailable
 from quorum._log import log_event
 from quorum._remote.client import with_own_view
 from quorum.batteries._leases import Leases, check_ttl
-from quorum.batteries._lock import LEASE, RETRY_SECONDS, do_eventually, keep_renewing
+from quorum.batteries._lock import RETRY_SECONDS, TTL, do_eventually, keep_renewing
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers
@@ -45,13 +45,13 @@ def keep_alive(
     key: str,
     value: V,
     *,
-    ttl: float = LEASE,
+    ttl: float = TTL,
 ) -> AbstractAsyncContextManager[None]: ...
 @overload
 def keep_alive(
-    leases: Facade[ThreadCallers, TrioLeases[V]], key: str, value: V, *, ttl: float = LEASE
+    leases: Facade[ThreadCallers, TrioLeases[V]], key: str, value: V, *, ttl: float = TTL
 ) -> AbstractContextManager[None]: ...
-def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = LEASE) -> Any:
+def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = TTL) -> Any:
     """Store a key, renew it while the block runs, and delete it on exit.
 
         async with keep_alive(leases, "workers/7", "10.0.0.7"): ...

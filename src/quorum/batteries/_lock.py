@@ -64,7 +64,7 @@ from quorumkit._urgent import urgent
 
 T = TypeVar("T")
 
-LEASE: Final = 15.0
+TTL: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""
 
 TRUSTED_FRACTION: Final = 0.9
@@ -76,7 +76,7 @@ STAMP_SECONDS: Final = 0.001
 SLOW_ANSWERS_MAX: Final = 8
 """Answers in a row that may each take over a third of the lease, before `hold` gives up."""
 
-RECOVERY_WAIT: Final = LEASE
+RECOVERY_WAIT: Final = TTL
 """Seconds for which no block starts after a recovery of the cluster."""
 
 EXPIRY_MARGIN: Final = 0.05
@@ -141,10 +141,10 @@ class Token(int, Leased):
             return "was released or taken"
         pause = self._holder.seconds_paused(self._now()) if self._holder else 0.0
         if pause < PAUSE_SECONDS_MIN:
-            return "could not be renewed in time; a longer `lease=` outlasts longer delays"
+            return "could not be renewed in time; a longer `ttl=` outlasts longer delays"
         return (
             f"could not be renewed in time, because this process was computing or paused for at "
-            f"least {pause:.1f} s, as in a long call of C code. Pass a longer `lease=`, or compute "
+            f"least {pause:.1f} s, as in a long call of C code. Pass a longer `ttl=`, or compute "
             f"in another process"
         )
 
@@ -334,12 +334,12 @@ class _LockReference:
     """One caller's requests to a single `Lock`, or to one named lock of `Locks`."""
 
     def __init__(
-        self, lock: Replica[Any] | Client, name: str | None, holder: str, lease: float
+        self, lock: Replica[Any] | Client, name: str | None, holder: str, ttl: float
     ) -> None:
         self._lock: Any = lock
         self._kind: Any = Lock if name is None else Locks
         self._names = () if name is None else (name,)
-        self._holder, self.lease = holder, lease
+        self._holder, self.ttl = holder, ttl
         self._ticket = 0
         """This caller's place in the queue; 0 if it has none."""
 
@@ -348,11 +348,11 @@ class _LockReference:
 
     def lease_holder(self, token: int, requested_at: float) -> LeaseHolder:
         """Return the holder of a lease that was requested at `requested_at`."""
-        lease, retry_on = self.lease, (Indeterminate, Unavailable)
-        period = (min(lease, RECOVERY_WAIT) if isinstance(self._lock, Client) else lease) / 3
-        trusted_for = lease * TRUSTED_FRACTION - STAMP_SECONDS
+        ttl, retry_on = self.ttl, (Indeterminate, Unavailable)
+        period = (min(ttl, RECOVERY_WAIT) if isinstance(self._lock, Client) else ttl) / 3
+        trusted_for = ttl * TRUSTED_FRACTION - STAMP_SECONDS
         retry_after = min(RETRY_SECONDS, period)
-        renew = partial(self._lock.do, self._kind.renew, *self._names, token, lease)
+        renew = partial(self._lock.do, self._kind.renew, *self._names, token, ttl)
         return LeaseHolder(renew, requested_at, period, trusted_for, retry_after, retry_on)
 
     async def acquire(self) -> tuple[int, float]:
@@ -385,7 +385,7 @@ class _LockReference:
 
         async def attempt(lock: Any) -> tuple[int, float, int]:
             token, wait_seconds = await lock.do(
-                self._kind.acquire, *self._names, self._holder, self.lease
+                self._kind.acquire, *self._names, self._holder, self.ttl
             )
             return token, wait_seconds, 0
 
@@ -394,7 +394,7 @@ class _LockReference:
 
     async def wait_for_turn(self, seconds: float) -> None:
         """Wait for this caller's turn, at most `seconds`, or until its place must be renewed."""
-        seconds = min(seconds, self.lease / 3, TICKET_SECONDS_MAX / 3)
+        seconds = min(seconds, self.ttl / 3, TICKET_SECONDS_MAX / 3)
         answers = self._lock.watch(self._kind.is_turn_of, *self._names, self._ticket)
         with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Indeterminate, Unavailable):
             async for is_turn in answers:
@@ -423,7 +423,7 @@ class _LockReference:
 
     async def _acquire_once(self, lock: Any) -> tuple[int, float, int]:
         """Make one attempt; see `Lock.acquire_in_turn` for the result."""
-        arguments = *self._names, self._ticket, self._holder, self.lease
+        arguments = *self._names, self._ticket, self._holder, self.ttl
         token, wait_seconds, ticket = await lock.do(self._kind.acquire_in_turn, *arguments)
         return token, wait_seconds, ticket
 
@@ -480,7 +480,7 @@ def hold(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
     wait: bool = True,
 ) -> AbstractAsyncContextManager[Token]: ...
 @overload
@@ -489,11 +489,11 @@ def hold(
     *,
     name: str | None = None,
     holder: str = "",
-    lease: float = LEASE,
+    ttl: float = TTL,
     wait: bool = True,
 ) -> AbstractContextManager[Token]: ...
 def hold(
-    lock: Any, *, name: str | None = None, holder: str = "", lease: float = LEASE, wait: bool = True
+    lock: Any, *, name: str | None = None, holder: str = "", ttl: float = TTL, wait: bool = True
 ) -> Any:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
@@ -508,7 +508,7 @@ def hold(
         lock: a replica or a client of `Lock` or `Locks`, for trio, asyncio or threads.
         name: the lock's name within `Locks`.
         holder: the holder's name, for display; by default the server's name, or "client".
-        lease: seconds until the lock expires if the holder crashes. It must be much longer than an
+        ttl: seconds until the lock expires if the holder crashes. It must be much longer than an
             election, or a leader change loses the lock.
         wait: if false, ask the cluster once, and never join the queue.
 
@@ -521,28 +521,28 @@ def hold(
             Also raised before the block if the lease is too short for the cluster's round trips.
         ClusterRecovered: the client detected that its cluster was recovered. The block was
             cancelled if it was still running.
-        ValueError: the lease is not positive.
+        ValueError: `ttl` is not positive.
         Stopped: the local server has stopped. The block was cancelled.
 
     """
-    check_lease(lease)
+    check_ttl(ttl)
     if isinstance(lock, Facade):
-        return lock.callers.enter(_hold(lock.inner, name, holder, lease, wait=wait))
-    return _hold(lock, name, holder, lease, wait=wait)
+        return lock.callers.enter(_hold(lock.inner, name, holder, ttl, wait=wait))
+    return _hold(lock, name, holder, ttl, wait=wait)
 
 
-def check_lease(lease: float) -> None:
+def check_ttl(ttl: float) -> None:
     """Raise `ValueError` unless this is a valid lease duration, in seconds."""
-    if not lease > 0:
-        raise ValueError(f"lease is {lease} s, must be above 0")
+    if not ttl > 0:
+        raise ValueError(f"ttl is {ttl} s, must be above 0")
 
 
 @asynccontextmanager
 async def _hold(
-    lock: TrioLock, name: str | None, holder: str, lease: float, *, wait: bool
+    lock: TrioLock, name: str | None, holder: str, ttl: float, *, wait: bool
 ) -> AsyncIterator[Token]:
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
-    reference = _LockReference(lock, name, holder, lease)
+    reference = _LockReference(lock, name, holder, ttl)
     try:
         number, lease_holder = await (_acquire(reference) if wait else _try_acquire(reference))
     finally:
@@ -553,10 +553,10 @@ async def _hold(
 
 @asynccontextmanager
 async def hold_acquired(
-    locks: TrioLock, name: str, number: int, lease: float, requested_at: float
+    locks: TrioLock, name: str, number: int, ttl: float, requested_at: float
 ) -> AsyncIterator[Token]:
     """Like `hold`, for a lock already acquired by a command that was sent at `requested_at`."""
-    reference = _LockReference(locks, name, "", lease)
+    reference = _LockReference(locks, name, "", ttl)
     if (holder := await _refresh(reference, number, requested_at)) is None:
         raise LeaseLost(f"the lock with token {number} was taken before its block ran: begin again")
     async with _renew_then_release(reference, number, holder) as token:
@@ -619,7 +619,7 @@ async def _try_acquire(lock: _LockReference) -> tuple[int, LeaseHolder]:
             f"a holder from before the cluster's recovery may still use {lock}: try again in "
             f"{wait_seconds:.1f} s"
         )
-    with trio.move_on_after(lock.lease):
+    with trio.move_on_after(lock.ttl):
         if holder := await _refresh(lock, token, requested_at):
             return token, holder
     raise LeaseLost(f"the lease of {lock} expired before its block could run: try again")
@@ -630,7 +630,7 @@ async def _refresh(lock: _LockReference, token: int, requested_at: float) -> Lea
     holder = lock.lease_holder(token, requested_at)
     try:
         for _ in range(SLOW_ANSWERS_MAX):
-            if trio.current_time() < min(holder.sent + lock.lease / 3, holder.lease.deadline):
+            if trio.current_time() < min(holder.sent + lock.ttl / 3, holder.lease.deadline):
                 return holder
             if not await holder.renew():
                 return None
@@ -639,8 +639,8 @@ async def _refresh(lock: _LockReference, token: int, requested_at: float) -> Lea
         raise
     await lock.release(token)
     raise LeaseLost(
-        f"a lease of {lock.lease} s is too short, because the cluster needs over a third of it to "
-        f"answer; the block did not run: choose a longer `lease=`"
+        f"a lease of {lock.ttl} s is too short, because the cluster needs over a third of it to "
+        f"answer; the block did not run: choose a longer `ttl=`"
     )
 
 

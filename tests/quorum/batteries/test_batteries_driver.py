@@ -56,7 +56,7 @@ async def test_a_lock_provides_mutual_exclusion(apps: list[Replica[App]], networ
         lock = app.part(lambda app: app.lock)
         while len(tokens) < 40:
             try:
-                async with hold(lock, lease=3.0) as token:
+                async with hold(lock, ttl=3.0) as token:
                     inside.append(app.server.id)
                     tokens.append(token)
                     try:
@@ -135,7 +135,7 @@ async def test_another_candidate_takes_over_when_the_leader_loses_its_lease(
     async with trio.open_nursery() as nursery:
         for app in apps:
             election = app.part(lambda app: app.lock)
-            nursery.start_soon(partial(lead, election, partial(work, app.server.id), lease=3.0))
+            nursery.start_soon(partial(lead, election, partial(work, app.server.id), ttl=3.0))
         for turns in (1, 2, 3):
             await trio.sleep(20)
             assert turns == len(began)

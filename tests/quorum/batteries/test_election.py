@@ -171,7 +171,7 @@ def test_a_failed_task_group_does_not_end_the_election(is_handled, short_pause):
                 await fail_in_a_task_group()
             token.end()
 
-        async with aio.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job, lease=3):
+        async with aio.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job, ttl=3):
             assert await runs.get() < await asyncio.wait_for(runs.get(), 60)
 
     asyncio.run(main())
@@ -427,7 +427,7 @@ def test_a_thread_waits_for_an_item():
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 def test_a_token_is_not_valid_in_a_forked_process():
     """The child would not learn that its parent has released the lock."""
-    with blocking.open_replica("ann", Lock(), **alone()) as lock, hold(lock, lease=60) as token:
+    with blocking.open_replica("ann", Lock(), **alone()) as lock, hold(lock, ttl=60) as token:
         if not (child := os.fork()):
             try:
                 token.check()

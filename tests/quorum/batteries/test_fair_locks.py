@@ -46,7 +46,7 @@ async def test_waiters_keep_their_order_for_longer_than_their_leases(autojump_cl
     order = []
 
     async def wait(number):
-        async with hold(lock, name=name, lease=1 + number % 2):
+        async with hold(lock, name=name, ttl=1 + number % 2):
             order.append(number)
 
     async with open_replica("ann", kind(), **alone()) as lock:
@@ -110,7 +110,7 @@ def test_a_lost_lock_is_released_when_its_asyncio_block_has_ended():
     async def main():
         async with aio.open_replica("ann", Lock(), **alone()) as lock:
             with pytest.raises(LeaseLost):  # noqa: PT012 - the block is what raises
-                async with hold(lock, lease=3) as token:
+                async with hold(lock, ttl=3) as token:
                     token.end()  # as when the renewals get no answer
                     try:
                         await asyncio.Event().wait()
@@ -135,7 +135,7 @@ def test_a_thread_that_sleeps_on_its_token_wakes_when_it_is_lost():
             token.wait()
         events.put("has woken")
 
-    with blocking.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job, lease=1e6):
+    with blocking.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job, ttl=1e6):
         assert "has slept" == events.get(timeout=60)
     assert "has woken" == events.get_nowait()
 

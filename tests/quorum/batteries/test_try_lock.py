@@ -19,7 +19,7 @@ async def attempt(lock, name=None):
 async def test_a_refused_try_lock_leaves_no_waiter(autojump_clock, kind, name):
     """A successful one is renewed like any other lock."""
     async with open_replica("ann", kind(), **alone()) as lock:
-        async with hold(lock, name=name, lease=3, wait=False) as token:
+        async with hold(lock, name=name, ttl=3, wait=False) as token:
             await trio.sleep(10)
             with pytest.raises(LockHeld), trio.fail_after(0.1):
                 await attempt(lock, name)

@@ -58,7 +58,7 @@ async def test_a_wait_for_a_lock_can_be_cancelled_at_any_moment(autojump_clock):
     """The lock is free afterwards."""
 
     async def enter():
-        async with hold(lock, lease=1000):
+        async with hold(lock, ttl=1000):
             pass
 
     async with open_replica("ann", Lock(), **alone()) as lock:
@@ -73,7 +73,7 @@ async def test_a_lock_release_is_retried_through_an_outage(autojump_clock):
     async with open_cluster(Lock) as cluster:
         leader = await cluster.leader()
         lock = cluster.replicas[leader.id]
-        async with hold(lock, lease=3600):
+        async with hold(lock, ttl=3600):
             cluster.network.isolate(leader.id)
         await trio.sleep(2)
         cluster.network.heal()
@@ -169,7 +169,7 @@ async def test_a_lease_that_is_too_short_is_an_error(autojump_clock, lease, erro
     """The block does not run, and the caller does not wait forever."""
     async with open_replica("ann", Lock(), **alone()) as lock:
         with pytest.raises(error):
-            async with hold(lock, lease=lease):
+            async with hold(lock, ttl=lease):
                 pytest.fail("the block ran")
         assert await lock.read(Lock.is_free)
 
@@ -182,7 +182,7 @@ def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
     async def work(lock, has_begun):
         while not has_begun.is_set():
             with suppress(LeaseLost):
-                async with hold(lock, lease=1.0):
+                async with hold(lock, ttl=1.0):
                     inside.append("begin")
                     has_begun.set()
                     try:
@@ -218,7 +218,7 @@ def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
     async def main():
         async with aio.open_replica("ann", Lock(), **alone()) as lock:
             with pytest.raises(LeaseLost):  # noqa: PT012 - the block is what raises
-                async with hold(lock, lease=0.2):
+                async with hold(lock, ttl=0.2):
                     busy = asyncio.create_task(lock.server.read_stale(lambda: has_ended.wait(30)))
                     try:
                         await asyncio.Event().wait()
@@ -241,7 +241,7 @@ def test_a_thread_notices_a_lost_lock_while_the_trio_thread_is_busy():
     with (
         blocking.open_replica("ann", Lock(), **alone()) as lock,
         pytest.raises(LeaseLost),
-        hold(lock, lease=1.0) as token,
+        hold(lock, ttl=1.0) as token,
     ):
         lock.server.read_stale(lambda: wait_for_loss(token))
 
@@ -256,7 +256,7 @@ def test_a_lock_is_not_released_while_its_thread_still_runs():
         )
         client = blocking.connect([links.address]).open()
         stack.enter_context(suppress(Stopped))
-        token = stack.enter_context(hold(client, lease=1000))
+        token = stack.enter_context(hold(client, ttl=1000))
         client.close()
 
         with pytest.raises(LeaseLost):

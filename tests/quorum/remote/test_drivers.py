@@ -114,7 +114,7 @@ def test_a_lock_is_renewed_while_the_loop_is_blocked(address):
 
     async def main():
         async with aio.connect(address) as client:
-            async with hold(client.part(lambda app: app.lock), lease=6) as token:
+            async with hold(client.part(lambda app: app.lock), ttl=6) as token:
                 deadline, pause = token.deadline, threading.Event()
                 while token.deadline == deadline:
                     token.check()

@@ -38,15 +38,15 @@ async def test_a_holder_learns_that_its_own_pause_has_lost_the_lease(autojump_cl
     """A token that was released in time does not blame a later pause."""
 
     async def compute(lock):
-        async with hold(lock, lease=3):
+        async with hold(lock, ttl=3):
             await trio.sleep(renewals + 0.1)
             autojump_clock.jump(4)
 
     async with open_cluster(Lock) as cluster:
         lock = cluster.replicas[(await cluster.leader()).id]
-        async with hold(lock, lease=3) as released:
+        async with hold(lock, ttl=3) as released:
             pass
-        with pytest.raises(LeaseLost, match=r"this process was computing.*`lease=`"):
+        with pytest.raises(LeaseLost, match=r"this process was computing.*`ttl=`"):
             await compute(lock)
         with pytest.raises(LeaseLost, match="was released"):
             released.check()

@@ -164,7 +164,7 @@ async def hold_lock(caller: Caller, *, wait: bool = True) -> None:
     world, random = caller.world, caller.world.random
     lock, lease = caller.shop.part(lambda shop: shop.lock), draw_seconds(random, 6.0)
     with trio.move_on_after(random.choice((0.02, 0.1, 8.0, 8.0))) as waiting:
-        async with hold(lock, holder=caller.name, lease=lease, wait=wait) as token:
+        async with hold(lock, holder=caller.name, ttl=lease, wait=wait) as token:
             waiting.relative_deadline = random.uniform(0, 3 * lease)
             with world.holders.holding(caller.name, token):
                 world.note("lock held" if wait else "lock held without waiting", token)

@@ -42,7 +42,7 @@ def main(machine: str, server: str, folder: Path) -> None:
     with patch.object(socket, "gethostname", lambda: machine), connect(server) as shop:
         schedules = shop.part(lambda it: it.schedules)
         for job in (hang, fail_on_first_machine, kill_worker):
-            with every(schedules, 1, job, name=f"{folder.name}.{job.__name__}", lease=3, timeout=5):
+            with every(schedules, 1, job, name=f"{folder.name}.{job.__name__}", ttl=3, timeout=5):
                 while not all(outcomes(job)):
                     time.sleep(0.5)
 

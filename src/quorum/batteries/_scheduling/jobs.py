@@ -24,7 +24,7 @@ import trio
 from quorum import Client, Replica
 from quorum._log import log_event
 from quorum.batteries._job_records import Run
-from quorum.batteries._lock import LEASE, check_lease
+from quorum.batteries._lock import TTL, check_ttl
 from quorum.batteries._scheduling.adapters import open_with_asyncio_job, open_with_thread_job
 from quorum.batteries._scheduling.scheduler import JobSettings, Scheduler
 from quorum.batteries._scheduling.schedules import Schedules
@@ -56,7 +56,7 @@ def every(
     *,
     timezone: str | tzinfo = UTC,
     name: str | None = None,
-    lease: float = LEASE,
+    ttl: float = TTL,
     timeout: float | None = None,
     grace: float = GRACE,
 ) -> AbstractAsyncContextManager[None]: ...
@@ -68,7 +68,7 @@ def every(
     *,
     timezone: str | tzinfo = UTC,
     name: str | None = None,
-    lease: float = LEASE,
+    ttl: float = TTL,
     timeout: float | None = None,
     grace: float = GRACE,
 ) -> AsyncOpening[None]: ...
@@ -80,7 +80,7 @@ def every(
     *,
     timezone: str | tzinfo = UTC,
     name: str | None = None,
-    lease: float = LEASE,
+    ttl: float = TTL,
     timeout: float | None = None,
     grace: float = GRACE,
 ) -> Opening[None]: ...
@@ -91,7 +91,7 @@ def every(
     *,
     timezone: str | tzinfo = UTC,
     name: str | None = None,
-    lease: float = LEASE,
+    ttl: float = TTL,
     timeout: float | None = None,
     grace: float = GRACE,
 ) -> Any:
@@ -116,7 +116,7 @@ def every(
             `quorum.blocking`. asyncio accepts both, and runs a plain function in a thread.
         timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
         name: identifies the job across processes. Defaults to the function's module and name.
-        lease: seconds until another process takes over if this one crashes during a run.
+        ttl: seconds until another process takes over if this one crashes during a run.
         timeout: seconds after which an attempt is cancelled and fails. A threaded job sees the
             cancellation in `run.token.check()`, and the next attempt waits for it to return.
         grace: seconds that a run may continue when the block exits, before it is cancelled and
@@ -128,12 +128,12 @@ def every(
         zoneinfo.ZoneInfoNotFoundError: there is no such time zone.
 
     """
-    check_lease(lease)
+    check_ttl(ttl)
     _check_takes_run(job)
     if timeout is not None and not timeout > 0:
         raise ValueError(f"timeout is {timeout} s, must be above 0, or None for no limit")
     timetable = timetable_of(schedule, timezone)
-    settings = JobSettings(name or _name_of(job), timetable, lease, timeout or inf, grace)
+    settings = JobSettings(name or _name_of(job), timetable, ttl, timeout or inf, grace)
     open_in_trio = partial(_every, settings)
     if is_blocking(schedules):
         return open_with_thread_job(schedules, job, open_in_trio)

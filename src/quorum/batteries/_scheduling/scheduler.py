@@ -60,7 +60,7 @@ class JobSettings:
 
     name: str
     timetable: Timetable
-    lease: float
+    ttl: float
     timeout: float
     grace: float
 
@@ -109,7 +109,7 @@ class Scheduler:
             await self._store_next_due(record, now)
         elif run and run.token != self._awaited_token and worker.is_locked(self.name):
             self._awaited_token = run.token  # most runs end before a claim has to test their lease
-            await _wait(changed, self._settings.lease / 3)
+            await _wait(changed, self._settings.ttl / 3)
         elif not run and not record.is_requested and due > now:
             await self._wait_until_due(record, changed, (due - now).total_seconds())
         elif not await _wait(changed, _retry_pause(run, now) + self._claim_delay(record)):
@@ -152,14 +152,14 @@ class Scheduler:
 
     async def _claim_and_run(self, record: JobRecord, now: datetime) -> float:
         """Return the seconds until another claim is worth trying."""
-        timetable, worker, lease = self._timetable, self.worker, self._settings.lease
+        timetable, worker, ttl = self._timetable, self.worker, self._settings.ttl
         due = stored = record.status.next_due or now
         if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
             due = timetable.last_at_or_before(now)
         clock = await worker.clock()
         requested_at = trio.current_time()
         next_due = timetable.following(due)
-        claim = Claim(worker.id, worker.process_name, clock, lease, record.revision, due, next_due)
+        claim = Claim(worker.id, worker.process_name, clock, ttl, record.revision, due, next_due)
         run, locked_for = await self._schedules.do_or_undo(
             lambda schedules: schedules.do(Schedules.claim, self.name, claim), self._undo_claim
         )
@@ -194,7 +194,7 @@ class Scheduler:
     async def _run(self, run: RunStatus, requested_at: float) -> None:
         """Make an attempt. If it is cancelled, it keeps the lease until the job has returned."""
         lease = hold_acquired(
-            self._schedules, self.name, run.token, self._settings.lease, requested_at
+            self._schedules, self.name, run.token, self._settings.ttl, requested_at
         )
         async with background_tasks() as nursery:
             nursery.start_soon(self._warn_at_next_due_time, run)
