@@ -128,7 +128,7 @@ async def open_cache(name: str, network: MemoryNetwork, *seeds: Cache) -> AsyncI
         open_agent(
             name,
             cluster="cache",
-            seeds=[seed.agent.address for seed in seeds],
+            join=[seed.agent.address for seed in seeds],
             config=Config.local(),
             open_port=network.open_port,
         ) as agent,

@@ -33,9 +33,9 @@ async def next_news(events: Subscription, me: str) -> str:
 async def visit(room: Agent, events: Subscription) -> None:
     """Have two more members come and go, and print the events that `room` sees."""
     config, seeds, online = Config.local(), [room.address], {"status": "online"}
-    async with open_agent("bob", seeds=seeds, config=config, meta=online) as bob:
+    async with open_agent("bob", join=seeds, config=config, meta=online) as bob:
         print(await next_news(events, room.name))
-        async with open_agent("cem", seeds=seeds, config=config, meta=online) as cem:
+        async with open_agent("cem", join=seeds, config=config, meta=online) as cem:
             print(await next_news(events, room.name))
             await bob.set_meta({"status": "away"})
             print(await next_news(events, room.name))

@@ -36,7 +36,7 @@ class Host:
         began = monotonic()
         async with open_agent(
             name,
-            seeds=seeds,
+            join=seeds,
             config=self.config,
             keyring=self.keyring,
             cluster="benchmark",

@@ -140,7 +140,7 @@ async def run_worker(client: quorum.aio.Client[Scheduler], gossip: rumor.aio.Age
 async def main(role: str, name: str, bind: str) -> None:
     """Join the gossip pool. `quorum` reads its addresses and the secret from the environment."""
     seeds, secret = os.environ["GOSSIP_SEEDS"].split(","), os.environ["QUORUM_SECRET"]
-    async with rumor.aio.open_agent(name, bind=bind, seeds=seeds, secret=secret) as gossip:
+    async with rumor.aio.open_agent(name, bind=bind, join=seeds, secret=secret) as gossip:
         if role == "server":
             async with quorum.aio.serve(Scheduler(), name=name, data_dir=name) as replica:
                 await run_server(replica, gossip)

@@ -8,7 +8,7 @@ An implementation of SWIM with the Lifeguard extensions, as a sans-IO core and a
     async def main() -> None:
         async with (
             open_agent("ada") as ada,
-            open_agent("bob", seeds=[ada.address], meta={"role": "db"}) as bob,
+            open_agent("bob", join=[ada.address], meta={"role": "db"}) as bob,
             ada.subscribe() as events,
         ):
             async for event in events:

@@ -1,6 +1,6 @@
 """`rumor` for asyncio, with the same names as for trio.
 
-    async with rumor.aio.open_agent("ada", seeds=seeds) as ada, ada.subscribe() as events:
+    async with rumor.aio.open_agent("ada", join=seeds) as ada, ada.subscribe() as events:
         async for event in events:
             print(event, len(await ada.members))
 

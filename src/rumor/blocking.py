@@ -1,6 +1,6 @@
 """`rumor` for synchronous code, with the same names as for trio.
 
-    with rumor.blocking.open_agent("ada", seeds=seeds) as ada, ada.subscribe() as events:
+    with rumor.blocking.open_agent("ada", join=seeds) as ada, ada.subscribe() as events:
         for event in events:
             print(event, len(ada.members))
 

@@ -109,7 +109,7 @@ async def write_gossip(folder: Path) -> None:
     async with rumor.open_agent("b", cluster="blue", open_port=port) as b:
         path = folder / "gossip-snapshot"
         async with rumor.open_agent(
-            "a", cluster="blue", seeds=[b.address], open_port=port, snapshot=path
+            "a", cluster="blue", join=[b.address], open_port=port, snapshot=path
         ):
             pass
 

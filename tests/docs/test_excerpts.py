@@ -51,7 +51,7 @@ async def members(autojump_clock):
     port = MemoryNetwork().open_port
     async with (
         rumor.open_agent("ann", open_port=port) as ann,
-        rumor.open_agent("bob", open_port=port, seeds=[ann.address], meta={"role": "db"}) as bob,
+        rumor.open_agent("bob", open_port=port, join=[ann.address], meta={"role": "db"}) as bob,
     ):
         yield {"ann": ann, "bob": bob}
 

@@ -277,7 +277,7 @@ class World:
         opening = rumor.open_agent(
             name,
             bind=ADDRESSES[name],
-            seeds=[ADDRESSES[server] for server in SERVERS],
+            join=[ADDRESSES[server] for server in SERVERS],
             open_port=self.gossip_network.open_port,
             random=Random(self.random.random()),
         )

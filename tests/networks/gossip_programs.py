@@ -29,7 +29,7 @@ async def member(name, ip, *options):
             cluster="shop",
             bind=(ip, HIDDEN_PORT if "hidden" in options else PORT),
             advertise=(ip, PORT),
-            seeds=[] if "unseeded" in options else [("10.9.0.1", PORT)],
+            join=[] if "unseeded" in options else [("10.9.0.1", PORT)],
             config=rumor.Config(
                 suspicion_multiplier=4 if "impatient" in options else 1000,
                 crash_detection="streamless" not in options,

@@ -23,7 +23,7 @@ def test_the_blocking_agent_works():
     ):
         assert Joined(ada.members["ada"]) == next(events)
         with blocking.open_agent(
-            "bob", open_port=network.open_port, seeds=[ada.address], meta={"role": "db"}
+            "bob", open_port=network.open_port, join=[ada.address], meta={"role": "db"}
         ) as bob:
             assert "bob" == next(events).member.name
             assert {"role": "db"} == dict(ada.members["bob"].meta)
@@ -52,7 +52,7 @@ def test_the_asyncio_agent_works():
             aio.open_agent("ada", open_port=port, keyring=Keyring(b"k" * 32)) as ada,
             ada.subscribe() as events,
             aio.open_agent(
-                "bob", open_port=port, seeds=[ada.address], keyring=Keyring(b"k" * 32)
+                "bob", open_port=port, join=[ada.address], keyring=Keyring(b"k" * 32)
             ) as bob,
         ):
             assert "ada" == (await anext(events)).member.name

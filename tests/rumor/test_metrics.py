@@ -11,7 +11,7 @@ from rumor.metrics import exported
 async def test_agents_export_member_and_traffic_metrics() -> None:
     """Members, gauges and counters have the agent's label, and disappear after the block."""
     registry = CollectorRegistry()
-    async with open_agent("ada") as ada, open_agent("bob", seeds=[ada.address]):
+    async with open_agent("ada") as ada, open_agent("bob", join=[ada.address]):
         with exported(ada, registry):
             alive = {"agent": "ada", "health": "alive"}
             assert 2.0 == registry.get_sample_value("rumor_members", alive)

@@ -44,7 +44,7 @@ async def open_agent(
     bind: Address | str = ("127.0.0.1", 0),
     advertise: Address | str | None = None,
     meta: Mapping[str, str] = MappingProxyType({}),
-    seeds: Sequence[Seed] = (),
+    join: Sequence[Seed] = (),
     config: Config | None = None,
     cluster: str | None = None,
     cluster_is_unique: bool = True,
@@ -66,8 +66,8 @@ async def open_agent(
         advertise: the host and port at which others reach this member, if `bind` is a wildcard or
             behind NAT. If the host is a name, the member tracks changes to its address.
         meta: metadata that all members see, at most 512 bytes when encoded.
-        seeds: see `rumor.Seed`. The block is entered soon after the first seed answers, or once all
-            have failed. The agent keeps retrying them; :meth:`Agent.join` reports errors.
+        join: the seeds; see `rumor.Seed`. The block is entered soon after the first one answers, or
+            once all have failed. The agent keeps retrying them; :meth:`Agent.join` reports errors.
         config: timing and limits; defaults to the LAN preset.
         cluster: the name of the cluster, at most 64 bytes. Agents with different names ignore each
             other. Clusters without a name stay apart unless they have a seed in common.
@@ -125,8 +125,8 @@ async def open_agent(
         async with _run_agent(
             swim, datagrams, config, keyring=keyring, file=file, advertised_name=advertised_name
         ) as agent:
-            if seeds:
-                await _join(agent, seeds)
+            if join:
+                await _join(agent, join)
             if file is None or not file.existed:
                 # A new member has not missed what was sent before its start.
                 agent._reset_lost_events()  # noqa: SLF001  # not for users

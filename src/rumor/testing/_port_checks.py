@@ -106,7 +106,7 @@ async def carries_a_cluster(open_port: OpenPort) -> None:
         address = ANY_ADDRESS
         for run in ("first", "second"):
             async with open_agent(
-                "bob", bind=address, meta={"run": run}, seeds=[ann.address], open_port=open_port
+                "bob", bind=address, meta={"run": run}, join=[ann.address], open_port=open_port
             ) as bob:
                 address = bob.address
                 with _expecting(f"a member to join for the {run} time"):

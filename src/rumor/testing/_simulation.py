@@ -155,7 +155,7 @@ class _Cluster(Generic[A]):
             async with open_agent(
                 name,
                 bind=address,
-                seeds=[other for other in list(self._addresses.values())[:2] if other != address],
+                join=[other for other in list(self._addresses.values())[:2] if other != address],
                 config=self._config,
                 open_port=self._network.open_port,
                 random=self._run.draw_random(),

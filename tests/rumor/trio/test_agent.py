@@ -98,7 +98,7 @@ async def cluster(
         for i in range(size):
             seeds = [agents[0].address] if agents else []
             agent = open_agent(
-                f"n{i}", seeds=seeds, config=config, open_port=open_port, random=Random(i)
+                f"n{i}", join=seeds, config=config, open_port=open_port, random=Random(i)
             )
             agents.append(await stack.enter_async_context(agent))
         known_to_all = 4 * config.exchange_interval  # gossip leaves one out once in a while
@@ -116,7 +116,7 @@ async def test_agents_find_each_other_with_address_and_metadata(
     async with (
         open_agent("a", config=FAST, open_port=open_port) as a,
         open_agent(
-            "b", seeds=[a.address], meta={"role": "db"}, config=FAST, open_port=open_port
+            "b", join=[a.address], meta={"role": "db"}, config=FAST, open_port=open_port
         ) as b,
     ):
         await eventually(lambda: set(a.members) == set(b.members) == {"a", "b"})
@@ -166,7 +166,7 @@ async def test_new_metadata_reaches_the_others(clock: Clock, open_port: OpenPort
 async def test_a_leaving_member_is_reported_as_left(clock: Clock, open_port: OpenPort) -> None:
     """The others never see it fail."""
     async with cluster(3, open_port) as (a, b, _), a.subscribe() as events:
-        async with open_agent("x", seeds=[b.address], config=FAST, open_port=open_port) as x:
+        async with open_agent("x", join=[b.address], config=FAST, open_port=open_port) as x:
             await until(events, Joined, "x")
             await x.leave()
             await x.leave()
@@ -189,7 +189,7 @@ async def test_a_crashed_member_is_suspected_and_then_failed(
 ) -> None:
     """This happens within the time of a probe and a suspicion."""
     async with cluster(2, open_port) as agents, agents[0].subscribe() as events:
-        async with open_agent("x", seeds=[agents[0].address], config=FAST, open_port=open_port):
+        async with open_agent("x", join=[agents[0].address], config=FAST, open_port=open_port):
             await until(events, Joined, "x")
         await until(events, Suspected, "x", within=5)
         await until(events, Failed, "x", within=5)
@@ -300,7 +300,7 @@ async def test_any_member_can_force_leave_a_failed_member(
     """All members list it as left. A live or unknown member is not dismissed."""
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         seeds = [agents[0].address]
-        async with open_agent("x", seeds=seeds, config=FAST, open_port=network.open_port):
+        async with open_agent("x", join=seeds, config=FAST, open_port=network.open_port):
             await until(events, Joined, "x")
         await eventually(lambda: healths(agents, "x") == {Health.DEAD}, within=30)
         await agents[1].dismiss("x")
@@ -333,7 +333,7 @@ async def test_seeds_that_come_late_are_found(
     """The agent starts without them, says so, and joins when they are there."""
     seed = ("127.0.0.1", 9_999)
     with caplog.at_level(logging.WARNING, "rumor"):
-        opened = open_agent("a", seeds=[seed], config=FAST, open_port=network.open_port)
+        opened = open_agent("a", join=[seed], config=FAST, open_port=network.open_port)
         async with opened as a:
             assert "no seed answered" in caplog.text
             await trio.sleep(60)
@@ -366,7 +366,7 @@ async def test_a_join_reaches_nearly_all_of_fifty_at_once_and_the_rest_soon(
     config = Config.lan()
     async with (
         cluster(50, network.open_port, config) as agents,
-        open_agent("x", seeds=[agents[7].address], open_port=network.open_port, random=Random(50)),
+        open_agent("x", join=[agents[7].address], open_port=network.open_port, random=Random(50)),
     ):
         await eventually(lambda: sum("x" in a.members for a in agents) >= 45, within=0.45)
         await eventually(
@@ -381,7 +381,7 @@ async def test_a_failed_member_that_restarts_is_back_at_once(
     address = ("127.0.0.1", 9_999)
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         seeds = [agents[1].address]
-        x = {"bind": address, "seeds": seeds, "config": FAST, "open_port": network.open_port}
+        x = {"bind": address, "join": seeds, "config": FAST, "open_port": network.open_port}
         async with open_agent("x", **x):  # type: ignore[arg-type]
             await until(events, Joined, "x")
         await until(events, Failed, "x")
@@ -400,7 +400,7 @@ async def test_a_name_conflict_is_reported_without_flapping(
         async with (
             agents[0].subscribe() as events,
             open_agent(
-                "n2", seeds=[agents[0].address], config=FAST, open_port=network.open_port
+                "n2", join=[agents[0].address], config=FAST, open_port=network.open_port
             ) as rival,
         ):
             event = await until(events, Conflicted, "n2")
@@ -476,7 +476,7 @@ async def test_a_subscription_begins_with_the_current_members(
     """Its events alone are enough to rebuild the member list."""
     async with cluster(2, network.open_port) as agents:
         async with open_agent(
-            "x", seeds=[agents[0].address], config=FAST, open_port=network.open_port
+            "x", join=[agents[0].address], config=FAST, open_port=network.open_port
         ) as x:
             await eventually(lambda: healths(agents, "x") == {Health.ALIVE})
             await x.leave()
@@ -565,7 +565,7 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": "a", "bind": "[::]:0", "advertise": "[::]:7946"}, "is a wildcard"),
         ({"name": "a", "cluster": ""}, "cluster"),
         ({"name": "a", "keyring": bytes(16)}, "must be a `Keyring`"),
-        ({"name": "a", "seeds": "127.0.0.1:1,nowhere"}, "not host:port"),
+        ({"name": "a", "join": "127.0.0.1:1,nowhere"}, "not host:port"),
         ({"name": "a", "bind": "127.0.0.1"}, "bind: .* is not host:port"),
         ({"name": "a", "bind": 7946}, "bind: 7946 is not host:port"),
         ({"name": "a", "bind": ("::1", 0, 0, 0)}, "bind: .* is not host:port"),
@@ -629,7 +629,7 @@ async def test_members_may_have_addresses_of_ipv6() -> None:
         pytest.skip("this machine has no IPv6")
     async with (
         open_agent("a", bind=("::1", 0), config=FAST) as a,
-        open_agent("b", bind=("::1", 0), config=FAST, seeds=[a.address]) as b,
+        open_agent("b", bind=("::1", 0), config=FAST, join=[a.address]) as b,
     ):
         await b.set_meta({"k": "v"})
         await eventually(lambda: dict(a.members["b"].meta) == {"k": "v"})
@@ -649,7 +649,7 @@ async def test_a_dual_stack_agent_talks_to_members_of_both_kinds() -> None:
         )
         for name, host, seed in (("four", "127.0.0.1", "127.0.0.1"), ("six", "::1", "::1")):
             agent = await stack.enter_async_context(
-                open_agent(name, bind=(host, 0), config=FAST, seeds=[(seed, port)])
+                open_agent(name, bind=(host, 0), config=FAST, join=[(seed, port)])
             )
             await agent.set_meta({"k": name})
             await eventually(lambda name=name: dict(both.members[name].meta) == {"k": name})  # type: ignore[misc]
@@ -662,7 +662,7 @@ async def test_an_external_listener_supplies_the_streams() -> None:
     address = ("127.0.0.1", listener.socket.getsockname()[1])
     async with (
         open_agent("a", bind=address, listener=listener, config=FAST) as a,
-        open_agent("b", seeds=[address], config=FAST) as b,
+        open_agent("b", join=[address], config=FAST) as b,
     ):
         assert a.address == address
         await eventually(lambda: set(a.members) == set(b.members) == {"a", "b"})

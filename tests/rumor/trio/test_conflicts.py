@@ -101,7 +101,7 @@ class Cluster:
         with trio.CancelScope() as scope:
             async with open_agent(
                 name,
-                seeds=[] if seed is None else [seed.address],
+                join=[] if seed is None else [seed.address],
                 config=FAST,
                 open_port=self.network.open_port,
                 random=Random(next(self._seeds)),

@@ -52,7 +52,7 @@ async def cluster(
         for i, keyring in enumerate(rings):
             opened = open_agent(
                 f"n{i}",
-                seeds=[agents[0].address] if agents else [],
+                join=[agents[0].address] if agents else [],
                 config=config,
                 open_port=open_port,
                 random=Random(i),
@@ -175,7 +175,7 @@ async def test_replayed_datagrams_change_nothing(autojump_clock: Clock) -> None:
     recorder = RecordingNetwork()
     rings = [Keyring(OLD) for _ in range(3)]
     async with cluster(rings, recorder.open_port) as agents:
-        x = {"bind": ("127.0.0.1", 9_999), "seeds": [agents[0].address], "config": FAST}
+        x = {"bind": ("127.0.0.1", 9_999), "join": [agents[0].address], "config": FAST}
         async with open_agent("x", **x, open_port=recorder.open_port, keyring=Keyring(OLD)) as run:  # type: ignore[arg-type]
             await trio.sleep(3)
             await run.leave()
@@ -204,7 +204,7 @@ async def test_a_restarted_agent_is_accepted_within_a_second(autojump_clock: Clo
             x = open_agent(
                 "x",
                 bind=address,
-                seeds=[agents[0].address],
+                join=[agents[0].address],
                 config=FAST,
                 open_port=network.open_port,
                 keyring=Keyring(OLD),
@@ -249,7 +249,7 @@ async def test_a_member_whose_datagrams_come_from_another_port_is_one_like_any(
     ring = None if key is None else Keyring(key)
     async with (
         open_agent("a", open_port=network.open_port, keyring=ring) as a,
-        open_agent("x", open_port=behind_router, keyring=ring, seeds=[a.address]) as x,
+        open_agent("x", open_port=behind_router, keyring=ring, join=[a.address]) as x,
     ):
         await trio.sleep(30)
 

@@ -42,14 +42,14 @@ async def test_an_event_reaches_all_members_once(
         agents = []
         for i in range(8):
             seeds = [agents[0].address] if agents else []
-            opened = open_agent(f"n{i}", seeds=seeds, open_port=network.open_port, random=Random(i))
+            opened = open_agent(f"n{i}", join=seeds, open_port=network.open_port, random=Random(i))
             agents.append(await stack.enter_async_context(opened))
         streams = [await stack.enter_async_context(a.subscribe()) for a in agents]
         await agents[3].broadcast("deploy", b"v2")
         await agents[3].broadcast("deploy", b"v2")
         received = [await read(stream, 15) for stream in streams]
         late = await stack.enter_async_context(
-            open_agent("late", seeds=[agents[0].address], open_port=network.open_port)
+            open_agent("late", join=[agents[0].address], open_port=network.open_port)
         )
         stream = await stack.enter_async_context(late.subscribe())
 
@@ -65,7 +65,7 @@ async def test_an_event_that_cannot_be_sent_is_refused(
     port = MemoryNetwork().open_port
     async with (
         open_agent("b", open_port=port) as b,
-        open_agent("a", seeds=[b.address], config=config, open_port=port) as a,
+        open_agent("a", join=[b.address], config=config, open_port=port) as a,
     ):
         for name, payload in (("", b""), ("x" * 65, b""), ("x", b"x" * 513)):
             with pytest.raises(TooLarge, match="bytes"):
@@ -94,7 +94,7 @@ async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
             seeds = [agents[0].address] if agents else []
             opened = open_agent(
                 f"n{i}",
-                seeds=seeds,
+                join=seeds,
                 config=config,
                 open_port=network.open_port,
                 random=Random(i),

@@ -314,7 +314,7 @@ async def test_a_seed_with_a_wrong_address_reports_it(autojump_clock, wrong):
         members = []
         for number in range(3):
             advertise = f"10.9.9.{number + 1}:7946" if number in wrong else None
-            members.append(await cluster.start(number, seeds=seeds, advertise=advertise))
+            members.append(await cluster.start(number, join=seeds, advertise=advertise))
         await trio.sleep(150)  # six suspicions take 90 to 135 s if nobody can be reached
 
         for number, member in enumerate(members):
@@ -369,7 +369,7 @@ async def test_the_successor_of_a_frozen_member_reports_no_firewall(
             "m4",
             cluster="c",
             bind="10.0.0.6:7946",
-            seeds=["10.0.0.1:7946"],
+            join=["10.0.0.1:7946"],
             open_port=cluster.network.open_port,
             random=Random(5),
         ) as successor:
@@ -385,7 +385,7 @@ async def test_a_member_does_not_complain_about_its_own_address_among_the_seeds(
 ):
     """All members can have the same list of seeds, and the same form of address."""
     port, own = MemoryNetwork().open_port, "10.0.0.1:7946"
-    async with open_agent("a", bind=own, seeds=[own], open_port=port) as agent:
+    async with open_agent("a", bind=own, join=[own], open_port=port) as agent:
         assert ("10.0.0.1", 7946) == agent.address
         assert [] == warnings(caplog)
         with pytest.raises(JoinFailed, match=r"10\.0\.0\.2:7946") as raised:

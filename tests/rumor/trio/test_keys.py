@@ -44,7 +44,7 @@ async def cluster(
         for i, keyring in enumerate(rings):
             opened = open_agent(
                 f"n{i}",
-                seeds=[agents[0].address] if agents else [],
+                join=[agents[0].address] if agents else [],
                 open_port=open_port,
                 config=config,
                 random=Random(i),

@@ -14,7 +14,7 @@ async def test_a_second_process_with_the_same_name_leaves_only_for_itself(autoju
     async with open_cluster() as cluster:
         ann, bob, _ = await cluster.boot(3)
         async with open_agent(
-            "m2", cluster="c", seeds=[ann.agent.address], open_port=cluster.network.open_port
+            "m2", cluster="c", join=[ann.agent.address], open_port=cluster.network.open_port
         ) as rival:
             await trio.sleep(5)
             await rival.leave()

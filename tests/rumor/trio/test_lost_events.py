@@ -85,7 +85,7 @@ async def test_an_event_from_before_the_join_is_spread(autojump_clock, number):
         ann, bob, cem = await cluster.boot(3, config=SMALL)
         await send(bob, 40)
         await cluster.kill(bob)
-        new = await cluster.start(number, config=SMALL, seeds=[])
+        new = await cluster.start(number, config=SMALL, join=[])
         await new.agent.broadcast("early")
         await new.agent.join([ann.agent.address])
         await trio.sleep(15)
@@ -132,7 +132,7 @@ async def test_event_tracking_keeps_the_latest_senders_at_capacity(autojump_cloc
         ann, bob = await cluster.boot(2)
         await send(ann, 2)
         for number in range(2, 12):
-            visitor = await cluster.start(number, seeds=[] if number % 2 else [ann.agent.address])
+            visitor = await cluster.start(number, join=[] if number % 2 else [ann.agent.address])
             await send(visitor, 1)
             await visitor.agent.join([ann.agent.address])
             await trio.sleep(15)
@@ -202,7 +202,7 @@ async def test_a_subscription_buffers_all_events_of_a_push_pull(autojump_clock):
     """They arrive in one step, so that even a fast reader cannot keep up."""
     async with open_cluster() as cluster:
         config = Config(events_max=2_000)
-        ann, bob = [await cluster.start(number, config=config, seeds=[]) for number in range(2)]
+        ann, bob = [await cluster.start(number, config=config, join=[]) for number in range(2)]
         await send(ann, 1_100, pause=0)
         await bob.agent.join([ann.agent.address])
         await trio.sleep(0.01)

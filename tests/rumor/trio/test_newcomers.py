@@ -25,7 +25,7 @@ async def test_a_joining_member_does_not_regossip_its_initial_state(autojump_clo
         await trio.sleep(15)
         await cluster.kill(last)
         await trio.sleep(5)
-        newcomer = await cluster.start(11, seeds=[one.agent.address for one in members[:seeds]])
+        newcomer = await cluster.start(11, join=[one.agent.address for one in members[:seeds]])
         await trio.sleep(15)
 
         assert all(len(one.agent.living()) == 12 for one in (*members, newcomer))
@@ -70,7 +70,7 @@ async def test_newcomers_that_met_each_other_first_do_not_gossip_the_list(autoju
     """All members still learn of each other at once."""
     async with open_cluster() as cluster:
         members = await cluster.boot(12, meta=META)
-        group = [await cluster.start(number, seeds=["10.0.0.13:7946"]) for number in (12, 13, 14)]
+        group = [await cluster.start(number, join=["10.0.0.13:7946"]) for number in (12, 13, 14)]
         await group[0].agent.join([members[0].agent.address])
         await trio.sleep(0.3)
         assert all(len(one.agent.living()) == 15 for one in (*members, *group))
@@ -82,9 +82,9 @@ async def test_a_newcomer_merges_the_clusters_of_its_seeds_at_once(autojump_cloc
     """Although it does not gossip its first list, both sides learn of each other."""
     async with open_cluster() as cluster:
         members = await cluster.boot(4)
-        members += [await cluster.start(number, seeds=["10.0.0.5:7946"]) for number in range(4, 8)]
+        members += [await cluster.start(number, join=["10.0.0.5:7946"]) for number in range(4, 8)]
         await trio.sleep(15)
-        await cluster.start(8, seeds=["10.0.0.1:7946", "10.0.0.5:7946"])
+        await cluster.start(8, join=["10.0.0.1:7946", "10.0.0.5:7946"])
         await trio.sleep(0.3)
 
         assert [len(one.agent.living()) for one in members] == [9] * 8

@@ -32,7 +32,7 @@ from rumor._config import Tuning
 
 async def main():
     config = Config(**{settings}, tuning=Tuning(stream_probe=False))
-    async with open_agent("sleeper", seeds=[("127.0.0.1", {port})], config=config) as agent:
+    async with open_agent("sleeper", join=[("127.0.0.1", {port})], config=config) as agent:
         async with agent.subscribe() as events, trio.open_nursery() as nursery:
             async def watch():
                 async for event in events:
@@ -102,7 +102,7 @@ async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() 
     with ExitStack() as stack:
         async with (
             open_agent("a", config=config, open_port=trap.open_port) as a,
-            open_agent("b", seeds=[a.address], config=config, open_port=trap.open_port) as b,
+            open_agent("b", join=[a.address], config=config, open_port=trap.open_port) as b,
         ):
             program = SLEEPER.replace("{settings}", repr(SETTINGS))
             sleeper = stack.enter_context(

@@ -47,7 +47,7 @@ async def cluster(
         for i in range(size):
             opened = open_agent(
                 f"n{i}",
-                seeds=[agents[0].address] if agents else [],
+                join=[agents[0].address] if agents else [],
                 meta={"role": "web" if i % 2 else "db"},
                 open_port=open_port,
                 config=config,

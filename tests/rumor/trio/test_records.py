@@ -17,7 +17,7 @@ async def test_records_reach_all_members_and_end_with_their_owner(autojump_clock
     run, large = partial(open_agent, open_port=MemoryNetwork().open_port), bytes(9000)
     async with run("ann") as ann:
         await ann.publish("shard/1", b"ready")
-        async with run("bob", seeds=[ann.address]) as bob, bob.subscribe() as events:
+        async with run("bob", join=[ann.address]) as bob, bob.subscribe() as events:
             assert {"ann": {"shard/1": b"ready"}} == bob.records()
             await ann.publish("large", large)
             await trio.sleep(1)

@@ -89,7 +89,7 @@ def run(network: SilentNetwork) -> Callable[..., Any]:
         async with open_agent(
             name,
             bind=(host, PORT),
-            seeds=seeds,
+            join=seeds,
             config=FAST,
             open_port=network.open_port,
             **settings,

@@ -66,7 +66,7 @@ class Cluster:
         async with open_agent(
             name,
             bind=self.addresses[name],
-            seeds=[self.addresses["n0"]] if seeds else [],
+            join=[self.addresses["n0"]] if seeds else [],
             config=FAST,
             cluster="default",
             open_port=self.network.open_port,
@@ -317,7 +317,7 @@ async def test_two_agents_on_sockets_find_each_other_again(tmp_path: Path) -> No
     accusations: list[object] = []
     async with open_agent("ada", config=FAST, open_port=open_sockets) as ada:
         async with open_agent(
-            "bob", seeds=[ada.address], config=FAST, snapshot=tmp_path / "bob"
+            "bob", join=[ada.address], config=FAST, snapshot=tmp_path / "bob"
         ) as bob:
             address = bob.address
             await eventually(lambda: "bob" in living(ada))

@@ -24,7 +24,7 @@ async def test_each_kind_of_send_error_causes_one_warning(monkeypatch, caplog):
         raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(socket.socket, "sendto", fail)
-    async with open_agent("ann") as ann, open_agent("bob", seeds=[ann.address]):
+    async with open_agent("ann") as ann, open_agent("bob", join=[ann.address]):
         for _ in range(10):
             await ann.broadcast("deploy", b"")
         while ann.statistics().datagrams_unsent < 10:  # noqa: ASYNC110
@@ -47,7 +47,7 @@ async def test_crash_detection_streams_have_no_keepalives_and_close_on_fork(monk
         await hold(stream)
 
     monkeypatch.setattr(stream_transport, "_wait_for_close", record)
-    async with open_agent("ann") as ann, open_agent("bob", seeds=[ann.address]):
+    async with open_agent("ann") as ann, open_agent("bob", join=[ann.address]):
         while len(sockets) < 4:  # noqa: ASYNC110
             await trio.sleep(0.01)
         held = [one for one in sockets if one.fileno() >= 0]

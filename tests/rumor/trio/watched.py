@@ -44,7 +44,7 @@ class Cluster:
     async def start(self, number: int, **arguments: Any) -> Watched:
         """Start a member, by default with the same random choices at each start."""
         usual = {
-            "seeds": ["10.0.0.1:7946"],
+            "join": ["10.0.0.1:7946"],
             "open_port": self.network.open_port,
             "random": Random(number),
         }
