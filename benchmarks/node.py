@@ -173,7 +173,7 @@ async def serve(options: argparse.Namespace) -> None:
     else:
         path = Path(directory) / "journal"
         path.mkdir(exist_ok=True)
-        storage = JournalStorage(path, node=name, cluster="benchmark", members=members)
+        storage = JournalStorage(path, name=name, cluster="benchmark", members=members)
     addresses = {peer: at for peer, at in zip(names, peers, strict=True) if peer != name}
     links = TcpLinks(name, "benchmark", bind=(host, int(port)), addresses=addresses)
     machine = Null(state=options.state)

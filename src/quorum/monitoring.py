@@ -29,7 +29,7 @@ CONNECTIONS_MAX: Final = 64
 
 async def serve_monitoring(
     server: Server,
-    address: tuple[str, int],
+    bind: tuple[str, int],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -37,7 +37,7 @@ async def serve_monitoring(
 
     Start it with `nursery.start`, which raises `OSError` if the port is in use.
     """
-    listeners = await open_tcp_listeners(address)
+    listeners = await open_tcp_listeners(bind)
     task_status.started()
     await trio.serve_listeners(Monitoring(server).answer, listeners)
 

@@ -56,7 +56,7 @@ def open_shop(folder: Path, name: str) -> AbstractAsyncContextManager[quorum.Rep
     """Open the only server of a cluster, in one of the directories of `SHOPS`."""
     members, links = quorum.lowlevel.Members(["a"]), quorum.lowlevel.MemoryNetwork().link("a")
     storage = quorum.lowlevel.JournalStorage(
-        folder / name, node="a", cluster="shop", members=members
+        folder / name, name="a", cluster="shop", members=members
     )
     return quorum.lowlevel.open_replica("a", SHOPS[name](), storage=storage, links=links)
 

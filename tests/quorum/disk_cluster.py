@@ -94,7 +94,7 @@ async def start_cluster(
 
     def make_storage(name: str) -> JournalStorage:
         initial_voters = members if name in names and not (directory / name).exists() else None
-        place: dict[str, Any] = {"node": name, "cluster": "shop", "members": initial_voters}
+        place: dict[str, Any] = {"name": name, "cluster": "shop", "members": initial_voters}
         return JournalStorage(directory / name, fill_bytes=1 << 14, **place)
 
     cluster = DiskCluster(nursery, make, members, config, make_storage=make_storage)

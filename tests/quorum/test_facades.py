@@ -235,7 +235,7 @@ PROGRAM = """
     def settings():
         storage = Storage(members=Members(voters=("a",)))
         config = Config(heartbeat=0.02, election_timeout=0.05)
-        return dict(id="a", machine=Null(), storage=storage, links=MemoryNetwork().link("a"),
+        return dict(name="a", machine=Null(), storage=storage, links=MemoryNetwork().link("a"),
                     config=config)
 
     main = os.getpid()

@@ -55,13 +55,13 @@ def own_replica():
     with tempfile.TemporaryDirectory() as directory:
         members = quorum.lowlevel.Members(["b"])
         storage = quorum.lowlevel.JournalStorage(
-            directory, node="b", cluster="own", members=members
+            directory, name="b", cluster="own", members=members
         )
         links = quorum.lowlevel.MemoryNetwork().link("b")
         with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
             assert own.do(Counter.add) == 1
             own.server.take_snapshot()
-        storage = quorum.lowlevel.JournalStorage(directory, node="b", cluster="own")
+        storage = quorum.lowlevel.JournalStorage(directory, name="b", cluster="own")
         links = quorum.lowlevel.MemoryNetwork().link("b")
         with blocking.open_replica("b", Counter(), storage=storage, links=links) as own:
             assert own.read(Counter.get) == 1  # it was restored in a thread of trio

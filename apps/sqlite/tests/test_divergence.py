@@ -14,7 +14,7 @@ async def test_a_diverged_server_saves_its_state_and_installs_the_leaders(tmp_pa
     members = Members(voters=("a", "b", "c"))
 
     def storage(name):
-        return JournalStorage(tmp_path / name, node=name, cluster="db", members=members, sync=False)
+        return JournalStorage(tmp_path / name, name=name, cluster="db", members=members, sync=False)
 
     async with trio.open_nursery() as nursery:
         cluster = Cluster(nursery, PageMachine, members, make_storage=storage)

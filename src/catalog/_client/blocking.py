@@ -107,12 +107,12 @@ class Catalog(Facade[ThreadCallers, R_co]):
         """
         return Catalog(self.callers, self.inner.at(datacenter))
 
-    def with_token(self, secret: str) -> Catalog:
+    def with_token(self, token: str) -> Catalog:
         """Return a handle for the same registry that makes its calls with this access token.
 
         See docs/registries/access-control.md.
         """
-        return Catalog(self.callers, self.inner.with_token(secret))
+        return Catalog(self.callers, self.inner.with_token(token))
 
     # The generic methods are spelled out, because a wrapper would hide their types from editors.
 

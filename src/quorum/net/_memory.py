@@ -27,7 +27,7 @@ BOOTSTRAP_WAIT = 1.5
 
 
 class MemoryNetwork:
-    """Connects servers within one process. Pass `network.link(id)` to each `open_server`."""
+    """Connects servers within one process. Pass `network.link(name)` to each `open_server`."""
 
     def __init__(
         self, *, delay: float = 0.0, loss: float = 0.0, random: Random | None = None
@@ -40,9 +40,9 @@ class MemoryNetwork:
         self._links: dict[NodeId, MemoryLink] = {}
         self._partitions: dict[tuple[NodeId, NodeId], None] = {}
 
-    def link(self, id: NodeId) -> MemoryLink:
+    def link(self, name: NodeId) -> MemoryLink:
         """Return a server's link, which stays the same when the server restarts."""
-        return self._links.setdefault(id, MemoryLink(self, id))
+        return self._links.setdefault(name, MemoryLink(self, name))
 
     def cut(self, source: NodeId, target: NodeId) -> None:
         """Drop all traffic from `source` to `target`, in that direction only, until `heal`."""
@@ -78,8 +78,8 @@ class MemoryNetwork:
 class MemoryLink(FindsCluster):
     """One server's end of a `MemoryNetwork`."""
 
-    def __init__(self, network: MemoryNetwork, id: NodeId) -> None:
-        self.id = id
+    def __init__(self, network: MemoryNetwork, name: NodeId) -> None:
+        self.id = name
         self.receiver: Receiver | None = None
         """The server at this end, while it runs."""
         self._network = network

@@ -98,7 +98,7 @@ class TcpLinks(FindsCluster):
     """One server's TCP transport. Pass it to `open_server`.
 
     Args:
-        id: the server's name.
+        name: the server's name.
         cluster: the cluster name. Servers from other clusters are rejected.
         bind: the host and port to listen on. Port 0 picks a free port (see `address`).
             Without this or a `listener`, the server opens no port.
@@ -125,7 +125,7 @@ class TcpLinks(FindsCluster):
 
     def __init__(
         self,
-        id: NodeId,
+        name: NodeId,
         cluster: str,
         *,
         bind: tuple[str, int] | None = None,
@@ -149,14 +149,14 @@ class TcpLinks(FindsCluster):
                 check_address(*bind)
             given = {name: parse_address(text) for name, text in (addresses or {}).items()}
         except ValueError as error:
-            raise ConfigError(f"TcpLinks of {id}: {error}") from error
-        self.id = id
+            raise ConfigError(f"TcpLinks of {name}: {error}") from error
+        self.id = name
         self.cluster = cluster
         self.tls: BaseTls | None = choose_tls(tls, secret, secret_file)
         check_own_role(self.tls)
-        self.clients: ClientPort = ClientPort(id, self.tls)
+        self.clients: ClientPort = ClientPort(name, self.tls)
         self.certificate_expiry: CertificateExpiry | None = (
-            expiry_of(id, tls) if isinstance(tls, Tls) else None
+            expiry_of(name, tls) if isinstance(tls, Tls) else None
         )
         self._bind, self._listener = bind, listener
         self._random = random or Random()
@@ -166,8 +166,8 @@ class TcpLinks(FindsCluster):
         self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
-            id,
-            given.pop(id, None),
+            name,
+            given.pop(name, None),
             self._peers,
             dial=self._dial_if_needed,
             open_probe=self._open_probe,

@@ -139,7 +139,7 @@ class JournalStorage:
         self,
         data_dir: str | Path,
         *,
-        node: NodeId,
+        name: NodeId,
         cluster: str,
         members: Members | None = None,
         sync: bool = True,
@@ -153,7 +153,7 @@ class JournalStorage:
 
         Args:
             data_dir: this server's exclusive data directory, created if necessary.
-            node: the server's name.
+            name: the server's name.
             cluster: the cluster's name.
             members: the members to bootstrap the cluster with, used only if the directory is empty.
                 On later starts, different names are rejected or, once the membership has changed,
@@ -176,18 +176,18 @@ class JournalStorage:
         if data_dir == "":  # as from an unset variable; `Path` would take the working directory
             raise ConfigError("data_dir is empty: give the path of a directory")
         mark = first_mark(members)
-        if members is not None and members.everyone and node not in members.everyone:
+        if members is not None and members.everyone and name not in members.everyone:
             raise ConfigError(
                 f"the cluster is to be bootstrapped with {', '.join(members.everyone)}, without "
-                f"this server, {node}: correct the names, or leave the members out on a server "
+                f"this server, {name}: correct the names, or leave the members out on a server "
                 f"that is to be added later"
             )
         # The application may change its working directory later.
         path = Path(data_dir).absolute() if disk is None else Path(data_dir)
-        layout = Layout(path, node, cluster, sync, segment_bytes, fill_bytes)
+        layout = Layout(path, name, cluster, sync, segment_bytes, fill_bytes)
         metadata = LogMetadata(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
-        self.node: NodeId = node
+        self.node: NodeId = name
         self.cluster: str = cluster
         self.state_directory: Path | None = (
             layout.directory / STATE_FOLDER if disk is None else None
@@ -199,7 +199,7 @@ class JournalStorage:
         self._closed_reason = "the journal is not open: load it first"
         """The reason why no call is accepted; empty while the storage is open."""
         self._is_threaded = in_thread
-        self._thread = WorkerThread(f"journal of {node}")
+        self._thread = WorkerThread(f"journal of {name}")
         self._pending_job_count = 0
         """Calls that the thread has not finished."""
         self._pending_write: Job[None] | None = None

@@ -68,7 +68,7 @@ def parts(directory=None):
     (port,) = free_ports(1)
     members = quorum.lowlevel.Members(["a"], addresses=[("a", f"127.0.0.1:{port}")])
     storage = (
-        quorum.lowlevel.JournalStorage(directory, node="a", cluster="test", members=members)
+        quorum.lowlevel.JournalStorage(directory, name="a", cluster="test", members=members)
         if directory
         else quorum.lowlevel.MemoryStorage(members=members)
     )

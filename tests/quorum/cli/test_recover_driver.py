@@ -17,7 +17,7 @@ async def test_a_sole_survivor_is_recovered_and_joined_by_new_servers(real_clust
 
     def storage(name):
         initial = members if name in members.voters else Members()
-        return JournalStorage(tmp_path / name, node=name, cluster="c", members=initial, sync=False)
+        return JournalStorage(tmp_path / name, name=name, cluster="c", members=initial, sync=False)
 
     cluster.make_storage = storage
     with trio.fail_after(20):

@@ -730,7 +730,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
     cluster = real_cluster
     cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     cluster.make_storage = lambda name: JournalStorage(
-        tmp_path / name, node=name, cluster="test", members=cluster.members, sync=False
+        tmp_path / name, name=name, cluster="test", members=cluster.members, sync=False
     )
     addresses = tcp(cluster)
     await start_over_tcp(cluster, addresses, "ann", "bob", "cem")

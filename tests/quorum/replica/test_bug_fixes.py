@@ -64,7 +64,7 @@ async def led_by_a(directory=None):
 
 def journal(path, members):
     return JournalStorage(
-        path, node=path.name, cluster="users", members=members, sync=False, in_thread=False
+        path, name=path.name, cluster="users", members=members, sync=False, in_thread=False
     )
 
 

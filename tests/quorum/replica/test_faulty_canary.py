@@ -40,7 +40,7 @@ async def test_a_faulty_leader_is_rolled_back_without_losing_an_order(nursery, t
     """The canary outvotes one server while the other reboots, and then that one too."""
     shop = HandingOver(nursery, OLD, Members(voters=("a", "b", "canary")))
     shop.make_storage = lambda name: JournalStorage(
-        tmp_path / name, node=name, cluster="shop", members=shop.members, sync=False
+        tmp_path / name, name=name, cluster="shop", members=shop.members, sync=False
     )
 
     def why_not_ready(name):

@@ -18,7 +18,7 @@ async def test_servers_recover_from_their_journals(real_cluster, tmp_path, in_th
     cluster.config = tuned(cluster.config, snapshot_entries=20, tail_entries=5)
     cluster.make_storage = lambda name: JournalStorage(
         tmp_path / name,
-        node=name,
+        name=name,
         cluster="test",
         members=cluster.members,
         in_thread=in_thread,
@@ -41,7 +41,7 @@ async def test_a_directory_in_use_stops_the_second_server_only(real_cluster, mac
     """Its error comes out of `open_server`; the first server continues."""
     cluster = real_cluster
     cluster.make_storage = lambda _: JournalStorage(
-        tmp_path, node="ann", cluster="test", members=cluster.members
+        tmp_path, name="ann", cluster="test", members=cluster.members
     )
     await cluster.start("ann")
     links, storage = MemoryNetwork().link("ann"), cluster.make_storage("ann")

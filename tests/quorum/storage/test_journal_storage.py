@@ -40,14 +40,14 @@ MARK = SnapshotMark(2, 1, 10)
 
 
 def journal(place: Path, *, disk: FaultyDisk | None = None, node: str = "n1") -> JournalStorage:
-    return JournalStorage(place, node=node, cluster="test", disk=disk, in_thread=False)
+    return JournalStorage(place, name=node, cluster="test", disk=disk, in_thread=False)
 
 
 INITIAL_MEMBERS = Members(("n1", "n2"), addresses=(("n1", "here:1"),))
 
 
 def bootstrapped(place: Path, members: Members | None) -> JournalStorage:
-    return JournalStorage(place, node="n1", cluster="test", members=members)
+    return JournalStorage(place, name="n1", cluster="test", members=members)
 
 
 async def test_a_cluster_is_bootstrapped_once(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ async def test_a_cluster_is_bootstrapped_once(tmp_path: Path) -> None:
 async def test_bootstrap_members_are_ignored_after_a_change(tmp_path: Path, caplog) -> None:
     """The bootstrap members survive snapshots with other members, and many segments."""
     storage = JournalStorage(
-        tmp_path, node="n1", cluster="test", members=INITIAL_MEMBERS, segment_bytes=1000, sync=False
+        tmp_path, name="n1", cluster="test", members=INITIAL_MEMBERS, segment_bytes=1000, sync=False
     )
     await storage.load()
     mark = SnapshotMark(50, 1, 10, Members(("n7", "n8")), 9)
@@ -111,7 +111,7 @@ async def test_a_foreign_directory_is_refused(tmp_path: Path, node: str, cluster
     await storage.load()
     await storage.close()
     before = RealDisk().names(tmp_path)
-    foreign = JournalStorage(tmp_path, node=node, cluster=cluster)
+    foreign = JournalStorage(tmp_path, name=node, cluster=cluster)
     with pytest.raises(WrongDirectory, match="belongs to server 'n1' of cluster 'test'") as raised:
         await foreign.load()
     await foreign.close()
@@ -249,7 +249,7 @@ async def test_a_failed_incoming_snapshot_leaves_no_files(operation: str) -> Non
 @pytest.mark.long
 async def test_a_large_snapshot_is_never_whole_in_memory(tmp_path: Path) -> None:
     """A snapshot of 64 MiB needs only a few MiB of memory."""
-    storage = JournalStorage(tmp_path, node="n1", cluster="test")
+    storage = JournalStorage(tmp_path, name="n1", cluster="test")
     await storage.load()
     chunk = Random(1).randbytes(CHUNK_BYTES)
     tracemalloc.start()
@@ -359,7 +359,7 @@ async def test_the_event_loop_blocks_on_a_sync_only_if_the_disk_is_fast(
     disk = FaultyDisk(before)
     monkeypatch.setattr(segment_writer, "perf_counter", lambda: now)
     monkeypatch.setattr(journal_storage, "FAST_WRITE_SECONDS", short)
-    storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
+    storage = JournalStorage("/j", name="n1", cluster="test", disk=disk)
     await storage.load()
     modes = []
     for seconds in (short / 2, 100 * short, short / 2):
@@ -389,7 +389,7 @@ def stallable() -> tuple[FaultyDisk, threading.Event]:
 async def test_a_stalled_disk_does_not_block_the_loop() -> None:
     """A sync takes forever on a disk that was fast; the loop continues, and the write with it."""
     disk, works = stallable()
-    storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
+    storage = JournalStorage("/j", name="n1", cluster="test", disk=disk)
     await storage.load()
     for index in range(1, 2 * WRITES_PER_PROBE):
         order = write(entries(index, 1))
@@ -414,7 +414,7 @@ async def test_closing_does_not_wait_forever(
 ) -> None:
     """A server can stop although its disk does not answer; the directory stays locked."""
     disk, works = stallable()
-    storage = JournalStorage("/j", node="n1", cluster="test", disk=disk)
+    storage = JournalStorage("/j", name="n1", cluster="test", disk=disk)
     await storage.load()
     works.clear()
     monkeypatch.setattr(journal_storage, "CLOSE_SECONDS_MAX", 0.01)
@@ -463,7 +463,7 @@ async def test_a_large_write_goes_to_the_thread(
 ) -> None:
     """This holds even on a fast disk, because the loop has other work meanwhile."""
     monkeypatch.setattr(journal_storage, "FAST_WRITE_SECONDS", 100.0)
-    storage = JournalStorage(tmp_path, node="n1", cluster="test", sync=False)
+    storage = JournalStorage(tmp_path, name="n1", cluster="test", sync=False)
     await storage.load()
     large = write(entries(1, *[1] * (FAST_WRITE_ENTRIES_MAX + 1)))
     assert not storage.persist_nowait(large)
@@ -474,7 +474,7 @@ async def test_a_large_write_goes_to_the_thread(
 
 async def test_writes_trims_and_snapshots_may_overlap(tmp_path: Path) -> None:
     """Tasks that write, trim and save at once do not disturb each other."""
-    storage = JournalStorage(tmp_path, node="n1", cluster="test", segment_bytes=2000)
+    storage = JournalStorage(tmp_path, name="n1", cluster="test", segment_bytes=2000)
     await storage.load()
 
     async def snapshots() -> None:
@@ -498,7 +498,7 @@ async def test_writes_trims_and_snapshots_may_overlap(tmp_path: Path) -> None:
 
 async def test_a_cancelled_write_is_finished(tmp_path: Path) -> None:
     """A write in the thread cannot be taken back: it is durable when the storage is closed."""
-    storage = JournalStorage(tmp_path, node="n1", cluster="test")
+    storage = JournalStorage(tmp_path, name="n1", cluster="test")
     await storage.load()
     with trio.CancelScope() as scope:
         scope.cancel()
@@ -513,7 +513,7 @@ async def test_a_cancelled_write_is_finished(tmp_path: Path) -> None:
 
 async def test_the_thread_ends_with_the_storage(tmp_path: Path) -> None:
     """Closing leaves no thread behind."""
-    storage = JournalStorage(tmp_path, node="lonely", cluster="test")
+    storage = JournalStorage(tmp_path, name="lonely", cluster="test")
     await storage.load()
     mine = [thread for thread in threading.enumerate() if "lonely" in thread.name]
     await storage.close()
@@ -551,7 +551,7 @@ def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 @pytest.mark.skipif(system.IS_WINDOWS, reason="there files get the permissions of their folder")
 async def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
     """Other users must not be able to read the commands."""
-    storage = JournalStorage(tmp_path / "data", node="n1", cluster="test")
+    storage = JournalStorage(tmp_path / "data", name="n1", cluster="test")
     await storage.load()
     await storage.close()
     modes = {path.stat().st_mode & 0o077 for path in (tmp_path / "data").iterdir()}
@@ -578,7 +578,7 @@ async def test_a_file_that_another_program_reads_is_deleted_later(tmp_path, monk
 
     if not system.IS_WINDOWS:
         monkeypatch.setattr(RealDisk, "remove", remove_as_on_windows)
-    storage = JournalStorage(tmp_path, node="n1", cluster="test", segment_bytes=1000, sync=False)
+    storage = JournalStorage(tmp_path, name="n1", cluster="test", segment_bytes=1000, sync=False)
     await storage.load()
     order = await save(50)
     with held.open("rb") as reader:

@@ -32,9 +32,9 @@ def factory(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
     if mode == "faulty-disk":
         disk = FaultyDisk()
         return lambda: JournalStorage(
-            tmp_path, node="a", cluster="test", disk=disk, in_thread=False
+            tmp_path, name="a", cluster="test", disk=disk, in_thread=False
         )
-    return lambda: JournalStorage(tmp_path, node="a", cluster="test", **MODES[mode])
+    return lambda: JournalStorage(tmp_path, name="a", cluster="test", **MODES[mode])
 
 
 @pytest.mark.parametrize("check", STORAGE_CHECKS, ids=lambda check: check.__name__)

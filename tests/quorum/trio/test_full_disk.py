@@ -45,7 +45,7 @@ class Counter(CommandMachine):
 
 def journal(disk, name="ann", voters=("ann",), **options):
     options |= {"fill_bytes": 10_000, "disk": disk, "in_thread": False}
-    return JournalStorage(Path("/j"), node=name, cluster="x", members=Members(voters), **options)
+    return JournalStorage(Path("/j"), name=name, cluster="x", members=Members(voters), **options)
 
 
 def alone(disk, machine, **options):
@@ -136,7 +136,7 @@ async def test_an_on_disk_machine_gets_the_reserved_space_when_starting_on_a_ful
     """It may have stopped at a command. The log is compacted before it takes another one."""
 
     async def add(name):
-        storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
+        storage = JournalStorage(tmp_path, name="ann", cluster="x", members=Members(("ann",)))
         links = MemoryNetwork().link("ann")
         async with open_server(
             "ann", FileJournal(), storage=storage, links=links, config=QUICK
@@ -270,7 +270,7 @@ async def test_an_on_disk_machine_may_defer_its_sync(tmp_path):
                 raise DiskFull("no room for the state")
             super().sync(index)
 
-    storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
+    storage = JournalStorage(tmp_path, name="ann", cluster="x", members=Members(("ann",)))
     machine, links = WithoutRoom(), MemoryNetwork().link("ann")
     async with open_server("ann", machine, storage=storage, links=links, config=QUICK) as ann:
         await ann.wait_leader()

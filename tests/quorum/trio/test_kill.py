@@ -58,7 +58,7 @@ async def serve(name: str, directory: str, addresses: dict[str, str]) -> None:
     host, _, port = addresses[name].rpartition(":")
     others = {peer: address for peer, address in addresses.items() if peer != name}
     links = TcpLinks(name, "kill", bind=(host, int(port)), addresses=others, config=CONFIG)
-    storage = JournalStorage(directory, node=name, cluster="kill", members=Members(voters=NAMES))
+    storage = JournalStorage(directory, name=name, cluster="kill", members=Members(voters=NAMES))
     async with (
         open_server(name, machine, storage=storage, links=links, config=CONFIG) as server,
         trio.open_nursery() as nursery,

@@ -18,7 +18,7 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         # A new server lives where the damaged one did; its name is its own.
         place = "ann" if name == "dan" else name
         initial_members = cluster.members if name in cluster.members.voters else None
-        return JournalStorage(tmp_path / place, node=name, cluster="c", members=initial_members)
+        return JournalStorage(tmp_path / place, name=name, cluster="c", members=initial_members)
 
     cluster.make_storage = storage
     with trio.fail_after(20):

@@ -93,7 +93,7 @@ def make_storage(request, tmp_path) -> Callable[[], Storage]:
     memory = MemoryStorage(members=ALONE)
     if request.param == "memory":
         return lambda: memory
-    return lambda: JournalStorage(tmp_path, node="ann", cluster="test", members=ALONE)
+    return lambda: JournalStorage(tmp_path, name="ann", cluster="test", members=ALONE)
 
 
 @pytest.mark.parametrize("sessions", [False, True])
@@ -227,7 +227,7 @@ async def test_a_damaged_snapshot_is_replaced(tmp_path, autojump_clock):
     def storage(name: str) -> Storage:
         initial_members = members if name == "ann" else None
         return JournalStorage(
-            tmp_path / name, node=name, cluster="test", members=initial_members, in_thread=False
+            tmp_path / name, name=name, cluster="test", members=initial_members, in_thread=False
         )
 
     machine, config = Chunked(), Config(tail_entries=0)
@@ -258,7 +258,7 @@ async def test_a_full_disk_in_the_middle_of_a_snapshot_stops_nothing(autojump_cl
 
     disk.before = before
     storage = JournalStorage(
-        Path("/j"), node="ann", cluster="test", members=ALONE, disk=disk, in_thread=False
+        Path("/j"), name="ann", cluster="test", members=ALONE, disk=disk, in_thread=False
     )
     machine = Chunked()
     async with opened(machine, storage) as server:
