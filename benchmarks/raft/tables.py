@@ -25,7 +25,7 @@ import trio
 from benchmarks.show import finish, parser_for
 from quorum import command
 from quorum.batteries import Table
-from quorum.lowlevel import Members, MemoryStorage, TcpLinks, open_replica
+from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 COLUMNS = {"what": "what", "ours": "this release", "theirs": "other release", "ratio": "ratio"}
 SMALL = 10_000
@@ -131,7 +131,7 @@ def microseconds(function: Callable[[], object]) -> float:
 async def measure_do(calls: int) -> float:
     """Return the CPU time of a `do` at a single server in memory, in the best of several rounds."""
     rounds, storage = [], MemoryStorage(members=Members(["a"]))
-    links = TcpLinks("a", "tables", bind=("127.0.0.1", 0), bootstrap_wait=0)
+    links = MemoryNetwork().link("a")
     async with open_replica("a", Desk(), storage=storage, links=links) as desk:
         for _ in range(ROUNDS):
             began = process_time()

@@ -231,7 +231,7 @@ class Catalog(BaseCatalog):
         self,
         name: str,
         after: int,
-        timeout: float = 300.0,  # noqa: ASYNC109 - the server's, as Consul's `wait`
+        timeout: float = 300.0,
         *,
         healthy: bool = True,
         tag: str | None = None,

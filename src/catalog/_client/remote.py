@@ -165,9 +165,7 @@ class RemoteAgent:
             self._pinned_agent = (
                 self._pinned_agent if self._pinned_agent in self._pin_candidates else first
             )
-        if (
-            len(self._pin_candidates) > 1
-        ):  # a long `timeout` must not delay the move to the next one
+        if len(self._pin_candidates) > 1:  # a long `timeout` must not delay the failover
             timeout = min(timeout, TIMEOUT_SECONDS)
         try:
             return await self._connections.send_to_any(lambda: [pinned], call, timeout)

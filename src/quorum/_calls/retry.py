@@ -48,7 +48,7 @@ async def retry(
     attempt: Callable[[], Awaitable[T]],
     *,
     random: Random,
-    timeout: float = inf,  # noqa: ASYNC109 - the error must say what became of the attempts
+    timeout: float = inf,
     waited: float = 0.0,
     writes: bool = True,
 ) -> T:

@@ -101,7 +101,7 @@ class UndoableCalls:
 
 
 @asynccontextmanager
-async def open_undoable_calls(timeout: float) -> AsyncIterator[UndoableCalls]:  # noqa: ASYNC109 - for each claim
+async def open_undoable_calls(timeout: float) -> AsyncIterator[UndoableCalls]:
     """Run the tasks of undoable calls until the block exits, and at most `CLOSE_SECONDS` longer."""
     async with shielded_tasks() as nursery:
         calls = UndoableCalls(nursery, timeout)

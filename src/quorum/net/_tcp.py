@@ -173,8 +173,8 @@ class TcpLinks(FindsCluster):
             open_probe=self._open_probe,
             random=self._random,
         )
-        for name, address in given.items():
-            self.look_for(name, address)
+        for peer, address in given.items():
+            self.look_for(peer, address)
         self._peers_ever_connected: set[NodeId] = set()
         """The peers that have been connected at least once."""
         self._logged_unknown_peers: set[NodeId] = set()

@@ -241,7 +241,7 @@ class Agent(Driver):
         tags: Mapping[str, str] = MappingProxyType({}),
         acks: bool = False,
         relays: int = 0,
-        timeout: float | None = None,  # noqa: ASYNC109  # it is sent to the other members
+        timeout: float | None = None,
     ) -> AsyncIterator[Poll]:
         """Send a query to all members, including this one, and collect the answers.
 

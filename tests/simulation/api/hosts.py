@@ -46,7 +46,7 @@ class Volume(JournalStorage):
     def __init__(self, host: Host) -> None:
         super().__init__(
             "/data",
-            node=host.name,
+            name=host.name,
             cluster="shop",
             members=host.initial_voters,
             segment_bytes=4096,

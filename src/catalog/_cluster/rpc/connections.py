@@ -246,7 +246,7 @@ class Connections:
         *,
         on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
-        """Send a call to one of several agents. After a failure, keep trying for `timeout` seconds."""
+        """Send a call to one of several agents. After a failure, retry for `timeout` seconds."""
         deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
             try:

@@ -58,7 +58,7 @@ async def lock(
     /,
     *program: str,
     slots: Count = 1,
-    timeout: Delay | None = None,  # noqa: ASYNC109 - a flag
+    timeout: Delay | None = None,
     ttl: Seconds = 10.0,
     value: str = "",
     pass_stdin: bool = False,
