@@ -204,7 +204,6 @@ class Catalog(Facade[AsyncioCallers, R_co]):
     deregister_check: Final = awaited(api.Catalog.deregister_check)
     heartbeat: Final = awaited(api.Catalog.heartbeat)
     lookup: Final = awaited(api.Catalog.lookup, writes=False)
-    wait_change: Final = awaited(api.Catalog.wait_change, writes=False)
     services: Final = awaited(api.Catalog.services, writes=False)
     nodes: Final = awaited(api.Catalog.nodes, writes=False)
     get: Final = awaited(api.Catalog.get, writes=False)

@@ -57,7 +57,6 @@ from catalog._registry.standard import Registry
 from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
 from catalog.errors import ConfigError, Denied, ProtocolError, TokenNotFound
-from catalog.limits import WAIT_SECONDS_MAX
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -224,25 +223,6 @@ class Catalog(BaseCatalog):
         """
         options = ReadOptions(consistency, max_age=max_age)
         reply = await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag, near=near)
-        await self._check_access(reply)
-        return answer_of(reply)
-
-    async def wait_change(
-        self,
-        name: str,
-        after: int,
-        timeout: float = 300.0,
-        *,
-        healthy: bool = True,
-        tag: str | None = None,
-    ) -> Answer:
-        """Wait until the service's index exceeds `after`, and return its instances.
-
-        This is a blocking query. If nothing changes within `timeout` seconds, it returns the
-        current instances. It may also wake for instances that `healthy` or `tag` filter out.
-        """
-        options = ReadOptions(Consistency.STALE, after=after, wait=min(timeout, WAIT_SECONDS_MAX))
-        reply = await self.call(Lookups.lookup, name, options, healthy=healthy, tag=tag)
         await self._check_access(reply)
         return answer_of(reply)
 

@@ -202,7 +202,6 @@ class Catalog(Facade[ThreadCallers, R_co]):
     deregister_check: Final = blocking(api.Catalog.deregister_check)
     heartbeat: Final = blocking(api.Catalog.heartbeat)
     lookup: Final = blocking(api.Catalog.lookup, writes=False)
-    wait_change: Final = blocking(api.Catalog.wait_change, writes=False)
     services: Final = blocking(api.Catalog.services, writes=False)
     nodes: Final = blocking(api.Catalog.nodes, writes=False)
     get: Final = blocking(api.Catalog.get, writes=False)

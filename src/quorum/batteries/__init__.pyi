@@ -9,7 +9,6 @@ from quorum.batteries._containers import Dict as Dict
 from quorum.batteries._containers import Queue as Queue
 from quorum.batteries._containers import Set as Set
 from quorum.batteries._containers import wait_item as wait_item
-from quorum.batteries._election import lead as lead
 from quorum.batteries._election import leading as leading
 from quorum.batteries._job_records import JobStatus as JobStatus
 from quorum.batteries._job_records import Run as Run

@@ -1,7 +1,6 @@
 """Leader election: runs a job in whichever single process holds a lock.
 
 async with leading(lock, job): ...   # in the background, until the block exits
-await lead(lock, job)                # in this task, until the job finishes
 
 The holder need not be the Raft leader, so the job keeps running across Raft elections.
 
@@ -12,9 +11,8 @@ With trio and asyncio, the job runs in the caller's event loop and can be cancel
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from logging import ERROR, INFO, WARNING
 from math import inf
@@ -36,7 +34,7 @@ from quorum.batteries._lock import (
     check_ttl,
     hold,
 )
-from quorum.batteries._scheduling.adapters import call_plain_job, open_with_thread_job
+from quorum.batteries._scheduling.adapters import open_with_thread_job
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncOpening, wait_shielded
 from quorumkit._bridge.from_threads import is_blocking
@@ -50,48 +48,6 @@ HoldLock: TypeAlias = Callable[[], AbstractAsyncContextManager[Token]]
 
 RESTART_SECONDS: Final = 5.0
 """The pause after a job of `leading` has failed, in which other processes get their turn."""
-
-
-@overload
-def lead(
-    lock: TrioLock | AsyncioLock,
-    job: AsyncJob,
-    *,
-    name: str | None = None,
-    holder: str = "",
-    ttl: float = TTL,
-) -> Coroutine[Any, Any, None]: ...
-@overload
-def lead(
-    lock: ThreadLock,
-    job: ThreadJob,
-    *,
-    name: str | None = None,
-    holder: str = "",
-    ttl: float = TTL,
-) -> None: ...
-def lead(
-    lock: Any, job: Any, *, name: str | None = None, holder: str = "", ttl: float = TTL
-) -> Any:
-    """Run `job(token)` while holding the lock, so that only one caller runs it at a time.
-
-    The job is cancelled when the lease is lost, and restarted when the lock is acquired again. If
-    the job returns or raises, so does this function, and another caller takes over. Errors are also
-    logged, in case nothing awaits this call. See `hold` for the arguments.
-    """
-    hold_lock: Callable[[], Any] = partial(hold, lock, name=name, holder=holder, ttl=ttl)
-    if not is_blocking(lock):
-        return (_lead_in_task if isinstance(lock, Facade) else _lead)(hold_lock, job, name)
-    while True:
-        with _logging_errors():
-            with (
-                _ignoring_late_lease_loss(),
-                hold_lock() as token,
-                _logging_leadership(name, token),
-            ):
-                call_plain_job(job, token)
-            return None
-        time.sleep(EXPIRY_MARGIN)
 
 
 @overload
@@ -145,31 +101,22 @@ def leading(
     return _trio_task(partial(_keep_leading, hold_lock, job, name))
 
 
-async def _lead(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
+async def _keep_leading(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
     while True:
-        with _logging_errors():
-            with _ignoring_late_lease_loss():
+        pause = EXPIRY_MARGIN
+        try:
+            with _preferring_job_error():
                 async with hold_lock() as token:
                     with _logging_leadership(name, token):
                         await job(token)
-            return
-        await _sleep(EXPIRY_MARGIN)
-
-
-async def _lead_in_task(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
-    """Lead under asyncio, where earlier cancellations of the caller must not count."""
-    await asyncio.create_task(_lead(hold_lock, _in_task(job), name))
-
-
-async def _keep_leading(hold_lock: HoldLock, job: AsyncJob, name: str | None) -> None:
-    async def run_and_keep_lock(token: Token) -> None:
-        await job(token)
-        await _sleep(inf)
-
-    while True:
-        with suppress(Exception):  # it has been logged
-            await _lead(hold_lock, run_and_keep_lock, name)
-        await _sleep(RESTART_SECONDS)
+                        await _sleep(inf)
+        except (LeaseLost, ClusterRecovered) as lost:
+            log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+        except Exception as error:  # noqa: BLE001 - the job is the user's code
+            text = "the job of a lock's holder has failed: %(error)s"
+            log_event(ERROR, "job_failed", text, error=repr(error), exc_info=error)
+            pause = RESTART_SECONDS
+        await _sleep(pause)
 
 
 @contextmanager
@@ -186,27 +133,14 @@ def _logging_leadership(name: str | None, token: Token) -> Iterator[None]:
 
 
 @contextmanager
-def _ignoring_late_lease_loss() -> Iterator[None]:
-    """Do not repeat a job that has returned: it may have released the lock itself."""
+def _preferring_job_error() -> Iterator[None]:
+    """Raise a job's own error, even if the lock was already gone when the job failed."""
     try:
         yield
     except LostBeforeRelease as lost:
         log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
         if lost.__cause__ is not None:  # the job has raised, under asyncio or in a thread
             raise lost.__cause__ from None
-
-
-@contextmanager
-def _logging_errors() -> Iterator[None]:
-    """Log an error of a leader's job. Raise it, unless it only means that the lock is gone."""
-    try:
-        yield
-    except (LeaseLost, ClusterRecovered) as lost:
-        log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
-    except Exception as error:
-        text = "the job of a lock's holder has failed: %(error)s"
-        log_event(ERROR, "job_failed", text, error=repr(error), exc_info=error)
-        raise
 
 
 async def _sleep(seconds: float) -> None:

@@ -28,6 +28,7 @@ from catalog import (
 from catalog._cluster.data_directory import DataDirectory
 from catalog._node.reconcile import SERVERS
 from quorum.lowlevel import Members, MemoryStorage
+from tests.catalog.blocking_queries import wait_change
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")
 
@@ -114,14 +115,14 @@ async def test_keys_are_compared_and_set():
 
 
 async def test_a_change_ends_a_blocking_query():
-    """`wait_change` returns when its service changes, and else when its time is up."""
+    """The query returns when its service changes, and else when its time is up."""
     async with open_catalog(DEV) as agent:
         index = await agent.register(Service("web"))
-        unchanged = await agent.wait_change("web", index, timeout=0.05)
+        unchanged = await wait_change(agent, "web", index, wait=0.05)
         answers = []
 
         async def wait() -> None:
-            answers.append(await agent.wait_change("web", index, timeout=60))
+            answers.append(await wait_change(agent, "web", index, wait=60))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wait)

@@ -300,9 +300,9 @@ def test_a_holder_learns_that_its_ttl_is_over_while_trio_is_busy(registry, monke
 
 def test_a_cancelled_read_is_not_in_doubt(registry):
     """It has changed nothing, and its error says so."""
-    index = registry.lookup("quiet").index
+    index = registry.query(ReadOptions(), Keys.get, "quiet").index
     with fail_after(0.01), pytest.raises(TimeoutError, match="Nothing was written"):
-        registry.wait_change("quiet", index)
+        registry.query(ReadOptions(after=index, wait=300.0), Keys.get, "quiet")
 
 
 def test_an_unreachable_agent_raises_at_once(unused_address):

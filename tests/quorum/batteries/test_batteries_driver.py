@@ -9,7 +9,7 @@ import trio
 from attrs import define, field
 
 from quorum import Replica
-from quorum.batteries import Counter, LeaseLost, Lock, Locks, Queue, Value, hold, lead, wait_item
+from quorum.batteries import Counter, LeaseLost, Lock, Locks, Queue, Value, hold, leading, wait_item
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 
 NAMES = ("ann", "bob", "cem")
@@ -103,7 +103,13 @@ async def test_named_locks_are_independent(apps: list[Replica[App]], autojump_cl
             async with hold(bob, name="pump"):
                 pass
         assert waited.cancelled_caught, "two holders"
-    await lead(bob, lambda _: bob.read(Locks.is_free, "pump"), name="pump")
+    elected = trio.Event()
+
+    async def job(_token):
+        elected.set()
+
+    async with leading(bob, job, name="pump"):
+        await elected.wait()
     assert {} == await ann.read(lambda locks: locks.held)
 
 
@@ -132,10 +138,14 @@ async def test_another_candidate_takes_over_when_the_leader_loses_its_lease(
         finally:
             working.remove(name)
 
+    async def campaign(app):
+        election = app.part(lambda app: app.lock)
+        async with leading(election, partial(work, app.server.id), ttl=3.0):
+            await trio.sleep_forever()
+
     async with trio.open_nursery() as nursery:
         for app in apps:
-            election = app.part(lambda app: app.lock)
-            nursery.start_soon(partial(lead, election, partial(work, app.server.id), ttl=3.0))
+            nursery.start_soon(campaign, app)
         for turns in (1, 2, 3):
             await trio.sleep(20)
             assert turns == len(began)

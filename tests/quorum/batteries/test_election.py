@@ -1,4 +1,4 @@
-"""`lead` and `leading` are called in the same way in trio, asyncio and threads."""
+"""`leading` is called in the same way in trio, asyncio and threads."""
 
 import asyncio
 import gc
@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from quorum import Config, aio, blocking
-from quorum.batteries import LeaseLost, Lock, Queue, hold, lead, leading, wait_item
+from quorum.batteries import LeaseLost, Lock, Queue, hold, leading, wait_item
 from quorum.batteries import _election as election
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
 from quorum.testing import open_cluster
@@ -37,23 +37,6 @@ def failures(caplog):
 @pytest.fixture
 def short_pause(monkeypatch):
     monkeypatch.setattr(election, "RESTART_SECONDS", 0.01)
-
-
-@in_both_loops
-def test_lead_logs_and_raises_the_error_of_its_job(run, loop, open_replica, caplog):
-    """In a task that is never awaited, the log is all there is."""
-
-    async def job(token):
-        raise KeyError(token)
-
-    async def main():
-        async with open_replica("ann", Lock(), **alone()) as lock:
-            with pytest.raises(KeyError):
-                await lead(lock, job)
-            assert await lock.read(Lock.is_free)
-
-    run(main)
-    assert [KeyError] == failures(caplog)
 
 
 @in_both_loops
@@ -235,7 +218,8 @@ def test_a_thread_leads_until_its_token_is_invalidated(error, logged, caplog, sh
         with leading(lock, job):
             assert "running" == events.get(timeout=60)
         assert "ended" == events.get_nowait()
-        lead(lock, tokens.append)
+        with hold(lock) as token:
+            tokens.append(token)
 
     assert tokens[0] < tokens[1] < tokens[2]
     assert [logged] == failures(caplog)
@@ -254,8 +238,9 @@ async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock)
             await trio.sleep(60)
         events.append(("slow", token.seconds_left()))
 
-    async def successor(_token):
-        events.append("successor")
+    async def successor():
+        async with hold(cluster.replicas["n2"]):
+            events.append("successor")
 
     async with (
         open_cluster(Lock) as cluster,
@@ -263,7 +248,7 @@ async def test_a_cancelled_job_keeps_the_lock_until_it_has_ended(autojump_clock)
         leading(cluster.replicas["n1"], slow),
     ):
         await is_running.wait()
-        nursery.start_soon(lead, cluster.replicas["n2"], successor)
+        nursery.start_soon(successor)
 
     assert [("slow", 0), "successor"] == events
 
@@ -346,42 +331,6 @@ def test_a_job_thread_may_not_close_its_own_election_or_server():
         assert lock.read(Lock.is_free)
 
 
-def test_lead_repeats_a_cancellation_that_its_job_has_swallowed():
-    """A loop around `lead` would never end. Before Python 3.12, `wait_for` can swallow one."""
-
-    async def main():
-        async def job(_token):
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await asyncio.Event().wait()
-
-        async with aio.open_replica("ann", Lock(), **alone()) as lock:
-            task = asyncio.create_task(lead(lock, job))
-            await asyncio.wait([task])
-            assert task.cancelled()
-
-    asyncio.run(main())
-
-
-def test_lead_survives_a_lost_lease_after_its_caller_has_handled_a_failed_task_group():
-    """The mark that this leaves on the caller is no cancellation."""
-    tokens = []
-
-    async def job(token):
-        tokens.append(token)
-        if len(tokens) == 1:
-            token.end()
-
-    async def main():
-        with suppress(ExceptionGroup):
-            await fail_in_a_task_group()
-        async with aio.open_replica("ann", Lock(), **alone()) as lock:
-            await lead(lock, job)
-
-    asyncio.run(main())
-    assert 2 == len(tokens)
-
-
 def test_the_token_of_a_failed_attempt_holds_no_lock():
     """`acquire` returns 0 then, which is also the token of a free lock."""
     with blocking.open_replica("ann", Lock(), **alone()) as lock:
@@ -389,13 +338,37 @@ def test_the_token_of_a_failed_attempt_holds_no_lock():
         assert not lock.do(Lock.release, 0)
 
 
-def test_a_thread_refuses_an_async_job():
-    """It would never run."""
-    with (
-        blocking.open_replica("ann", Lock(), **alone()) as lock,
-        pytest.raises(TypeError, match=r"quorum\.aio"),
-    ):
-        lead(lock, asyncio.sleep)
+def test_a_thread_refuses_an_async_job(caplog, short_pause):
+    """The job would never run."""
+    calls = queue.Queue()
+
+    def job(token):
+        calls.put(token)
+        return asyncio.sleep(0)
+
+    with blocking.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job):
+        assert calls.get(timeout=60) < calls.get(timeout=60)
+
+    assert TypeError in failures(caplog)
+    assert "quorum.aio" in caplog.text
+
+
+def test_the_error_of_a_job_that_has_released_its_own_lock_is_logged(caplog, short_pause):
+    """The loss of the lock must not hide the error."""
+
+    async def main():
+        runs = asyncio.Queue()
+
+        async def job(token):
+            runs.put_nowait(token)
+            await lock.do(Lock.release, int(token))
+            raise KeyError
+
+        async with aio.open_replica("ann", Lock(), **alone()) as lock, leading(lock, job):
+            assert await runs.get() < await asyncio.wait_for(runs.get(), 60)
+
+    asyncio.run(main())
+    assert KeyError in failures(caplog)
 
 
 def test_asyncio_refuses_entering_one_lock_context_twice():

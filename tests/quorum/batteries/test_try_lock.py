@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from quorum import Indeterminate, blocking
-from quorum.batteries import LeaseLost, Lock, LockHeld, hold, lead
+from quorum.batteries import LeaseLost, Lock, LockHeld, hold
 from quorum.lowlevel import open_replica
 from quorum.testing import open_cluster
 from tests.quorum.batteries.test_fair_locks import alone, both_kinds
@@ -59,17 +59,3 @@ def test_a_thread_tries_a_lock_and_learns_at_exit_that_it_was_broken():
             lock.do(Lock.release, int(token))
         with hold(lock, wait=False):
             pass
-
-
-def test_a_leader_that_releases_its_own_lock_does_not_run_again():
-    """`lead` returns or raises as its job does."""
-    divisors = [0, 1]
-
-    def job(token):
-        lock.do(Lock.release, int(token))
-        return 1 / divisors.pop()
-
-    with blocking.open_replica("ann", Lock(), **alone()) as lock:
-        lead(lock, job)
-        with pytest.raises(ZeroDivisionError):
-            lead(lock, job)

@@ -34,7 +34,7 @@ def open_with_thread_job(
 
     def enter(block: Opening[None]) -> Any:
         awaited_by = [opening for opening in (block, facade.callers.opening) if opening]
-        in_thread = _in_thread(partial(call_plain_job, job), awaited_by)
+        in_thread = _in_thread(partial(_call_plain_job, job), awaited_by)
         return facade.callers.enter(open_in_trio(facade.inner, in_thread))
 
     return Opening(enter)
@@ -81,7 +81,7 @@ async def _call_in_asyncio(job: Callable[[Run], object], run: Run) -> None:
         raise
 
 
-def call_plain_job(job: Callable[[Any], object], argument: object) -> None:
+def _call_plain_job(job: Callable[[Any], object], argument: object) -> None:
     """Call a job of `quorum.blocking`."""
     if iscoroutine(result := job(argument)):
         result.close()

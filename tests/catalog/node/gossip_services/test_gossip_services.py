@@ -11,6 +11,7 @@ from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
 from catalog._node.wan.route import Wan
 from catalog._registry.services.part import Services
+from tests.catalog.blocking_queries import wait_change
 from tests.catalog.conftest import TEST_TIMEOUT
 
 
@@ -29,7 +30,7 @@ async def finds(catalog, *wanted: str) -> None:
     with trio.fail_after(TEST_TIMEOUT):
         found = await catalog.lookup("web")
         while ids(found) != sorted(wanted):
-            found = await catalog.wait_change("web", found.index)
+            found = await wait_change(catalog, "web", found.index)
 
 
 async def next_change(subscription) -> tuple[str, str]:

@@ -10,6 +10,7 @@ from catalog import Service, Status, TtlCheck, Unavailable
 from catalog._node.lookups import Lookups
 from catalog._node.servers.options import ReadOptions
 from catalog.testing import open_cluster
+from tests.catalog.blocking_queries import wait_change
 from tests.catalog.conftest import TEST_TIMEOUT
 
 WEB = Service("web", replication="gossip")
@@ -45,7 +46,7 @@ async def test_a_former_gossip_service_is_not_reported_as_empty(
     with pytest.raises(Unavailable):
         await consumer.lookup("web")
     with pytest.raises(Unavailable):
-        await consumer.wait_change("web", 1)
+        await wait_change(consumer, "web", 1)
 
 
 async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair, autojump_clock):
@@ -112,7 +113,7 @@ async def test_a_reader_can_change_agents_without_servers(cluster, pair, autojum
     index = (await pair[0].lookup("web")).index
     await cluster.crash("s1")
     with trio.move_on_after(10) as waited:
-        await pair[1].wait_change("web", index)
+        await wait_change(pair[1], "web", index)
     assert waited.cancelled_caught
 
 
