@@ -142,9 +142,11 @@ def _load_config(options: Namespace) -> AgentConfig:
             default_fields = asdict(
                 default, recurse=False, filter=lambda one, _: one.name != "tuning"
             )
-            settings[name] = from_table(
+            table = from_table(
                 type(default), default_fields | settings[name], name, error=ConfigError
             )
+            # A preset's private settings stay in effect.
+            settings[name] = evolve(default, **{key: getattr(table, key) for key in default_fields})
     host, _, port = str(settings.get("bind", defaults.bind)).rpartition(":")
     is_alone = "join" not in settings and is_loopback(host.strip("[]"))
     usual_settings = {

@@ -30,8 +30,8 @@ def test_presets_leave_helpers_time_for_their_nacks(config: Config) -> None:
         {"probe_interval": nan},
         {"probe_interval": "1"},
         {"probe_timeout": 0.9},
-        {"gossip_nodes": 0},
-        {"gossip_nodes": 2.5},
+        {"events_max": 0},
+        {"events_max": 2.5},
         {"events_max": True},
         {"events_max": 16_385},
         {"tuning": {"buddy": False}},
@@ -56,7 +56,7 @@ def test_invalid_tuning_is_refused(settings: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [(Config, "indirect_probes"), (Tuning, "suspicion_confirmations"), (Tuning, "gossip_to_dead")],
+    [(Tuning, "indirect_probes"), (Tuning, "suspicion_confirmations"), (Tuning, "gossip_to_dead")],
 )
 def test_a_feature_can_be_switched_off_with_zero(kind: type[Config | Tuning], name: str) -> None:
     """Plain SWIM without helpers, or without Lifeguard's timeout, is a setting."""

@@ -62,7 +62,7 @@ class Cluster:
 
 def test_without_loss_an_event_reaches_every_member() -> None:
     """Chance would leave out several of 30 members that each pass an event on three times."""
-    cluster = Cluster(30, config=Config(gossip_nodes=2, tuning=Tuning(transmit_multiplier=1.5)))
+    cluster = Cluster(30, config=Config(tuning=Tuning(gossip_nodes=2, transmit_multiplier=1.5)))
     for number in range(20):
         cluster.world.say("a0", "event", b"%d" % number)
         cluster.world.run(0.1)

@@ -146,7 +146,7 @@ def conclude_check(state: State) -> None:
             on_update(state, accusation)
             verify(state, accusation)
     elif state.now < monitor.check_deadline:
-        count = state.config.gossip_nodes
+        count = state.config.tuning.gossip_nodes
         for peer in state.members.sample(count, state.random, without=monitor.refusing_peers):
             _ping(state, peer)
         state.schedule.set(

@@ -23,7 +23,7 @@ from rumor._core.updates import on_update, replace_record
 def on_leave_requested(state: State, tag: int) -> None:
     """Leave; completed when enough members have acknowledged it."""
     if state.pending_leave is None:
-        state.pending_leave = PendingLeave([tag], state.now + state.config.leave_timeout)
+        state.pending_leave = PendingLeave([tag], state.now + state.config.tuning.leave_timeout)
         state.probe = None
         for due in (TimerKind.PROBE, TimerKind.ACK, TimerKind.COMPARE, TimerKind.RECONNECT):
             state.schedule.cancel((due, 0))

@@ -106,7 +106,7 @@ def _choose_helpers(state: State, target: Name) -> list[Peer]:
 
     After a mass failure the survivors thus find each other, and share what they have detected.
     """
-    count, unresponsive = state.config.indirect_probes, state.awareness.pending_penalties
+    count, unresponsive = state.config.tuning.indirect_probes, state.awareness.pending_penalties
     excluded = {target, *state.suspicions}
     helpers = state.members.sample(count, state.random, without={*excluded, *unresponsive})
     if unresponsive and len(helpers) < count:

@@ -188,7 +188,9 @@ def send_batch(state: State) -> None:
     successor = state.members.successor
     if successor is None:
         return
-    others = state.members.sample(config.gossip_nodes, state.random, without=(successor.name,))
+    others = state.members.sample(
+        config.tuning.gossip_nodes, state.random, without=(successor.name,)
+    )
     message = RecordGossip(state.me)
     data = state.encode(message)
     for gossip in _pack_datagrams(state, items.values(), state.datagram_capacity - len(data)):

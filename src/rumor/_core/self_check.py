@@ -60,7 +60,9 @@ def on_report(state: State, source: Address, report: StreamFailed) -> None:
 def on_exchange_completed(state: State, fault: Fault) -> None:
     """Clear a stream fault, unless it was reported and there is recent evidence of it."""
     clear_after = (
-        FAULT_CLEAR_INTERVALS * state.config.exchange_interval * exchange_scale(state.members.size)
+        FAULT_CLEAR_INTERVALS
+        * state.config.tuning.exchange_interval
+        * exchange_scale(state.members.size)
     )
     if fault not in state.faults or state.now > state.faults[fault] + clear_after:
         clear_fault(state, fault)

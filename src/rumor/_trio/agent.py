@@ -133,7 +133,7 @@ class Agent(Driver):
         self._datagrams.wire.accepts_inbound = accepts_inbound
 
     async def leave(self) -> None:
-        """Leave the cluster gracefully, waiting up to ``leave_timeout`` for acknowledgements.
+        """Leave the cluster gracefully, waiting a few seconds at most for acknowledgements.
 
         Other members report this member as left rather than failed. The agent keeps responding
         until its block exits, but no longer takes part in the cluster.

@@ -134,7 +134,9 @@ class _Cluster(Generic[A]):
             run.note_fault("crashes", f"{victim} crashes, and stays away")
             await self.crash(victim)
         limit = (
-            trio.current_time() + CONVERGENCE_PERIODS * period + 3 * self._config.exchange_interval
+            trio.current_time()
+            + CONVERGENCE_PERIODS * period
+            + 3 * self._config.tuning.exchange_interval
         )
         stable_periods, error, earlier = 0, None, run.interruption
         while stable_periods < STABLE_PERIODS and (stable_periods or trio.current_time() < limit):

@@ -13,8 +13,6 @@ from catalog._registry.services.checks import ScriptCheck
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("sync_interval", 0),
-        ("sync_interval", "60"),
         ("enable_script_checks", "no"),
         ("maintenance", True),
         ("gossip_services_bytes_max", 2**20 + 1),

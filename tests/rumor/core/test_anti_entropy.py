@@ -43,8 +43,13 @@ from tests.rumor.core.bench import Bench, address_of, alive, only
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
-QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
-CONFIG = Config(exchange_interval=10.0, reconnect_interval=1e6)
+QUIET = Config(
+    probe_interval=1e6,
+    probe_timeout=1.0,
+    reconnect_interval=1e6,
+    tuning=Tuning(exchange_interval=1e6),
+)
+CONFIG = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=10.0))
 
 
 def record(name: str, incarnation: int = 0, health: Health = A) -> Peer:
@@ -190,7 +195,7 @@ def test_a_ping_with_another_fingerprint_begins_an_exchange_with_its_sender() ->
 
 def test_a_member_reachable_only_by_tcp_gets_a_push_pull() -> None:
     """Datagrams do not get through in one of the directions."""
-    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(stream_probe=True)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, stream_probe=True)))
     while not (found := only(SendRequest, bench.run(bench.now + 0.1))):
         assert bench.now < 2
     (ping,) = found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import (
     Conflicted,
     Joined,
@@ -18,7 +18,12 @@ from tests.rumor.core.bench import Bench, address_of, gossip_in, notifications
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
-QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
+QUIET = Config(
+    probe_interval=1e6,
+    probe_timeout=1.0,
+    reconnect_interval=1e6,
+    tuning=Tuning(exchange_interval=1e6),
+)
 """Settings without timers, so that a test sees only updates."""
 
 

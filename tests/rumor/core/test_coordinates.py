@@ -112,7 +112,7 @@ def test_an_invalid_round_trip_is_ignored(round_trip: float) -> None:
 
 # --- in the core ------------------------------------------------------------------------------
 
-CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6, tuning=Tuning(stream_probe=False))
+CONFIG = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6, stream_probe=False))
 
 
 def until_ping(bench: Bench) -> Ping:

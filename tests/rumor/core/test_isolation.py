@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import Failed, Joined, Recovered, Send, SendReply, SendRequest, Suspected
 from rumor._core.events import ReplyReceived, RequestReceived
 from rumor._core.messages import Alive, Compare, Dead, Digest, Health, Push, Suspect
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
-CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6)
+CONFIG = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6))
 SHORTEST = 4.0
 """Seconds of the shortest suspicion among a few members."""
 

@@ -29,7 +29,12 @@ from rumor._core.messages import (
 )
 from tests.rumor.core.bench import Bench, address_of, only
 
-QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
+QUIET = Config(
+    probe_interval=1e6,
+    probe_timeout=1.0,
+    reconnect_interval=1e6,
+    tuning=Tuning(exchange_interval=1e6),
+)
 """Timers of a join only."""
 
 PODS: list[Address] = [(f"10.1.0.{number}", 7946) for number in range(1, 41)]
@@ -135,7 +140,7 @@ def test_a_join_without_seeds_is_completed_at_once() -> None:
 
 def test_a_new_member_compares_its_list_with_its_next_ping() -> None:
     """A member that joined at the same time may be missing in the seed's list."""
-    bench = Bench(config=Config(exchange_interval=1e6, reconnect_interval=1e6))
+    bench = Bench(config=Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6)))
     (join,) = only(SendRequest, bench.join(address_of("a")))
     bench.step(ReplyReceived(join.ticket, Push((record("a"),))))
     sent = [send.message for send in only(Send, bench.run(10.0, dead=()))]
@@ -146,7 +151,7 @@ def test_a_new_member_compares_its_list_with_its_next_ping() -> None:
 
 def test_a_member_that_is_alone_resolves_its_seeds_in_each_period() -> None:
     """It thus finds them when their names have new addresses."""
-    bench = Bench(config=Config(exchange_interval=1e6, reconnect_interval=10.0))
+    bench = Bench(config=Config(reconnect_interval=10.0, tuning=Tuning(exchange_interval=1e6)))
     (first,) = only(SendRequest, bench.join(address_of("seed")))
     bench.step(RequestFailed(first.ticket))
 
@@ -160,7 +165,7 @@ def test_a_member_that_is_alone_resolves_its_seeds_in_each_period() -> None:
 def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> None:
     """Thirty silent addresses do not keep it from the seed."""
     names = [f"n{number}" for number in range(30)]
-    bench = Bench(*names, config=Config(exchange_interval=1e6, tuning=Tuning(stream_probe=False)))
+    bench = Bench(*names, config=Config(tuning=Tuning(exchange_interval=1e6, stream_probe=False)))
     tried = addresses(bench.run(400.0))
     effects = bench.run(bench.now + 1.0)
 
@@ -171,7 +176,7 @@ def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> 
 
 def test_a_seed_is_dialed_in_parallel_with_a_failed_member_at_its_address() -> None:
     """Whoever has that address now may refuse calls for that member."""
-    bench = Bench("x", config=Config(exchange_interval=1e6, tuning=Tuning(stream_probe=False)))
+    bench = Bench("x", config=Config(tuning=Tuning(exchange_interval=1e6, stream_probe=False)))
     assert [address_of("x")] == addresses(bench.run(400.0))
 
     (request,) = only(SendRequest, bench.resolve(address_of("x")))
@@ -181,7 +186,7 @@ def test_a_seed_is_dialed_in_parallel_with_a_failed_member_at_its_address() -> N
 
 def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> None:
     """About one member tries each of them in an interval."""
-    config = Config(exchange_interval=1e6, reconnect_interval=10.0)
+    config = Config(reconnect_interval=10.0, tuning=Tuning(exchange_interval=1e6))
     tries = {}
     for others in (1, 20):
         names = [f"n{number}" for number in range(others)]
@@ -201,7 +206,9 @@ def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> No
 
 def test_living_and_departed_members_are_not_contacted() -> None:
     """They are not contacted through seeds either."""
-    bench = Bench("a", "b", config=Config(exchange_interval=1e6, reconnect_interval=1.0))
+    bench = Bench(
+        "a", "b", config=Config(reconnect_interval=1.0, tuning=Tuning(exchange_interval=1e6))
+    )
     bench.receive_gossip(Leave("b", 0))
 
     assert [] == addresses(bench.run(100.0, dead=()))
@@ -210,7 +217,7 @@ def test_living_and_departed_members_are_not_contacted() -> None:
 
 def test_seeds_are_limited() -> None:
     """The oldest are dropped."""
-    bench = Bench(config=evolve(QUIET, tuning=Tuning(seeds_max=2)))
+    bench = Bench(config=evolve(QUIET, tuning=evolve(QUIET.tuning, seeds_max=2)))
     bench.step(JoinRequested(1, (7, 8, 9)))
 
     assert [8, 9] == list(bench.swim._state.seeds)

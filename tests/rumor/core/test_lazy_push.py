@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import Deliver, Effect, Send, SendReply, SendRequest
 from rumor._core.events import BroadcastRequested, ReplyReceived, RequestFailed, RequestReceived
 from rumor._core.messages import Ack, Gossip, IHave, Ping, Push, Query, UserEvent
@@ -12,7 +12,7 @@ from rumor._core.state import MEMBERS_MIN
 from rumor._core.suspicion import transmit_limit
 from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, gossip_in, only
 
-QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6)
+QUIET = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6))
 EVENT = UserEvent(7, "z", 0, 1, "deploy", b"v2")
 QUERY = Query(8, "z", 0, 2, "load?", b"", address_of("z"), 9_000, acks=False, relays=0)
 

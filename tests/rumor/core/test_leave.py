@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.coordinates import ORIGIN
 from rumor._core.effects import Completed, Effect, Joined, Left, Send, SendRequest
 from rumor._core.events import ForceLeaveRequested, LeaveRequested, MetaChanged
@@ -12,7 +12,7 @@ from rumor._core.members import update_of
 from rumor._core.messages import Ack, Dead, Gossip, Health, Leave, Ping, Suspect
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
-CONFIG = Config(exchange_interval=5.0, reconnect_interval=5.0)
+CONFIG = Config(reconnect_interval=5.0, tuning=Tuning(exchange_interval=5.0))
 
 
 def leave_pings(effects: list[Effect]) -> list[Send]:
@@ -116,7 +116,7 @@ def test_a_newer_accusation_is_answered_with_a_newer_leave() -> None:
 
 def test_a_member_that_has_left_sends_no_probes_or_requests() -> None:
     """It only answers pings, with its leave message."""
-    bench = Bench(*"abc", config=evolve(CONFIG, leave_timeout=1.0))
+    bench = Bench(*"abc", config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, leave_timeout=1.0)))
     bench.step(LeaveRequested(1))
     bench.run(60)
     effects = bench.run(120)

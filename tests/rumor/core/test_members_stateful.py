@@ -8,7 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import (
     Effect,
     Failed,
@@ -30,9 +30,9 @@ QUIET = Config(
     probe_interval=1e9,
     probe_timeout=1.0,
     suspicion_multiplier=1e-6,  # a suspicion lasts 6,000 s at most, a probe starts after years
-    exchange_interval=1e9,
     reconnect_interval=1e9,
     tombstone_time=1e12,
+    tuning=Tuning(exchange_interval=1e9),
 )
 
 names = st.sampled_from("abcd")

@@ -14,13 +14,13 @@ from math import log10
 import pytest
 from attrs import evolve
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import Effect, Failed, Joined, Recovered, Send, Suspected
 from rumor._core.messages import Ack, Dead, Gossip, Health, Ping, PingRequest, Suspect
 from rumor._core.suspicion import suspicion_time, timeout, transmit_limit
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
-CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6)
+CONFIG = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6))
 
 
 def of(kind: type[Ping | PingRequest], effects: list[Effect]) -> list[Send]:
@@ -48,7 +48,9 @@ def test_3_1_load_per_member_does_not_depend_on_the_size_of_the_group() -> None:
 
 def test_3_1_without_an_ack_in_time_k_members_are_asked_to_ping() -> None:
     """§3.1: after the timeout, k members at random each get a ping-req(M_j)."""
-    bench = Bench(*"abcdefgh", config=evolve(CONFIG, indirect_probes=2))
+    bench = Bench(
+        *"abcdefgh", config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, indirect_probes=2))
+    )
     (ping,) = of(Ping, bench.run(0.999))
     asked = of(PingRequest, bench.run(1.499))
 

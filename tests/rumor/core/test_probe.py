@@ -26,7 +26,7 @@ from rumor._core.messages import (
 )
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifications, only
 
-CONFIG = Config(exchange_interval=1e6, reconnect_interval=1e6)
+CONFIG = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6))
 """The LAN preset, probing every second with half a second for an answer; no exchanges."""
 
 
@@ -224,7 +224,7 @@ def test_bad_local_health_scales_probe_interval_and_timeout() -> None:
 @pytest.mark.parametrize("buddy", [True, False])
 def test_the_suspect_gets_the_suspicion_with_the_ping(buddy: bool) -> None:
     """If the buddy system is on, this holds even after the update has left the backlog."""
-    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(buddy=buddy)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, buddy=buddy)))
     bench.run(0.01)
     bench.receive_gossip(Suspect("a", 0, "y"))
     tells: list[bool] = []
@@ -306,7 +306,7 @@ def test_an_indirect_ping_request_expires_after_a_period() -> None:
 
 def test_concurrent_indirect_pings_are_limited() -> None:
     """Requests beyond the limit are refused and counted."""
-    bench = Bench(config=evolve(CONFIG, tuning=Tuning(relays_max=2)))
+    bench = Bench(config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, relays_max=2)))
     made = [pings(bench.receive_gossip(message=evolve(REQUEST, sequence=i))) for i in range(4)]
 
     assert [len(m) for m in made] == [1, 1, 0, 0]
@@ -383,7 +383,7 @@ def test_a_stream_ping_is_answered_with_the_name() -> None:
 
 def test_the_tcp_fallback_ping_can_be_disabled() -> None:
     """The probe then works as in the paper."""
-    bench = Bench("a", config=evolve(CONFIG, tuning=Tuning(stream_probe=False)))
+    bench = Bench("a", config=evolve(CONFIG, tuning=evolve(CONFIG.tuning, stream_probe=False)))
     until_ping(bench)
 
     assert only(SendRequest, bench.run(bench.now + 0.5)) == []

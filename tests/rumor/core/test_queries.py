@@ -52,7 +52,12 @@ from rumor.wire._fields import NATURAL_MAX, check_query
 from rumor.wire._sealing import OVERHEAD_BYTES
 from tests.rumor.core.bench import Bench, address_of, gossip_in, only
 
-QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)
+QUIET = Config(
+    reconnect_interval=1e6,
+    probe_interval=1e6,
+    probe_timeout=1e5,
+    tuning=Tuning(exchange_interval=1e6),
+)
 ASK = QueryRequested(tag=3, name="load")
 
 
@@ -205,7 +210,7 @@ def test_filters_tell_whom_a_query_is_meant_for(
 
 def test_queries_are_rejected_under_overload() -> None:
     """With too many open queries, a full backlog, or after a leave, nothing is sent."""
-    bench = Bench("a", config=evolve(QUIET, tuning=Tuning(queries_max=2)))
+    bench = Bench("a", config=evolve(QUIET, tuning=evolve(QUIET.tuning, queries_max=2)))
     for tag in (1, 2):
         assert only(Reject, bench.step(QueryRequested(tag=tag, name="q"))) == []
     assert only(Reject, bench.step(QueryRequested(tag=3, name="q"))) == [Reject(3)]
@@ -232,7 +237,7 @@ def test_a_member_that_has_left_answers_no_queries() -> None:
 
 def test_answers_are_bounded() -> None:
     """Members beyond the limit are counted and not kept."""
-    bench = Bench("a", config=evolve(QUIET, tuning=Tuning(answers_max=2)))
+    bench = Bench("a", config=evolve(QUIET, tuning=evolve(QUIET.tuning, answers_max=2)))
     number = sequence_of(bench.step(ASK))
     effects = [
         effect

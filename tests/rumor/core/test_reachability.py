@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import (
     Effect,
     Failed,
@@ -37,7 +37,7 @@ from tests.rumor.core.bench import SOMEWHERE, Bench, address_of, notifications, 
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.world import World
 
-QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6)
+QUIET = Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6))
 
 
 def probe(bench: Bench, *, way: str) -> list[Effect]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.effects import Send, SendRequest, Unreachable
 from rumor._core.events import RequestReceived
 from rumor._core.messages import Push, StreamFailed
@@ -58,7 +58,7 @@ def test_a_member_that_suspects_a_local_tcp_fault_opens_a_stream(
     fault: Fault, signs: int, streams: int
 ) -> None:
     """Equal lists need no stream, so nothing else would confirm or disprove the fault."""
-    bench = Bench("a", config=Config(probe_interval=1e6, exchange_interval=10.0))
+    bench = Bench("a", config=Config(probe_interval=1e6, tuning=Tuning(exchange_interval=10.0)))
     for _ in range(signs):
         record_evidence(bench.swim._state, fault, "a")
 

@@ -37,7 +37,12 @@ from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, notifica
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
-QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
+QUIET = Config(
+    probe_interval=1e6,
+    probe_timeout=1.0,
+    reconnect_interval=1e6,
+    tuning=Tuning(exchange_interval=1e6),
+)
 """Settings without timers, so that a test sees only updates."""
 
 FAILS = None
@@ -150,7 +155,10 @@ def test_suspicion_times_count_live_members_only() -> None:
     bench = Bench(
         *names,
         config=evolve(
-            QUIET, probe_interval=1.0, probe_timeout=0.5, tuning=Tuning(suspicion_confirmations=0)
+            QUIET,
+            probe_interval=1.0,
+            probe_timeout=0.5,
+            tuning=evolve(QUIET.tuning, suspicion_confirmations=0),
         ),
     )
     bench.receive_gossip(*(Dead(name, 0, "y") for name in names[:900]))
@@ -394,7 +402,7 @@ def test_a_death_of_ours_reported_in_an_exchange_is_refuted_in_the_answer() -> N
 
 def test_members_are_limited() -> None:
     """Newcomers beyond the limit are refused and counted."""
-    bench = Bench(config=evolve(QUIET, tuning=Tuning(members_max=3)))
+    bench = Bench(config=evolve(QUIET, tuning=evolve(QUIET.tuning, members_max=3)))
     bench.receive_gossip(*map(alive, "abcd"))
 
     assert (["me", "a", "b"], 2) == (
@@ -405,7 +413,9 @@ def test_members_are_limited() -> None:
 
 def test_a_new_member_replaces_a_tombstone() -> None:
     """Under any churn the list stays bounded, and still accepts new members."""
-    bench = Bench("a", config=evolve(QUIET, tombstone_time=2e6, tuning=Tuning(members_max=4)))
+    bench = Bench(
+        "a", config=evolve(QUIET, tombstone_time=2e6, tuning=evolve(QUIET.tuning, members_max=4))
+    )
     for number in range(200):
         bench.receive_gossip(alive(f"x{number}"))
         bench.receive_gossip(Leave(f"x{number}", 0))
@@ -418,7 +428,7 @@ def test_a_new_member_replaces_a_tombstone() -> None:
 
 def test_new_updates_are_repeated_soon() -> None:
     """They are sent again after a quarter of the interval, and then at the usual pace."""
-    config = Config(probe_interval=100.0, exchange_interval=1000.0)
+    config = Config(probe_interval=100.0, tuning=Tuning(exchange_interval=1000.0))
     bench = Bench(*[f"n{k}" for k in range(20)], config=config)
     bench.run(10.0)
     bench.receive_gossip(alive("new"), now=10.0)
@@ -430,7 +440,7 @@ def test_new_updates_are_repeated_soon() -> None:
         )
 
     first, then = tellings(10.0 + config.gossip_interval / 4), tellings(10.0 + 2)
-    assert config.gossip_nodes == first
+    assert config.tuning.gossip_nodes == first
     assert then > 0
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import pytest
 from attrs import evolve
 
-from rumor._config import Config
+from rumor._config import Config, Tuning
 from rumor._core.anti_entropy import fingerprint
 from rumor._core.effects import Completed, Deliver, Effect, EventsLost, Send, SendReply, SendRequest
 from rumor._core.event_ledger import OUT_OF_ORDER_MAX
@@ -32,7 +32,12 @@ from rumor._core.user_events import GAP_PERIODS
 from rumor.wire._codec import encode
 from tests.rumor.core.bench import Bench, address_of, alive, gossip_in, only
 
-QUIET = Config(exchange_interval=1e6, reconnect_interval=1e6, probe_interval=1e6, probe_timeout=1e5)
+QUIET = Config(
+    reconnect_interval=1e6,
+    probe_interval=1e6,
+    probe_timeout=1e5,
+    tuning=Tuning(exchange_interval=1e6),
+)
 
 
 def delivered(effects: Iterable[Effect]) -> list[UserEvent]:
@@ -212,7 +217,7 @@ def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
 
 def test_an_event_that_no_member_can_supply_is_reported_lost() -> None:
     """The member asks another one after a period, and gives the event up after some more."""
-    bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
+    bench = Bench("a", config=Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6)))
     bench.receive_gossip(foreign(sequence=1), foreign(sequence=3))
     early = bench.run(GAP_PERIODS, dead=())
     late = bench.run(GAP_PERIODS + 2, dead=())
@@ -224,7 +229,7 @@ def test_an_event_that_no_member_can_supply_is_reported_lost() -> None:
 
 def test_reordered_events_are_not_reported_lost() -> None:
     """A gap is open all the time, but each one closes soon."""
-    bench = Bench("a", config=Config(exchange_interval=1e6, reconnect_interval=1e6))
+    bench = Bench("a", config=Config(reconnect_interval=1e6, tuning=Tuning(exchange_interval=1e6)))
     effects = bench.receive_gossip(foreign(sequence=2))
     for odd in range(1, 100, 2):
         effects += bench.run(bench.now + 0.4, dead=())

@@ -101,7 +101,7 @@ async def cluster(
                 f"n{i}", join=seeds, config=config, open_port=open_port, random=Random(i)
             )
             agents.append(await stack.enter_async_context(agent))
-        known_to_all = 4 * config.exchange_interval  # gossip leaves one out once in a while
+        known_to_all = 4 * config.tuning.exchange_interval  # gossip leaves one out once in a while
         await eventually(lambda: all(len(a.members) == size for a in agents), known_to_all)
         yield agents
 
@@ -370,7 +370,8 @@ async def test_a_join_reaches_nearly_all_of_fifty_at_once_and_the_rest_soon(
     ):
         await eventually(lambda: sum("x" in a.members for a in agents) >= 45, within=0.45)
         await eventually(
-            lambda: healths(agents, "x") == {Health.ALIVE}, within=4 * config.exchange_interval
+            lambda: healths(agents, "x") == {Health.ALIVE},
+            within=4 * config.tuning.exchange_interval,
         )
 
 

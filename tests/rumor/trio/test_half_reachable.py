@@ -16,7 +16,7 @@ from rumor.testing import MemoryNetwork
 from tests.rumor.trio.watched import Watched, open_cluster
 
 VICTIM = ("10.0.0.5", 7946)
-CALM = FAULT_CLEAR_INTERVALS * Config().exchange_interval
+CALM = FAULT_CLEAR_INTERVALS * Config().tuning.exchange_interval
 MTU = 1_400
 
 

@@ -179,7 +179,7 @@ class Chaos:
                 self._join_again(name, other)
             case "leave":
                 world.leave(name)
-                world.after(lasts + world.config.leave_timeout, self._start, name)
+                world.after(lasts + world.config.tuning.leave_timeout, self._start, name)
             case "pause" | "block" | "suspend":
                 modes = {"pause": Mode.PAUSED, "block": Mode.BLOCKED, "suspend": Mode.SUSPENDED}
                 world.hold(name, modes[kind])
@@ -260,7 +260,7 @@ class Chaos:
         for host in world.hosts.values():
             host.lateness = (0.0, 0.0)
             world.release(host.name)
-        world.run(world.config.leave_timeout + self.period)  # let pending leaves finish
+        world.run(world.config.tuning.leave_timeout + self.period)  # let pending leaves finish
         gone = [] if self.random.random() < 0.5 else self.names[2:][-1:]
         for name in gone:
             if world.hosts[name].up:
@@ -336,7 +336,7 @@ class Chaos:
         """Check that no member has missed a user event without a report."""
         world = self.world
         names = [host.name for host in world.up()]
-        within = 10 + 6 * world.config.exchange_interval / self.period
+        within = 10 + 6 * world.config.tuning.exchange_interval / self.period
         self._await("Loss", lambda: world.deliveries.unreported(names), within=within)
 
     def _check_delivery(self) -> None:
@@ -347,7 +347,7 @@ class Chaos:
         if not keys:
             raise Violation("Delivery", f"{self.names[0]} does not hear itself")
         names = [host.name for host in world.up()]
-        within = 10 + 3 * world.config.exchange_interval / self.period
+        within = 10 + 3 * world.config.tuning.exchange_interval / self.period
         self._await(
             "Delivery", lambda: world.deliveries.lacking(names, keys[0]) or "", within=within
         )
@@ -411,5 +411,5 @@ def detection_max(config: Config, members: int) -> float:
     runs its longest time; then the news spreads, in the worst case by an exchange.
     """
     suspicion = suspicion_time(config.suspicion_multiplier, members, 1.0)
-    spreading = 3 * config.exchange_interval / config.probe_interval
+    spreading = 3 * config.tuning.exchange_interval / config.probe_interval
     return (2 * members - 1) + suspicion * config.tuning.suspicion_max_multiplier + 10 + spreading

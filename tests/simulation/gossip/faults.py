@@ -97,20 +97,28 @@ class Faults:
 def draw_config(random: Random) -> Config:
     """Draw a cluster's settings, a few of which are unusual."""
     period = random.choice((0.2, 1.0, 5.0))
+    # Recorded seeds depend on the order of the draws.
+    probe_timeout = period * random.choice((0.2, 0.5))
+    indirect_probes = random.choice((0, 1, 3))
+    suspicion_multiplier = random.choice((2.0, 4.0))
+    gossip_interval = period * random.choice((0.2, 0.5))
+    gossip_nodes = random.choice((1, 3))
+    datagram_bytes_max = random.choice((DATAGRAM_BYTES_MIN, 1400, 65_507))
+    exchange_interval = period * random.choice((3, 10, 30))
     return Config(
         probe_interval=period,
-        probe_timeout=period * random.choice((0.2, 0.5)),
-        indirect_probes=random.choice((0, 1, 3)),
-        suspicion_multiplier=random.choice((2.0, 4.0)),
-        gossip_interval=period * random.choice((0.2, 0.5)),
-        gossip_nodes=random.choice((1, 3)),
-        datagram_bytes_max=random.choice((DATAGRAM_BYTES_MIN, 1400, 65_507)),
-        exchange_interval=period * random.choice((3, 10, 30)),
+        probe_timeout=probe_timeout,
+        suspicion_multiplier=suspicion_multiplier,
+        gossip_interval=gossip_interval,
+        datagram_bytes_max=datagram_bytes_max,
         reconnect_interval=period * random.choice((3, 10)),
-        leave_timeout=period * 5,
         tombstone_time=period * random.choice((TOMBSTONE, 100_000.0)),
         events_max=random.choice((4, 32, 512)),
         tuning=Tuning(
+            indirect_probes=indirect_probes,
+            gossip_nodes=gossip_nodes,
+            exchange_interval=exchange_interval,
+            leave_timeout=period * 5,
             awareness_max=random.choice((0, 3, 8)),
             suspicion_max_multiplier=random.choice((1.0, 6.0)),
             suspicion_confirmations=random.choice((0, 2, 3)),

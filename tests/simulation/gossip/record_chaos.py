@@ -49,7 +49,7 @@ class RecordChaos(Chaos):
                 world.tell(host, [PublishRequested(random.choice("abcde"), value)])
 
     def _lists_are_equal(self) -> None:
-        within = EXCHANGES_MAX * self.world.config.exchange_interval / self.period
+        within = EXCHANGES_MAX * self.world.config.tuning.exchange_interval / self.period
         self._await("RecordConvergence", self._outdated, within=within)
 
     def _check_delivery(self) -> None:

@@ -34,6 +34,7 @@ from attrs import define, evolve, field
 import quorum
 import rumor
 from catalog import AgentConfig, Subscription
+from catalog._cluster.config.agent import Tuning as AgentTuning
 from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._node.local.difference import catalog_state_of, difference
 from catalog._registry.services.checks import Status
@@ -93,7 +94,7 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
         gossip=rumor.Config.local(),
         raft=RAFT,
         autopilot=AutopilotConfig(interval=2.0),
-        sync_interval=5.0,
+        tuning=AgentTuning(sync_interval=5.0),
     )
 
 

@@ -157,8 +157,15 @@ async def test_the_settings_of_features_reach_the_agent():
 
 def test_an_invalid_setting_of_a_feature_is_refused_with_the_file():
     """Both `catalog validate` and a reload detect the invalid setting."""
-    with pytest.raises(ConfigError, match="sync_interval must be a number of seconds above 0"):
-        parse_settings('name = "a"\nsync_interval = 0')
+    with pytest.raises(ConfigError, match="gossip_services_bytes_max"):
+        parse_settings('name = "a"\ngossip_services_bytes_max = 2000000')
+
+
+@pytest.mark.parametrize("line", ["sync_interval = 5", "[gossip]\ngossip_nodes = 2", "[tuning]"])
+def test_a_private_setting_is_refused(line):
+    """0.9 accepted the first two, and an operator must learn that they have no effect."""
+    with pytest.raises(ConfigError, match="has no setting"):
+        parse_settings(f'name = "a"\n{line}')
 
 
 def test_commands_look_for_an_agent_where_it_listens_by_default():

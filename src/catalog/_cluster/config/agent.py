@@ -155,6 +155,14 @@ def _strings(value: Iterable[str]) -> tuple[str, ...]:
     return address_list(value)
 
 
+@frozen(kw_only=True)
+class Tuning:
+    """Timings for tests and simulators. They are not part of the public interface."""
+
+    sync_interval: float = 60.0
+    """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
+
+
 @frozen
 class AgentConfig:
     """Settings of one agent; see `open_catalog`."""
@@ -240,8 +248,6 @@ class AgentConfig:
     """The encryption key of the WAN gossip pool, the same on all servers of all data centres."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """The maximum number of request connections that one host may open to this agent."""
-    sync_interval: float = field(default=60.0, kw_only=True, validator=_check_duration)
-    """Seconds between full anti-entropy syncs of the agent's registrations with the catalog."""
     enable_script_checks: bool = field(default=False, kw_only=True, validator=_check_flag)
     """Allow checks that run programs. Only the agent's own file or process can register them, never
     a caller of its API."""
@@ -258,6 +264,7 @@ class AgentConfig:
     raft: quorum.Config = field(default=RAFT, kw_only=True)
     gossip: rumor.Config = field(factory=rumor.Config.lan, kw_only=True)
     gossip_wan: rumor.Config = field(factory=rumor.Config.wan, kw_only=True)
+    tuning: Tuning = field(factory=Tuning, kw_only=True, repr=False)
 
     def __attrs_post_init__(self) -> None:
         expect = self.bootstrap_expect

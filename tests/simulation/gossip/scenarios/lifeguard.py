@@ -39,9 +39,9 @@ from tests.simulation.gossip.world import World
 
 LIFEGUARD = Config(
     suspicion_multiplier=5.0,
-    exchange_interval=30.0,
     reconnect_interval=30.0,
     tuning=Tuning(
+        exchange_interval=30.0,
         suspicion_max_multiplier=6.0,
         suspicion_confirmations=3,
         stream_probe=False,

@@ -37,7 +37,7 @@ def records(*, nodes: int = 1000, first: int = 0) -> Result:
     world = World(Random(first))
     world.start_settled([f"m{number:05d}" for number in range(nodes)])
     states = [host.core._state for host in world.up() if host.core]
-    world.run(world.config.exchange_interval)
+    world.run(world.config.tuning.exchange_interval)
     without = _rate(world, IDLE_SECONDS)
     _fill(states)
     idle = _rate(world, IDLE_SECONDS)

@@ -137,7 +137,7 @@ OWN: Final = tuple(
     if field.name not in ("config", "services", "service_tokens")
 )
 """The names in the file that are not fields of `AgentConfig`."""
-TOP_LEVEL: Final = {*OWN, "service", *(field.name for field in fields(AgentConfig))}
+TOP_LEVEL: Final = {*OWN, "service", *(field.name for field in fields(AgentConfig))} - {"tuning"}
 
 
 def load_settings(path: Path) -> Settings:
