@@ -18,7 +18,8 @@ import catalog
 from benchmarks.registry.cluster import Agent, Registry
 from benchmarks.registry.http import Browser, Request
 from catalog import Client, ReadOptions, Service
-from catalog.parts import Keys, Lookups
+from catalog.lowlevel import Lookups
+from catalog.parts import Keys
 
 PAUSE_SECONDS = 0.02
 """The pause between two changes, in which the blocking queries are sent again."""

@@ -6,8 +6,6 @@ from catalog._cluster.agent_info import AgentDetails as AgentDetails
 from catalog._cluster.agent_info import AgentInfo as AgentInfo
 from catalog._cluster.agent_info import KeyAction as KeyAction
 from catalog._cluster.agent_info import KeysReport as KeysReport
-from catalog._cluster.agent_info import MemberHealth as MemberHealth
-from catalog._cluster.agent_info import Role as Role
 from catalog._cluster.membership import Membership as Membership
 from catalog._cluster.operator import Operator as Operator
 from catalog._cluster.reports import HealthReport as HealthReport

@@ -2,21 +2,13 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
-from catalog._cluster.callers import HIDDEN as HIDDEN
 from catalog._cluster.callers import Access as Access
-from catalog._node.access.agent_tokens import AgentToken as AgentToken
-from catalog._node.access.agent_tokens import AgentTokens as AgentTokens
-from catalog._node.local.registrar import Registrar as Registrar
-from catalog._node.local.registrations import LocalCheck as LocalCheck
-from catalog._node.lookups import Lookups as Lookups
 from catalog._registry.access.part import UNKNOWN_ACCESS as UNKNOWN_ACCESS
 from catalog._registry.access.part import Tokens as Tokens
 from catalog._registry.access.values import AccessRole as AccessRole
-from catalog._registry.access.values import Bearer as Bearer
 from catalog._registry.access.values import Enforcement as Enforcement
 from catalog._registry.access.values import Identity as Identity
 from catalog._registry.access.values import Policy as Policy
-from catalog._registry.access.values import ResolvedToken as ResolvedToken
 from catalog._registry.access.values import Token as Token
 from catalog._registry.calls import announce as announce
 from catalog._registry.calls import caller as caller
@@ -34,15 +26,12 @@ from catalog._registry.keys.part import NOT_HOLDER as NOT_HOLDER
 from catalog._registry.keys.part import UNKNOWN_KEY as UNKNOWN_KEY
 from catalog._registry.keys.part import Keys as Keys
 from catalog._registry.keys.values import KeyChange as KeyChange
-from catalog._registry.listing import UNKNOWN_TABLE as UNKNOWN_TABLE
-from catalog._registry.listing import TableListing as TableListing
 from catalog._registry.services.checks import GOSSIP_CHECK as GOSSIP_CHECK
 from catalog._registry.services.checks import AliasCheck as AliasCheck
 from catalog._registry.services.checks import Check as Check
 from catalog._registry.services.checks import GrpcCheck as GrpcCheck
 from catalog._registry.services.checks import ScriptCheck as ScriptCheck
 from catalog._registry.services.checks import UdpCheck as UdpCheck
-from catalog._registry.services.checks import worst as worst
 from catalog._registry.services.part import UNKNOWN_NODE as UNKNOWN_NODE
 from catalog._registry.services.part import Services as Services
 from catalog._registry.services.values import CheckState as CheckState

@@ -11,10 +11,7 @@ from quorum.errors import ConfigError
 
 
 def load_object(target: str) -> object:
-    """Return a new instance of `module:Class`; raise `ConfigError` if it cannot be loaded.
-
-    Provisional: this may change in any release.
-    """
+    """Return a new instance of `module:Class`; raise `ConfigError` if it cannot be loaded."""
     if "" not in sys.path and str(Path.cwd()) not in sys.path:
         sys.path.insert(0, str(Path.cwd()))  # `python -m` does this, unlike an installed command
     try:

@@ -36,10 +36,7 @@ BEHIND_MAX = 1_000
 """Entries that a server may lack and still be ready. A busy server may lack more, as long as it
 applies each entry within about an election timeout of its commit."""
 NO_VOTE = "its vote does not count yet"
-"""The `Readiness.why` of a server that has caught up but cannot vote yet.
-
-Provisional: this may change in any release.
-"""
+"""The `Readiness.why` of a server that has caught up but cannot vote yet."""
 NOT_COMPARED = "its state has not been compared with that of the other servers yet"
 """The `Readiness.why` of a server that is waiting only for its state to be compared."""
 

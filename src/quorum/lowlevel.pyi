@@ -23,7 +23,6 @@ from quorum._remote.service import accept_clients as accept_clients
 from quorum._replica.replica import open_replica as open_replica
 from quorum._trio.startup import open_server as open_server
 from quorum._values.changes import SeenResult as SeenResult
-from quorum.errors import how_to_rejoin as how_to_rejoin
 from quorum.net._memory import MemoryNetwork as MemoryNetwork
 from quorum.net._tcp import TcpLinks as TcpLinks
 from quorum.storage._journal_storage import JournalStorage as JournalStorage

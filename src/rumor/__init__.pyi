@@ -53,4 +53,3 @@ from rumor._trio.statistics import AgentStatistics as AgentStatistics
 from rumor._trio.subscription import Subscription as Subscription
 from rumor._trio.view import AgentEvent as AgentEvent
 from rumor._trio.view import Member as Member
-from rumor._trio.view import MembershipEvent as MembershipEvent

@@ -24,16 +24,10 @@ from typing import Any, Final
 from rumor._errors import ConfigError, NotAuthentic
 
 KEYS_MAX: Final = 8
-"""The maximum number of keys in a keyring. An invalid packet is tried against every key.
-
-Provisional: this may change in any release.
-"""
+"""The maximum number of keys in a keyring. An invalid packet is tried against every key."""
 
 KEY_BYTES: Final = (16, 24, 32)
-"""The valid key lengths in bytes, for AES-128, AES-192 and AES-256.
-
-Provisional: this may change in any release.
-"""
+"""The valid key lengths in bytes, for AES-128, AES-192 and AES-256."""
 
 FINGERPRINT_BYTES: Final = 8
 

@@ -60,10 +60,7 @@ def check_seed(seed: Seed) -> Seed:
 
 
 def seed_text(seed: Seed) -> str:
-    """Format a seed for logs and error messages.
-
-    Provisional: this may change in any release.
-    """
+    """Format a seed for logs and error messages."""
     if callable(seed):
         return getattr(seed, "__qualname__", type(seed).__qualname__)
     return seed if isinstance(seed, str) else format_address(seed)

@@ -107,10 +107,7 @@ def pack(records: Iterable[Record]) -> bytes:
 
 
 def members_in_snapshot(data: bytes) -> dict[Name, Address]:
-    """Return the members that an agent's snapshot file lists, or raise `ProtocolError`.
-
-    Provisional: this may change in any release.
-    """
+    """Return the members that an agent's snapshot file lists, or raise `ProtocolError`."""
     return read(data).members
 
 

@@ -71,10 +71,7 @@ def exported(agent: Agent | AgentProperties[Any], registry: CollectorRegistry) -
 def families(
     agent: Name, statistics: AgentStatistics, *, prefix: str = "rumor_"
 ) -> Iterator[Metric]:
-    """Convert an agent's statistics to metrics whose names begin with `prefix`.
-
-    Provisional: this may change in any release.
-    """
+    """Convert an agent's statistics to metrics whose names begin with `prefix`."""
     swim = attrs.asdict(statistics.swim)
     members = GaugeMetricFamily(
         f"{prefix}members", "Agents that gossip knows.", labels=("agent", "health")

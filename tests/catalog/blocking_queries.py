@@ -1,7 +1,7 @@
 """A blocking query for a service, as the HTTP API makes it."""
 
 from catalog import Consistency, ReadOptions
-from catalog.parts import Lookups
+from catalog.lowlevel import Lookups
 
 
 async def wait_change(catalog, name, after, wait=300.0):

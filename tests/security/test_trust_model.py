@@ -24,7 +24,8 @@ from catalog import AccessConfig, Denied, Service
 from catalog._cluster.agent_info import KeyAction
 from catalog._cluster.keyring import load_keyring
 from catalog._cluster.membership import Membership
-from catalog.parts import Keys, PutKey, Registrar, ScriptCheck, Tokens
+from catalog.lowlevel import Registrar
+from catalog.parts import Keys, PutKey, ScriptCheck, Tokens
 from quorum.batteries import Counter
 from quorumkit import log_event
 from quorumkit._tls.secret import new_secret

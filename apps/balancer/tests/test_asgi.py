@@ -20,7 +20,7 @@ from catalog import (
     blocking,
 )
 from catalog._node.local.persistence import REGISTRATIONS
-from catalog.parts import Registrar
+from catalog.lowlevel import Registrar
 from catalog_balancer import Registered, asgi
 
 

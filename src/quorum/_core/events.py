@@ -155,8 +155,6 @@ class UpgradeProposed:
     """A request to switch the cluster to this version of the state machine.
 
     Answered by `Admit` with the index of the version entry, or by `Refuse`.
-
-    Provisional: this may change in any release.
     """
 
     tag: Tag
@@ -193,10 +191,7 @@ class EntriesApplied:
 
 @frozen
 class Digested:
-    """The driver has taken a digest of the state machine (see `extensions.comparison`).
-
-    Provisional: this may change in any release.
-    """
+    """The driver has taken a digest of the state machine (see `extensions.comparison`)."""
 
     digest: Digest
     environment: str = ""
@@ -248,36 +243,24 @@ class SnapshotSent:
 
 @frozen
 class StateDiscarded:
-    """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`).
-
-    Provisional: this may change in any release.
-    """
+    """The state machine's state is wrong, and the log cannot repair it (`extensions.repair`)."""
 
 
 @frozen
 class StateBackedUp:
-    """A diverged server's state has been backed up, so a repair may replace it.
-
-    Provisional: this may change in any release.
-    """
+    """A diverged server's state has been backed up, so a repair may replace it."""
 
 
 @frozen
 class DiskFullChanged:
-    """The disk has filled up or has space again. A leader with a full disk rejects commands.
-
-    Provisional: this may change in any release.
-    """
+    """The disk has filled up or has space again. A leader with a full disk rejects commands."""
 
     is_full: bool
 
 
 @frozen
 class StateAccepted:
-    """An operator has declared a diverged server's state authoritative.
-
-    Provisional: this may change in any release.
-    """
+    """An operator has declared a diverged server's state authoritative."""
 
 
 Event: TypeAlias = (

@@ -16,10 +16,7 @@ from quorum.errors import ProtocolError
 MAGIC = b"QRM1"
 """The first bytes of every connection, so that one port can serve several protocols."""
 PREFIX = b"C"
-"""A client sends this before `MAGIC`; see `quorum.net._client_port`.
-
-Provisional: this may change in any release.
-"""
+"""A client sends this before `MAGIC`; see `quorum.net._client_port`."""
 
 FRAME_BYTES_MAX = 80 << 20
 """The largest frame body in bytes. No setting lowers it: a server must accept every entry that

@@ -81,7 +81,6 @@ __all__ = [
     "decode_hello",
     "encode",
     "encode_hello",
-    "frame_bytes_max",
     "is_hello",
 ]
 
@@ -524,10 +523,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 
 def frame_bytes_max(config: Config) -> int:
-    """Return the maximum frame body size, in bytes, for a server with these settings.
-
-    Provisional: this may change in any release.
-    """
+    """Return the maximum frame body size, in bytes, for a server with these settings."""
     payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
     # Besides its payload, an entry takes 5 bytes, plus 24 if its term and its stamp differ from
     # those of its neighbours. In a `Forward`, all terms and stamps are equal.

@@ -25,10 +25,9 @@ from quorum._trio.server import simulate_crash
 from quorum.testing._client import Client
 from quorum.testing._cluster import Cluster, open_cluster
 from quorum.testing._determinism import check_machine
-from quorum.testing._link_checks import LINK_CHECKS, LinkCheck
-from quorum.testing._link_cluster import LinkFactory
+from quorum.testing._link_checks import LINK_CHECKS
 from quorum.testing._simulation import simulate
-from quorum.testing._storages import STORAGE_CHECKS, StorageCheck, StorageFactory
+from quorum.testing._storages import STORAGE_CHECKS
 from quorum.testing._upgrade import check_upgrade
 from quorumkit._simulation.seeds import SimulationFailed
 
@@ -37,11 +36,7 @@ __all__ = [
     "STORAGE_CHECKS",
     "Client",
     "Cluster",
-    "LinkCheck",
-    "LinkFactory",
     "SimulationFailed",
-    "StorageCheck",
-    "StorageFactory",
     "check_machine",
     "check_upgrade",
     "open_cluster",

@@ -1,6 +1,5 @@
 from rumor._config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
 from rumor._keyring import KEY_BYTES as KEY_BYTES
-from rumor._keyring import KEYS_MAX as KEYS_MAX
 from rumor.wire._codec import LENGTH_BYTES as LENGTH_BYTES
 from rumor.wire._codec import MAGIC as MAGIC
 from rumor.wire._codec import STREAM_BYTES_MAX as STREAM_BYTES_MAX

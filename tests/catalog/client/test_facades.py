@@ -30,7 +30,8 @@ from catalog import (
 )
 from catalog import __all__ as exported
 from catalog.blocking import fail_after, within
-from catalog.parts import Keys, Registrar
+from catalog.lowlevel import Registrar
+from catalog.parts import Keys
 from quorumkit._errors import IN_DOUBT
 
 TEST_TIMEOUT = 30.0

@@ -25,7 +25,7 @@ from catalog import (
     offered,
     open_catalog,
 )
-from catalog.lowlevel import Gauge
+from catalog._node.statistics import Gauge
 from catalog.operator import AgentControl
 from catalog.testing import open_cluster
 from tests.catalog.jobs import Jobs

@@ -10,8 +10,9 @@ from attrs import evolve
 
 from quorum.storage._journal_storage import JournalStorage
 from quorum.storage._memory_storage import MemoryStorage
-from quorum.testing import STORAGE_CHECKS, StorageCheck, StorageFactory
+from quorum.testing import STORAGE_CHECKS
 from quorum.testing import _storages as storages
+from quorum.testing._storages import StorageCheck, StorageFactory
 from tests.quorum.storage.faulty_disk import FaultyDisk
 
 MODES: dict[str, dict[str, Any]] = {

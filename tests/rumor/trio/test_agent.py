@@ -26,7 +26,6 @@ from rumor import (
     Joined,
     JoinFailed,
     Left,
-    MembershipEvent,
     NotFailed,
     Recovered,
     Suspected,
@@ -39,6 +38,7 @@ from rumor._core.messages import Gossip, Leave, Suspect
 from rumor._trio.memory import MemoryNetwork
 from rumor._trio.ports import OpenPort, open_sockets
 from rumor._trio.subscription import Subscription
+from rumor._trio.view import MembershipEvent
 from rumor.wire._codec import MAGIC, Wire, encode
 
 FAST = Config.local()

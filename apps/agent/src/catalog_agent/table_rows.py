@@ -12,7 +12,7 @@ import cbor2
 import trio
 
 from catalog import BaseCatalog
-from catalog.parts import TableListing
+from catalog.lowlevel import TableListing
 
 
 async def watch_rows(

@@ -9,7 +9,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from apps.agent.tests.http.test_server import exchange
 from catalog import NoLeader, Service
-from catalog.parts import Registrar, ScriptCheck
+from catalog.lowlevel import Registrar
+from catalog.parts import ScriptCheck
 from catalog_agent.http.app import build_app
 from catalog_agent.http.bodies import BODY_BYTES_MAX
 from catalog_agent.http.endpoint import Site

@@ -17,8 +17,9 @@ import trio
 from attrs import define, evolve, field, frozen
 
 import catalog
+from catalog.lowlevel import Registrar
 from catalog.operator import AgentStatus, Wan
-from catalog.parts import CheckState, Coordinates, Registrar
+from catalog.parts import CheckState, Coordinates
 from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint

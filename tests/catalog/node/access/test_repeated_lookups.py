@@ -12,7 +12,8 @@ from attrs import Factory, define, evolve
 from catalog import Node, Registry, Reply, Service, View
 from catalog._registry.access.audit import Audit
 from catalog.errors import TokenNotFound, Unavailable
-from catalog.parts import Lookups, RegisterNode, RegisterService, Services, Tokens
+from catalog.lowlevel import Lookups
+from catalog.parts import RegisterNode, RegisterService, Services, Tokens
 from catalog.testing import open_cluster
 from tests.catalog.node.access.conftest import ROOT, create
 

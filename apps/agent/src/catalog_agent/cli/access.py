@@ -15,20 +15,19 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
-from catalog.lowlevel import ANONYMOUS, NAMED, UNNAMED, evolve_unchecked, permissions_of
-from catalog.operator import AccessServer
-from catalog.parts import (
+from catalog.lowlevel import (
+    ANONYMOUS,
     HIDDEN,
-    Access,
-    AccessRole,
+    NAMED,
+    UNNAMED,
     AgentToken,
     AgentTokens,
     Bearer,
-    Identity,
-    Policy,
-    Token,
-    Tokens,
+    evolve_unchecked,
+    permissions_of,
 )
+from catalog.operator import AccessServer
+from catalog.parts import Access, AccessRole, Identity, Policy, Token, Tokens
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Input, Name, Names, duration

@@ -12,8 +12,8 @@ from typing import Any, Final
 import trio
 
 import catalog
+from catalog.lowlevel import TableListing
 from catalog.operator import AgentStatus, Operator
-from catalog.parts import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import CONTROL, Table, say, say_coloured, table
 from catalog_agent.cli.parameters import Count, Stale, consistency

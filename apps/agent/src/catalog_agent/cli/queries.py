@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from math import isfinite
 
-from catalog import Instance, Status
-from catalog.operator import AgentStatus, MemberHealth, Wan
-from catalog.parts import CheckState, Coordinate, Coordinates, NodeView, worst
+from catalog import Instance, MemberHealth, Status
+from catalog.lowlevel import worst
+from catalog.operator import AgentStatus, Wan
+from catalog.parts import CheckState, Coordinate, Coordinates, NodeView
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table, yes_or_no

@@ -9,7 +9,8 @@ from cyclopts import App
 
 import catalog
 from catalog import HttpCheck, Service, TcpCheck, TtlCheck
-from catalog.parts import Check, Registrar
+from catalog.lowlevel import Registrar
+from catalog.parts import Check
 from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from attrs import asdict
 
-from catalog.parts import TableListing
+from catalog.lowlevel import TableListing
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import CONTROL, Table, print_json, print_text
 from catalog_agent.cli.parameters import Count

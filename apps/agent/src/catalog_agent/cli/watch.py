@@ -14,7 +14,8 @@ from attrs import frozen
 
 import catalog
 from catalog import View
-from catalog.parts import KeyChange, Lookups
+from catalog.lowlevel import Lookups
+from catalog.parts import KeyChange
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, print_json, print_text

@@ -23,12 +23,15 @@ from catalog import (
     Consistency,
     Denied,
     Instance,
+    MemberHealth,
     ReadOptions,
+    Role,
     Status,
     Unavailable,
 )
-from catalog.operator import MemberHealth, Role, Wan
-from catalog.parts import Lookups, NodeView
+from catalog.lowlevel import Lookups
+from catalog.operator import Wan
+from catalog.parts import NodeView
 from catalog_agent.dns.names import (
     AddressName,
     Apex,

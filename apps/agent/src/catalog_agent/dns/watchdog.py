@@ -7,9 +7,8 @@ from typing import Final
 
 import trio
 
-from catalog import Catalog, QuorumError
-from catalog.operator import Role
-from catalog.parts import Lookups
+from catalog import Catalog, QuorumError, Role
+from catalog.lowlevel import Lookups
 
 GRACE_SECONDS: Final = 0.1
 """The time that each lookup gets in any case, and the interval of the checks."""

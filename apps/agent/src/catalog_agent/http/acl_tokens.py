@@ -10,18 +10,17 @@ from typing import Final, NoReturn
 from attrs import evolve
 
 from catalog import Refused
-from catalog.lowlevel import NAMED, UNNAMED, permissions_of
-from catalog.operator import AccessServer
-from catalog.parts import (
+from catalog.lowlevel import (
     HIDDEN,
-    UNKNOWN_ACCESS,
-    Access,
+    NAMED,
+    UNNAMED,
     AgentToken,
     AgentTokens,
     ResolvedToken,
-    Token,
-    Tokens,
+    permissions_of,
 )
+from catalog.operator import AccessServer
+from catalog.parts import UNKNOWN_ACCESS, Access, Token, Tokens
 from catalog_agent.http.acl_json import (
     identities_of,
     links_of,

@@ -11,7 +11,8 @@ from attrs import evolve
 
 from catalog import NotRegistered, Service, Status
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.parts import LocalCheck, Registrar, ScriptCheck
+from catalog.lowlevel import LocalCheck, Registrar
+from catalog.parts import ScriptCheck
 from catalog_agent.http.bodies import read_fields
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError

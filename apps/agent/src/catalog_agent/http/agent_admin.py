@@ -5,17 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from catalog import ConfigError, Member
+from catalog import ConfigError, Member, MemberHealth, Role
 from catalog.lowlevel import parse_address
-from catalog.operator import (
-    AgentControl,
-    AgentInfo,
-    AgentStatus,
-    MemberHealth,
-    Membership,
-    Role,
-    Wan,
-)
+from catalog.operator import AgentControl, AgentInfo, AgentStatus, Membership, Wan
 from catalog_agent.addresses import PORT, PORT_WAN
 from catalog_agent.filters import ANY_KEY
 from catalog_agent.http.endpoint import HttpRequest, Site

@@ -10,9 +10,9 @@ from attrs import evolve
 
 from catalog import Aborted, Instance, Node, Reply, View
 from catalog.limits import STEPS_MAX
+from catalog.lowlevel import Lookups
 from catalog.operator import Wan
 from catalog.parts import (
-    Lookups,
     NodeView,
     RegisterCheck,
     RegisterNode,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from catalog import Status
-from catalog.parts import Lookups
+from catalog.lowlevel import Lookups
 from catalog_agent.http.catalog import lookup, with_tags
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError

@@ -14,7 +14,8 @@ from attrs import has
 
 from catalog import Consistency, ReadOptions, Refused, Reply, View
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.parts import Lookups, NodeView
+from catalog.lowlevel import Lookups
+from catalog.parts import NodeView
 from catalog_agent.filters import Fields, parse_filter
 from catalog_agent.http.endpoint import HttpRequest, checked_name
 from catalog_agent.http.errors import HttpError

@@ -8,7 +8,7 @@ from __future__ import annotations
 from attrs import asdict
 
 from catalog import Refused
-from catalog.parts import UNKNOWN_TABLE, TableListing
+from catalog.lowlevel import UNKNOWN_TABLE, TableListing
 from catalog_agent.http.endpoint import HttpRequest
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.responses import Response

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from catalog import Aborted, Instance, KeyValue, Outcome
 from catalog.limits import STEPS_MAX, VALUE_BYTES_MAX
+from catalog.lowlevel import Lookups
 from catalog.parts import (
     LOCK_DELAYED,
     UNKNOWN_KEY,
@@ -27,7 +28,6 @@ from catalog.parts import (
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
-    Lookups,
     NodeCheck,
     PutKey,
     ReadCheck,

@@ -10,8 +10,7 @@ from attrs import evolve
 
 from catalog import Caller, needs, offered
 from catalog.limits import WAIT_SECONDS_MAX
-from catalog.lowlevel import EVERYTHING, GossipView, RunningNode
-from catalog.parts import worst
+from catalog.lowlevel import EVERYTHING, GossipView, RunningNode, worst
 from catalog_agent.features.history.problems import certificate_problems
 from catalog_agent.features.history.server_overview import ServerOverview
 from catalog_agent.features.history.summaries import (

@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
-from catalog import Catalog, Consistency, Instance, ProtocolError, Status
-from catalog.operator import MemberHealth, Operator
-from catalog.parts import worst
+from catalog import Catalog, Consistency, Instance, MemberHealth, ProtocolError, Status
+from catalog.lowlevel import worst
+from catalog.operator import Operator
 from catalog_agent.features.history.summaries import failing_first, member_problems, summarize
 from catalog_agent.features.history.values import (
     NodeSummary,

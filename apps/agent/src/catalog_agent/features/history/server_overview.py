@@ -10,10 +10,9 @@ from zlib import crc32
 
 import trio
 
-from catalog import READ, Caller, Need, Status
-from catalog.lowlevel import RunningNode, RunningServer, service_topic
-from catalog.operator import MemberHealth
-from catalog.parts import NodeView, Services, index_of, worst
+from catalog import READ, Caller, MemberHealth, Need, Status
+from catalog.lowlevel import RunningNode, RunningServer, service_topic, worst
+from catalog.parts import NodeView, Services, index_of
 from catalog_agent.features.history.causes import explain, has_failed
 from catalog_agent.features.history.part import History, latest
 from catalog_agent.features.history.summaries import failing_first, member_problems, summarize

@@ -8,9 +8,8 @@ from typing import Final
 
 from attrs import evolve
 
-from catalog import Instance, Status
+from catalog import Instance, MemberHealth, Status
 from catalog.lowlevel import SEVERITY
-from catalog.operator import MemberHealth
 from catalog_agent.features.history.causes import NO_ANSWER, why_failing
 from catalog_agent.features.history.values import OverviewReport, Problem, ServiceSummary
 

@@ -23,6 +23,7 @@ from catalog import (
     Caller,
     Denied,
     Instance,
+    MemberHealth,
     Need,
     NoPath,
     QuorumError,
@@ -31,9 +32,8 @@ from catalog import (
     needs,
     offered,
 )
-from catalog.lowlevel import RunningNode, evolve_unchecked
-from catalog.operator import Datacenter, MemberHealth
-from catalog.parts import HIDDEN
+from catalog.lowlevel import HIDDEN, RunningNode, evolve_unchecked
+from catalog.operator import Datacenter
 from catalog_agent.features.queries.part import Queries
 from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
 from catalog_agent.features.server_calls import ServerCalls

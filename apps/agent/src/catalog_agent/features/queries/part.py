@@ -14,8 +14,8 @@ from attrs import Factory, define, evolve
 
 import quorum
 from catalog import READ, WRITE, Instance, Need, Refusal, Refused, Reply, Status, needs
-from catalog.lowlevel import ANY_WRITE, nearest_first, require_session, written
-from catalog.parts import SessionRecord, caller, index_of, note_change, now, registry, reply, worst
+from catalog.lowlevel import ANY_WRITE, nearest_first, require_session, worst, written
+from catalog.parts import SessionRecord, caller, index_of, note_change, now, registry, reply
 from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog_agent.patterns import Pattern
 from quorum.batteries import Table

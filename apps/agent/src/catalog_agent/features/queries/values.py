@@ -27,8 +27,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.lowlevel import check_tags, evolve_unchecked
-from catalog.parts import HIDDEN
+from catalog.lowlevel import HIDDEN, check_tags, evolve_unchecked
 from catalog_agent.patterns import check_pattern
 
 
