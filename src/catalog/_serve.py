@@ -133,14 +133,14 @@ def _load_registry(options: Namespace) -> BaseRegistry:
 def _load_config(options: Namespace) -> AgentConfig:
     """Combine the options, the file and the defaults, in that order."""
     defaults = AgentConfig("default")
-    cli_values = {one.name: getattr(options, one.name, None) for one in fields(AgentConfig)}
+    cli_values = {field.name: getattr(options, field.name, None) for field in fields(AgentConfig)}
     cli_values["join"] = options.join and ",".join(options.join)
     settings = _read_file(options.config) | {k: v for k, v in cli_values.items() if v is not None}
     for name in TABLES:
         if isinstance(settings.get(name), dict):
             default = getattr(defaults, name)
             default_fields = asdict(
-                default, recurse=False, filter=lambda one, _: one.name != "tuning"
+                default, recurse=False, filter=lambda field, _: field.name != "tuning"
             )
             table = from_table(
                 type(default), default_fields | settings[name], name, error=ConfigError

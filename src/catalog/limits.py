@@ -127,8 +127,8 @@ def each_of(validator: Validator, most: int, what: str) -> Validator:
     def check(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
         if len(value) > most:
             raise ValueError(f"{field_name(self, attribute)}: {len(value)} {what}, at most {most}")
-        for one in value:
-            validator(self, attribute, one)
+        for item in value:
+            validator(self, attribute, item)
 
     return check
 

@@ -619,7 +619,7 @@ async def connect(
     """
     require_trio("catalog")
     address = os.environ.get("QUORUM_SERVERS", "") if address is None else address
-    addresses = [parse_address(one) for one in address_list(address)]
+    addresses = [parse_address(given) for given in address_list(address)]
     if not addresses:
         raise ConfigError(
             "there is no address to connect to: give host:port of an agent, or start this program "

@@ -130,7 +130,7 @@ class RemoteAgent:
                 self._has_waiting_subscriber |= not call.datacenter
                 raise
         if any(
-            isinstance(one, ReadOptions) and one.wait_seconds for one in call.arguments.values()
+            isinstance(arg, ReadOptions) and arg.wait_seconds for arg in call.arguments.values()
         ):
             timeout = min(timeout, TIMEOUT_SECONDS)
         if call.offer.method in _ABOUT_GIVEN_AGENT:
@@ -187,7 +187,7 @@ class RemoteAgent:
     def _stay_on_first_host(self) -> None:
         """Rule out agents on other hosts, which would list a service at their own address."""
         self._pin_candidates = [
-            one for one in self._pin_candidates if one[0] == self._pin_candidates[0][0]
+            address for address in self._pin_candidates if address[0] == self._pin_candidates[0][0]
         ]
         if self._pinned_agent is not None and self._pinned_agent not in self._pin_candidates:
             self._pinned_agent = None
@@ -217,7 +217,7 @@ class RemoteAgent:
             return await self._connections.open_stream(target, REGISTRY, datacenter)
 
         def addresses() -> list[str]:
-            return [format_address(one) for one in self._all_addresses()]
+            return [format_address(address) for address in self._all_addresses()]
 
         return open_client(
             addresses,
@@ -289,7 +289,7 @@ class RemoteAgent:
         except ProtocolError:
             pass  # a server of `open_replica` does not offer this
         else:
-            addresses, self._no_servers_reason = [parse_address(one) for one in servers], ""
+            addresses, self._no_servers_reason = [parse_address(server) for server in servers], ""
             self._discovered_servers = (
                 self.random.sample(addresses, len(addresses)) or self._discovered_servers
             )

@@ -128,8 +128,8 @@ def without(members: quorum.lowlevel.Members, *names: str) -> quorum.lowlevel.Me
     """Return the configuration without these servers."""
     return evolve(
         members,
-        voters=[one for one in members.voters if one not in names],
-        learners=[one for one in members.learners if one not in names],
+        voters=[voter for voter in members.voters if voter not in names],
+        learners=[learner for learner in members.learners if learner not in names],
     )
 
 
@@ -166,11 +166,11 @@ def _promote(
     ]
     stable_min = max([config.stable_seconds, *contact_ages])
     for name in members.learners:
-        one = states[name]
-        if not (one.eligible and one.healthy and one.stable >= stable_min):
+        state = states[name]
+        if not (state.eligible and state.healthy and state.stable >= stable_min):
             continue
         promoted = evolve(without(members, name), voters=[*members.voters, name])
-        reason = f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
+        reason = f"{name} has been healthy for {state.stable:.0f} s: it becomes a voter"
         if silent_voters:
             promoted = without(promoted, silent_voters[0])
             reason = f"{reason} instead of {silent_voters[0]}, which is lost"

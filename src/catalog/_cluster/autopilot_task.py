@@ -197,7 +197,7 @@ class Autopilot:
             for name, problem in problems.items()
             if name in members.everyone or self._is_alive(name)  # else it was removed
         )
-        healthy = {one.name for one in servers if one.healthy}
+        healthy = {server.name for server in servers if server.healthy}
         voting = healthy & measured & {*members.voters}
         wanted = min(max(config.voters_min, len(members.everyone)), SERVERS_MAX)
         return HealthReport(

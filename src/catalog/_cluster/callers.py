@@ -38,7 +38,7 @@ class Access(enum.Enum):
         return self is not Access.DENY and _LEVELS[self] >= _LEVELS[wanted]
 
 
-_LEVELS: Final = {one: level for level, one in enumerate(Access)}
+_LEVELS: Final = {access: level for level, access in enumerate(Access)}
 READ: Final = Access.READ
 """The access level required to read a resource."""
 
@@ -99,11 +99,11 @@ def needs(*wanted: Need | NeedsOf) -> Callable[[F], F]:
     Permissions are checked before a command is logged. With no arguments, any valid token is
     accepted. An overriding method does not inherit the declaration.
     """
-    fixed = [one for one in wanted if isinstance(one, Need)]
+    fixed = [need for need in wanted if isinstance(need, Need)]
     functions = [
-        (one, list(inspect.signature(one).parameters)[1:])
-        for one in wanted
-        if not isinstance(one, Need)
+        (needs_of, list(inspect.signature(needs_of).parameters)[1:])
+        for needs_of in wanted
+        if not isinstance(needs_of, Need)
     ]
 
     def of_call(owner: object, arguments: Mapping[str, Any]) -> list[Need]:

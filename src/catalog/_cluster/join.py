@@ -120,10 +120,12 @@ class InboundGossipFilter:
         while not agents.identity.id:
             await self._first_contact_event.wait()
             self._first_contact_event = trio.Event()
-            others = [one for one in agents.known.values() if one.alive and one is not agents.me]
-            asked = [one for one in others if one.server] or others
+            others = [
+                agent for agent in agents.known.values() if agent.alive and agent is not agents.me
+            ]
+            asked = [agent for agent in others if agent.server] or others
             with trio.move_on_after(ANSWER_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
-                await self._gossip.rejoin({one.name: one.address for one in asked})
+                await self._gossip.rejoin({agent.name: agent.address for agent in asked})
             await trio.sleep(RETRY_SECONDS)
 
 

@@ -81,12 +81,12 @@ class StoredKeyring(rumor.Keyring):
     def remove(self, key: bytes) -> None:
         """See `rumor.Keyring.remove`."""
         if key != self.primary:
-            self._write(self.primary, tuple(one for one in self.keys if one != key))
+            self._write(self.primary, tuple(held for held in self.keys if held != key))
         super().remove(key)
 
     def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
-        others = [one for one in keys if one != primary]
-        texts = tuple(base64.b64encode(one).decode() for one in (primary, *others))
+        others = [key for key in keys if key != primary]
+        texts = tuple(base64.b64encode(key).decode() for key in (primary, *others))
         try:
             self._file.save(SavedKeys(self._setting, texts))
         except OSError as error:
@@ -163,7 +163,9 @@ async def change_keys(
         raise ValueError("the gossip keys come from the secret: replace that instead")
     if not force and action not in (KeyAction.LIST, KeyAction.INSTALL):
         missing = {*await expected()} - gossip.members.keys() if expected else set()
-        missing |= {name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD}
+        missing |= {
+            name for name, member in gossip.members.items() if member.health is rumor.Health.DEAD
+        }
         if missing:
             raise Unavailable(
                 f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so "

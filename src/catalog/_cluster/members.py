@@ -51,16 +51,16 @@ class KnownAgents:
     def bootstrapped(self) -> list[Address]:
         """The addresses of the other live servers that take part in Raft."""
         return [
-            one.address
-            for name, one in self.present.items()
-            if name in self.servers and one.metadata.in_raft and name != self._gossip.name
+            agent.address
+            for name, agent in self.present.items()
+            if name in self.servers and agent.metadata.in_raft and name != self._gossip.name
         ]
 
     @property
     def failed_servers(self) -> list[Address]:
         """The addresses of servers that seem dead, perhaps only because this agent was cut off."""
-        failed = (one for one in self.present.values() if one.health is MemberHealth.FAILED)
-        return [one.address for one in failed if one.server and not self.is_foreign(one)]
+        failed = (agent for agent in self.present.values() if agent.health is MemberHealth.FAILED)
+        return [agent.address for agent in failed if agent.server and not self.is_foreign(agent)]
 
     @property
     def me(self) -> KnownAgent:
@@ -102,17 +102,20 @@ class KnownAgents:
         if self._members is self._gossip.members:
             return
         before, self._members = self._members, self._gossip.members
-        changed = {name: one for name, one in self._members.items() if before.get(name) is not one}
-        updates = {name: self._decode(one) for name, one in changed.items()}
+        changed = {
+            name: agent for name, agent in self._members.items() if before.get(name) is not agent
+        }
+        updates = {name: self._decode(agent) for name, agent in changed.items()}
         if len(before) + sum(name not in before for name in changed) > len(self._members):
             for name in before.keys() - self._members.keys():  # gossip has forgotten it
                 updates[name] = None
                 self._invalid_members.pop(name, None)
-        updates = {name: one for name, one in updates.items() if one != self.known.get(name)}
+        updates = {name: agent for name, agent in updates.items() if agent != self.known.get(name)}
         if updates:
             self.known = _with_updates(self.known, updates)
             present = {
-                name: one if one and _is_present(one) else None for name, one in updates.items()
+                name: agent if agent and _is_present(agent) else None
+                for name, agent in updates.items()
             }
             self.present = _with_updates(self.present, present)
             if not self.identity.id:
@@ -140,25 +143,26 @@ class KnownAgents:
         # pool, and hear of the recovery.
         if self.identity.id:
             self._gossip.set_cluster_id(split_id(self.identity.id)[0])
-        alive_servers = [one for one in self.present.values() if one.server and one.alive]
+        alive_servers = [agent for agent in self.present.values() if agent.server and agent.alive]
         # Until gossip notices that a server has failed, another agent may have taken over its
         # address. If that agent forwards requests itself, they would go round in circles. So such
         # addresses are left out.
         forwarding = {
-            one.address: one.name
-            for one in self.present.values()
-            if one.alive and not one.metadata.in_raft
+            agent.address: agent.name
+            for agent in self.present.values()
+            if agent.alive and not agent.metadata.in_raft
         }
         self.servers = {
-            one.name: one.address
-            for one in alive_servers
-            if not self.is_foreign(one) and forwarding.get(one.address, one.name) == one.name
+            server.name: server.address
+            for server in alive_servers
+            if not self.is_foreign(server)
+            and forwarding.get(server.address, server.name) == server.name
         }
-        self.conflicting = tuple(one.name for one in alive_servers if self.is_foreign(one))
+        self.conflicting = tuple(server.name for server in alive_servers if self.is_foreign(server))
         self.advertise_access_control = any(
-            one.metadata.access_control and one.health is not MemberHealth.LEFT
-            for one in self.present.values()
-            if one.server or one.alive
+            agent.metadata.access_control and agent.health is not MemberHealth.LEFT
+            for agent in self.present.values()
+            if agent.server or agent.alive
         )
         self.wake()
 

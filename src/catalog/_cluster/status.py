@@ -88,7 +88,7 @@ class AgentStatus:
             cluster=config.cluster,
             version=library_release() or "unknown",
             epoch=self._data_dir.state.cluster_id or self._agents.identity.id or None,
-            members=sum(one.alive for one in known.values()),
+            members=sum(agent.alive for agent in known.values()),
             state=self.activity(),
             instance=self.instance,
             uptime=self.uptime,

@@ -258,7 +258,7 @@ class Lookups:
         if reply.index != after or not (reply.known_leader and options.is_known(reply)):
             return reply
         known = raft.value
-        of_raft = Following(after=raft.index, is_known=lambda one: bool(one.value == known))
+        of_raft = Following(after=raft.index, is_known=lambda answer: bool(answer.value == known))
         with self.view.until_change(read.topic) as changed, trio.move_on_after(options.wait):
             if self._is_local(read):
                 await trio.sleep_forever()

@@ -77,9 +77,11 @@ def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
         what = "Seconds since this replica was known to have everything."
         gauges.append(Gauge("replica_age_seconds", what, statistics.replica_age))
     by_name: dict[str, GaugeMetricFamily] = {}
-    for one in gauges:
+    for gauge in gauges:
         family = GaugeMetricFamily(
-            f"catalog_{one.name}", one.description, labels=(*LABELS, *one.labels)
+            f"catalog_{gauge.name}", gauge.description, labels=(*LABELS, *gauge.labels)
         )
-        by_name.setdefault(one.name, family).add_metric((name, *one.labels.values()), one.value)
+        by_name.setdefault(gauge.name, family).add_metric(
+            (name, *gauge.labels.values()), gauge.value
+        )
     yield from by_name.values()

@@ -93,5 +93,5 @@ def reconcile(
 
 
 def _is_in_sync(view: NodeView, member: MemberView) -> bool:
-    services = (None, *(one.service for one in view.instances))
+    services = (None, *(instance.service for instance in view.instances))
     return view.node == member.node and view.health == ALIVE and member.service in services

@@ -93,15 +93,18 @@ class Reconciler:
         if not self._has_sessions:
             return False
         sessions = (await self._servers.read(Sessions.all, node)).value
-        return any(not one.node_checks and (one.ttl or 0) > one.lock_delay for one in sessions)
+        return any(
+            not session.node_checks and (session.ttl or 0) > session.lock_delay
+            for session in sessions
+        )
 
     async def _nodes(self) -> dict[str, NodeView]:
         """Return the nodes, with only the instances of the `SERVERS` service."""
         views = (await self._servers.read(Services.nodes, instances=False)).value
         nodes = {view.node.name: view for view in views}
-        for one in (await self._servers.read(Services.lookup, SERVERS)).value.instances:
-            if (view := nodes.get(one.node.name)) is not None:
-                nodes[one.node.name] = evolve_unchecked(view, instances=(*view.instances, one))
+        for row in (await self._servers.read(Services.lookup, SERVERS)).value.instances:
+            if (view := nodes.get(row.node.name)) is not None:
+                nodes[row.node.name] = evolve_unchecked(view, instances=(*view.instances, row))
         return nodes
 
     def _members(self, nodes: Iterable[str]) -> dict[str, MemberView]:

@@ -50,7 +50,7 @@ class HomeRoute(Route):
         self._server, self._random = server, random
         connect = partial(
             open_client,
-            lambda: [format_address(one) for one in self._other_servers()],
+            lambda: [format_address(address) for address in self._other_servers()],
             lambda address: self._connections.open_stream(parse_address(address), REGISTRY),
             registry_type,
             self._config.timeout,

@@ -106,7 +106,9 @@ def announce(event: str, *details: object) -> None:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
     root, new = call.root, call.new_fields
     method = f"_on_{event}"
-    parts = [getattr(root, one.name) for one in attrs.fields(type(root)) if one.name not in new]
+    parts = [
+        getattr(root, field.name) for field in attrs.fields(type(root)) if field.name not in new
+    ]
     token = _DEPTH.set(depth + 1)
     try:
         for part in (*parts, root):
@@ -119,7 +121,7 @@ def announce(event: str, *details: object) -> None:
 def check_reactions(whole: Any) -> None:
     """Raise `ConfigError` if `announce` would call a method whose body does not run then."""
     is_lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    for part in (*(getattr(whole, one.name) for one in attrs.fields(type(whole))), whole):
+    for part in (*(getattr(whole, field.name) for field in attrs.fields(type(whole))), whole):
         for name, method in inspect.getmembers(type(part)):
             if name.startswith("_on_") and any(test(method) for test in is_lazy):
                 raise ConfigError(

@@ -29,7 +29,8 @@ check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
 def floats(value: Iterable[float]) -> tuple[float, ...]:
     """Return several numbers as a tuple of floats."""
     return tuple(
-        float(one) if isinstance(one, int) and not isinstance(one, bool) else one for one in value
+        float(number) if isinstance(number, int) and not isinstance(number, bool) else number
+        for number in value
     )
 
 
@@ -86,7 +87,7 @@ class Coordinates:
         return reply(() if found is None else (found,), index_of(TOPIC))
 
     def _permissions_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
-        return [Need("node", WRITE, one.node) for one in coordinates] or [ANY_WRITE]
+        return [Need("node", WRITE, row.node) for row in coordinates] or [ANY_WRITE]
 
     @needs(_permissions_to_update)
     @quorum.command
@@ -94,9 +95,9 @@ class Coordinates:
         """Store node coordinates, skipping unknown nodes. Return the log index."""
         if not 0 < (count := len(coordinates)) <= COORDINATES_MAX:
             raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
-        for one in coordinates:
-            if one.node in registry().services.node_rows and one != self.rows.get(one.node):
-                self.rows.put(one.node, one)
+        for row in coordinates:
+            if row.node in registry().services.node_rows and row != self.rows.get(row.node):
+                self.rows.put(row.node, row)
                 note_change(TOPIC)
         return now().index
 
@@ -115,8 +116,8 @@ def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     if part is None or (here := part.rows.get(near)) is None:
         return tuple(found)
 
-    def distance(one: OnNode) -> float:
-        there = part.rows.get(one.node.name)
+    def distance(row: OnNode) -> float:
+        there = part.rows.get(row.node.name)
         return inf if there is None else here.distance(there)
 
     return tuple(sorted(found, key=distance))

@@ -54,15 +54,15 @@ class TableListing:
     def tables(self) -> tuple[TableSummary, ...]:
         """List the tables that the caller may read."""
         return tuple(
-            TableSummary(one.name, one.owner.__name__, len(rows), _fields_of(one.row_type))
-            for one in _tables_of(registry())
-            if (rows := _visible_rows(one)) is not None
+            TableSummary(table.name, table.owner.__name__, len(rows), _fields_of(table.row_type))
+            for table in _tables_of(registry())
+            if (rows := _visible_rows(table)) is not None
         )
 
     @needs()
     def rows(self, name: str, field: str = "", value: str = "") -> dict[str, bytes]:
         """Return `{key: CBOR-encoded row}`, optionally only where `field` equals `value`."""
-        found = next((one for one in _tables_of(registry()) if one.name == name), None)
+        found = next((table for table in _tables_of(registry()) if table.name == name), None)
         if found is None or (rows := _visible_rows(found)) is None:
             raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
         if field not in ("", "key", *_fields_of(found.row_type)):
@@ -100,7 +100,7 @@ def _fields_of(kind: Any) -> tuple[str, ...]:
     if attrs.has(kind):
         return tuple(attrs.fields_dict(kind))
     is_record = dataclasses.is_dataclass(kind)
-    return tuple(one.name for one in dataclasses.fields(kind)) if is_record else ()
+    return tuple(field.name for field in dataclasses.fields(kind)) if is_record else ()
 
 
 def _matches(actual: object, expected: str) -> bool:

@@ -58,7 +58,7 @@ class _Step:
         """Return the method that `CALLS` names, the part that has it, and its arguments."""
         path, name = self.CALLS.split(".")
         part = getattr(registry(), path)
-        arguments = {one.name: getattr(self, one.name) for one in attrs.fields(type(self))}
+        arguments = {field.name: getattr(self, field.name) for field in attrs.fields(type(self))}
         return getattr(type(part), name), part, arguments
 
 

@@ -112,7 +112,7 @@ class Cluster:
     @property
     def servers(self) -> list[RunningServer]:
         """The running servers that take part in Raft."""
-        return [one.node.server for one in self.nodes.values() if one.node.server is not None]
+        return [agent.node.server for agent in self.nodes.values() if agent.node.server is not None]
 
     async def start(self, name: str, registry: MakeRegistry | None = None) -> Agent:
         """Start a node if it is not running, and return it once it has joined the cluster.
@@ -173,7 +173,9 @@ class Cluster:
         """Wait until exactly one running server leads, and return its agent."""
 
         def find() -> Agent | None:
-            leaders = [one for one in self.nodes.values() if one.raft and one.raft.is_leader]
+            leaders = [
+                agent for agent in self.nodes.values() if agent.raft and agent.raft.is_leader
+            ]
             return leaders[0] if len(leaders) == 1 else None
 
         return await _poll_until(find, "there is no leader")
@@ -183,7 +185,7 @@ class Cluster:
         await self.leader()
 
         def equally_far() -> bool:
-            if len(self.servers) < sum(one.node.config.server for one in self.nodes.values()):
+            if len(self.servers) < sum(agent.node.config.server for agent in self.nodes.values()):
                 return False
             last = max(server.raft.statistics().last_index for server in self.servers)
             return all(server.raft.applied_index == last for server in self.servers)
@@ -222,7 +224,7 @@ class Cluster:
             bootstrap_expect=len(self._seeds) if name in self._seeds else 0,
             node_id=str(UUID(int=self._random.getrandbits(128), version=4)),
             bind=format_address(address),
-            join=[format_address(one) for one in self._seeds.values() if one != address],
+            join=[format_address(seed) for seed in self._seeds.values() if seed != address],
             retry_join=3600.0,
             gossip=rumor.Config.local(),
             raft=RAFT,
@@ -303,7 +305,7 @@ async def open_cluster(
                 random=Random(seed),
                 configure=configure,
                 application=application,
-                options=NodeOptions(on_leader=[for_node(one) for one in on_leader], check=1),
+                options=NodeOptions(on_leader=[for_node(task) for task in on_leader], check=1),
             )
             for name in names:
                 cluster.start_soon(name)

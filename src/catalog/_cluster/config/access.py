@@ -32,7 +32,7 @@ def _secret_field() -> Any:
 
 
 def _patterns(value: Sequence[str]) -> tuple[str, ...]:
-    if isinstance(value, str) or not all(isinstance(one, str) for one in value):
+    if isinstance(value, str) or not all(isinstance(item, str) for item in value):
         raise ConfigError(f"acl gossip_services must be a list of names, not {value!r}")
     return tuple(value)
 
@@ -104,4 +104,4 @@ class AccessConfig:
 
     def allows_gossip(self, service: str) -> bool:
         """Return true if a service of this name may use gossip replication."""
-        return not self.enabled or any(fnmatchcase(service, one) for one in self.gossip_services)
+        return not self.enabled or any(fnmatchcase(service, glob) for glob in self.gossip_services)

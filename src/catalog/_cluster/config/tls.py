@@ -141,7 +141,7 @@ def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str 
         return
     names = certificate_names(stream)
     found = filter(None, map(ROLE_NAME.fullmatch, names))
-    if not any(one[1] in roles and datacenter in ("", one[2]) for one in found):
+    if not any(match[1] in roles and datacenter in ("", match[2]) for match in found):
         wanted = " or ".join(role_name(role, datacenter or "<datacenter>") for role in roles)
         raise ProtocolError(
             f"the certificate is for {', '.join(names) or 'no name'}: it lacks the name {wanted}"

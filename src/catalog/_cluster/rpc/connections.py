@@ -222,7 +222,7 @@ class Connections:
     @property
     def last_contact(self) -> float:
         """The oldest last-contact time among the agents with pending calls."""
-        return min((one.last_contact for one in self._open_connections.values()), default=inf)
+        return min((peer.last_contact for peer in self._open_connections.values()), default=inf)
 
     async def call(
         self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
@@ -275,15 +275,15 @@ class Connections:
                 return address
             attempts.append(self._start_dial(address))
             with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
-                while not all(one.has_ended for one in attempts):
+                while not all(attempt.has_ended for attempt in attempts):
                     await self._dial_waiters.park()
                     if connected := next(
                         filter(self._usable_connection, addresses[: len(attempts)]), None
                     ):
                         return connected
-        errors = [one.error for one in attempts if one.error is not None]
-        causes = [one.__cause__ for one in errors]  # an `OSError` says that a retry may help
-        cause = max(causes, key=lambda one: isinstance(one, OSError), default=None)
+        errors = [attempt.error for attempt in attempts if attempt.error is not None]
+        causes = [error.__cause__ for error in errors]  # an `OSError` says that a retry may help
+        cause = max(causes, key=lambda error: isinstance(error, OSError), default=None)
         why = "the agent has closed the connection" if addresses else NO_SERVER
         raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
 

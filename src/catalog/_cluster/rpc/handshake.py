@@ -170,7 +170,7 @@ class Handshake:
     def _negotiate_version(self, frame: Frame) -> Hello:
         hello = Hello.from_frame(frame)
         our_side, their_side = (
-            f"agent {one[:130]!r}" if one else "the client" for one in (self.name, hello.name)
+            f"agent {name[:130]!r}" if name else "the client" for name in (self.name, hello.name)
         )
         negotiate(
             VERSIONS,

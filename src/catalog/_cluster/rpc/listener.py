@@ -85,7 +85,9 @@ class SharedListener:
         for magic in magics:
             if magic not in later:
                 self._protocols[magic].ready.set()
-        self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
+        self._protocols |= {
+            alias: self._protocols[protocol] for alias, protocol in (aliases or {}).items()
+        }
         self._handshakes = Handshakes()
         self._refusals = Outage()
         self.held: list[bytes] = []

@@ -38,7 +38,7 @@ class Network(Protocol):
         """Accept connections, and answer their calls of these methods, until cancelled."""
 
 
-async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
+async def join_streams(left: trio.abc.Stream, right: trio.abc.Stream) -> None:
     """Relay bytes in both directions until either stream closes, then close both."""
 
     async def carry(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
@@ -47,6 +47,6 @@ async def join_streams(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
                 await target.send_all(data)
         nursery.cancel_scope.cancel()
 
-    async with one, other, trio.open_nursery() as nursery:
-        nursery.start_soon(carry, one, other)
-        nursery.start_soon(carry, other, one)
+    async with left, right, trio.open_nursery() as nursery:
+        nursery.start_soon(carry, left, right)
+        nursery.start_soon(carry, right, left)

@@ -251,4 +251,4 @@ class AccessControl:
 
 
 def _is_write(call: AgentCall, required: list[Need]) -> bool:
-    return not call.offer.repeatable or any(one.access is WRITE for one in required)
+    return not call.offer.repeatable or any(need.access is WRITE for need in required)

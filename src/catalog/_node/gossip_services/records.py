@@ -32,7 +32,7 @@ class Published:
         plain = _serializer().plain(self)
         defaults = _serializer().plain(_DEFAULTS)
         service = plain["service"] and _non_default_fields(plain["service"], defaults["service"])
-        checks = [_non_default_fields(one, defaults["checks"][0]) for one in plain["checks"]]
+        checks = [_non_default_fields(check, defaults["checks"][0]) for check in plain["checks"]]
         return cbor2.dumps({"service": service, "checks": checks})
 
     @staticmethod
@@ -53,9 +53,9 @@ _REQUIRED_FIELDS: Final = {"id", "name", "status"}
 
 def _non_default_fields(fields: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     return {
-        name: one
-        for name, one in fields.items()
-        if name in _REQUIRED_FIELDS or one != defaults[name]
+        name: value
+        for name, value in fields.items()
+        if name in _REQUIRED_FIELDS or value != defaults[name]
     }
 
 

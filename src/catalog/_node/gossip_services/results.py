@@ -15,35 +15,35 @@ from catalog._registry.services.values import Instance, NodeCheck, NodeView, Vie
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
     known = view.by_name.get(name.lower(), {})
     matches = (known[key] for key in sorted(known))
-    return View(0, name, tuple(one for one in matches if has_meta(one.node, node_meta)))
+    return View(0, name, tuple(row for row in matches if has_meta(row.node, node_meta)))
 
 
 def _names(view: GossipView, node_meta: Pairs) -> Tags:
-    matches = (one for by_key in view.by_name.values() for one in by_key.values())
-    services = (one.service for one in matches if has_meta(one.node, node_meta))
-    return tags_of((one.name, one.tags) for one in services)
+    matches = (row for by_key in view.by_name.values() for row in by_key.values())
+    services = (row.service for row in matches if has_meta(row.node, node_meta))
+    return tags_of((service.name, service.tags) for service in services)
 
 
 def _nodes(
     view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
 ) -> tuple[NodeView, ...]:
-    matches = (one for one in view.nodes() if has_meta(one.node, node_meta))
-    return tuple(one if instances else evolve_unchecked(one, instances=()) for one in matches)
+    matches = (found for found in view.nodes() if has_meta(found.node, node_meta))
+    return tuple(found if instances else evolve_unchecked(found, instances=()) for found in matches)
 
 
 def _checks(
     view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
 ) -> tuple[NodeCheck, ...]:
     matches = (
-        check for one in _nodes(view, node_meta, instances=True) for check in _checks_of(one)
+        check for found in _nodes(view, node_meta, instances=True) for check in _checks_of(found)
     )
     return tuple(check for check in matches if status in (None, check.state.status))
 
 
 def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
     yield from (NodeCheck(view.node, None, state) for state in (view.health, *view.checks) if state)
-    for one in view.instances:
-        yield from (NodeCheck(view.node, one.service, state) for state in one.checks)
+    for instance in view.instances:
+        yield from (NodeCheck(view.node, instance.service, state) for state in instance.checks)
 
 
 GOSSIP_QUERIES: Final[Mapping[object, Callable[..., Any]]] = {
@@ -71,8 +71,8 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
                 raft, instances=union(raft.instances, gossip.instances, near=near)
             )
         case tuple():
-            found = {_key(one): one for one in raft}
-            found |= {_key(one): union(found.get(_key(one)), one) for one in gossip}
+            found = {_key(row): row for row in raft}
+            found |= {_key(row): union(found.get(_key(row)), row) for row in gossip}
             keys = sorted(found, key=lambda key: key[0] != near) if near else sorted(found)
             return tuple(found[key] for key in keys)
         case _:

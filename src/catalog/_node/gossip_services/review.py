@@ -86,7 +86,7 @@ class TokenReview:
         for registration in self._local.registrations.values():
             sources += (registration, *registration.claims.values())
         return {
-            (one.service.name, one.token)
-            for one in sources
-            if one.service is not None and one.service.replication == GOSSIP
+            (source.service.name, source.token)
+            for source in sources
+            if source.service is not None and source.service.replication == GOSSIP
         }

@@ -108,7 +108,7 @@ class GossipView:
             names = [name for name in known if name.lower() == only.lower()]
         for name in names:
             records = sorted(self._by_node.get(name, {}).items())
-            found = tuple(one for _, (_, one) in records if one is not None)
+            found = tuple(instance for _, (_, instance) in records if instance is not None)
             if found:
                 yield NodeView(found[0].node, ALIVE, 0, 0, found, found[0].node_checks)
             elif self.serverless and known[name].alive and (node := self._node(name)):
@@ -158,7 +158,7 @@ class GossipView:
     def reconsider(self) -> None:
         """Decode all records again, because other services may be allowed now."""
         for held in self._by_node.values():
-            held.update({key: (b"", one) for key, (_, one) in held.items()})
+            held.update({key: (b"", instance) for key, (_, instance) in held.items()})
         self.refresh_all()
 
     def _refresh_members(self) -> None:
@@ -167,7 +167,7 @@ class GossipView:
             known = self._agents.known.values()
             before = self._members_fingerprint
             self._members_fingerprint = _fingerprint(
-                [(one.name, one.address, one.alive) for one in known]
+                [(member.name, member.address, member.alive) for member in known]
             )
             self.touch({EVERYTHING: self._members_fingerprint - before})
 
@@ -201,29 +201,29 @@ class GossipView:
     def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
         try:
             node_checks = Published.decode(checks).checks if checks else ()
-            one = Published.decode(data)
-            if one.service is None:
+            record = Published.decode(data)
+            if record.service is None:
                 raise ValueError("it has no service")  # noqa: TRY301 - it is logged like the others
-            self.check_allowed(one.service.name)
+            self.check_allowed(record.service.name)
         except ValueError as error:
             text = "ignoring the record %(key)r of agent %(member)r: %(error)s"
             log_event(WARNING, "record_ignored", text, key=key, member=node.name, error=str(error))
             return None
-        service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
-        return Instance(node, service, ALIVE, one.checks, 0, 0, node_checks)
+        service = evolve_unchecked(record.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
+        return Instance(node, service, ALIVE, record.checks, 0, 0, node_checks)
 
     def _replace_instance(self, old: Instance | None, new: Instance | None) -> Instance | None:
         """Store an instance in place of another one; return it with its indexes."""
-        names = [one.service.name.lower() for one in (old, new) if one is not None]
+        names = [instance.service.name.lower() for instance in (old, new) if instance is not None]
         if not names:
             return None
         changes: Counter[Topic] = Counter()
-        for one, sign in ((old, -1), (new, 1)):
-            if one is not None:
-                service = evolve_unchecked(one.service, create_index=0, modify_index=0)
-                definition = sign * _fingerprint(one.node, service)
+        for instance, sign in ((old, -1), (new, 1)):
+            if instance is not None:
+                service = evolve_unchecked(instance.service, create_index=0, modify_index=0)
+                definition = sign * _fingerprint(instance.node, service)
                 fingerprint_delta = sign * _fingerprint(
-                    one.node, service, one.checks, one.node_checks
+                    instance.node, service, instance.checks, instance.node_checks
                 )
                 changes.update(
                     {

@@ -135,7 +135,7 @@ def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Res
         return Status.CRITICAL, f"{what}: its node is not in the catalog"
     states = [*view.checks, *(() if view.health is None else (view.health,))]
     if check.service_id:
-        found = [one for one in view.instances if one.service.id == check.service_id]
+        found = [instance for instance in view.instances if instance.service.id == check.service_id]
         if not found:
             return Status.CRITICAL, f"{what} is not in the catalog"
         states += found[0].checks

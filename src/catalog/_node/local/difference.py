@@ -35,9 +35,9 @@ def catalog_state_of(view: NodeView | None, role: Role) -> dict[str, Stored]:
     if view is None:
         return {}
     stored = {NODE: Stored(None, view.checks)}
-    for one in view.instances:
-        if one.service.id != SERVERS or role is not Role.SERVER:
-            stored[one.service.id] = Stored(one.service, one.checks)
+    for instance in view.instances:
+        if instance.service.id != SERVERS or role is not Role.SERVER:
+            stored[instance.service.id] = Stored(instance.service, instance.checks)
     return stored
 
 

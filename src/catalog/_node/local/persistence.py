@@ -156,9 +156,9 @@ class RegistrationFiles:
             return {}
         age = time() - results.saved - SAVE_SECONDS
         return {
-            check_id: one
-            for check_id, one in results.checks
-            if (stopped < RESULT_SECONDS if one.remaining == inf else age < one.remaining)
+            check_id: result
+            for check_id, result in results.checks
+            if (stopped < RESULT_SECONDS if result.remaining == inf else age < result.remaining)
         }
 
 

@@ -122,13 +122,13 @@ class Registration:
     @property
     def marks(self) -> list[CheckState]:
         """The critical checks that nothing runs."""
-        return [one for one in (self.maintenance, self.vacated) if one is not None]
+        return [mark for mark in (self.maintenance, self.vacated) if mark is not None]
 
     @property
     def states(self) -> dict[str, CheckState]:
         """The state of each check by ID, with the `marks`."""
         states = {check_id: run.state for check_id, run in self.runs.items()}
-        return states | {one.id: one for one in self.marks}
+        return states | {mark.id: mark for mark in self.marks}
 
 
 class LocalState:
@@ -165,15 +165,15 @@ class LocalState:
     @property
     def services(self) -> dict[str, Service]:
         """The services by ID."""
-        return {key: one.service for key, one in self.registrations.items() if one.service}
+        return {key: entry.service for key, entry in self.registrations.items() if entry.service}
 
     @property
     def states(self) -> dict[str, CheckState]:
         """The state of every check by ID."""
         return {
             check_id: state
-            for one in self.registrations.values()
-            for check_id, state in one.states.items()
+            for entry in self.registrations.values()
+            for check_id, state in entry.states.items()
         }
 
     def service(self, service_id: str) -> Service | None:
@@ -210,10 +210,12 @@ class LocalState:
     def entries(self) -> tuple[LocalCheck, ...]:
         """Return all checks with their definitions, by ID."""
         found = []
-        for one in self.registrations.values():
-            found += [LocalCheck(run.state, run.check, one.service) for run in one.runs.values()]
-            found += [LocalCheck(mark, None, one.service) for mark in one.marks]
-        return tuple(sorted(found, key=lambda one: one.state.id))
+        for entry in self.registrations.values():
+            found += [
+                LocalCheck(run.state, run.check, entry.service) for run in entry.runs.values()
+            ]
+            found += [LocalCheck(mark, None, entry.service) for mark in entry.marks]
+        return tuple(sorted(found, key=lambda check: check.state.id))
 
     def as_registered(self, service: Service) -> Service:
         """Return a definition as `register` stores it: a drained service stays drained."""
@@ -223,15 +225,15 @@ class LocalState:
     def sharing_address(self, service: Service) -> dict[str, Registration]:
         """Return the differently named services that have this service's address and port."""
 
-        def place(one: Service) -> tuple[str, int]:
-            return one.address or self.node.address, one.port
+        def place(instance: Service) -> tuple[str, int]:
+            return instance.address or self.node.address, instance.port
 
         return {
             key: self.registrations[key]
-            for key, one in self.services.items()
-            if one.port
-            and place(one) == place(service)
-            and one.name.lower() != service.name.lower()
+            for key, other in self.services.items()
+            if other.port
+            and place(other) == place(service)
+            and other.name.lower() != service.name.lower()
         }
 
     # Services.
@@ -356,9 +358,9 @@ class LocalState:
     def health_of(self, service_id: str) -> str:
         """Return "maintenance", or else the worst status of a service's and the node's checks."""
         both = self.registrations[NODE], self._require_registration(service_id)
-        if any(one.maintenance is not None for one in both):
+        if any(entry.maintenance is not None for entry in both):
             return "maintenance"
-        return worst(state.status for one in both for state in one.states.values()).value
+        return worst(state.status for entry in both for state in entry.states.values()).value
 
     def deregister_check(self, check_id: str) -> str:
         """Remove a check, or end the maintenance with this ID; return the key of its owner.
@@ -449,24 +451,24 @@ class LocalState:
 
     def saved(self) -> SavedRegistrations:
         """Return the registrations that the agent restores after a restart."""
-        saved = {key: one for key, one in sorted(self.registrations.items()) if one.keep}
-        maintenance = {key: one.maintenance for key, one in self.registrations.items()}
+        saved = {key: entry for key, entry in sorted(self.registrations.items()) if entry.keep}
+        maintenance = {key: entry.maintenance for key, entry in self.registrations.items()}
         return SavedRegistrations(
             self.node.name,
-            tuple(one.service for one in saved.values() if one.service),
+            tuple(entry.service for entry in saved.values() if entry.service),
             tuple(
-                SavedCheck(one.runs[check_id].check, key)
-                for key, one in saved.items()
-                for check_id in sorted(one.separate)
+                SavedCheck(entry.runs[check_id].check, key)
+                for key, entry in saved.items()
+                for check_id in sorted(entry.separate)
             ),
             self._maintenance_reasons
             | {key: state.notes for key, state in maintenance.items() if state},
-            {key: one.owner for key, one in saved.items() if one.owner},
+            {key: entry.owner for key, entry in saved.items() if entry.owner},
             tuple(sorted(self.registrations.keys() - saved.keys())),
-            {key: one.token for key, one in saved.items() if one.token},
-            tuple(key for key, one in saved.items() if one.token and one.accepted),
+            {key: entry.token for key, entry in saved.items() if entry.token},
+            tuple(key for key, entry in saved.items() if entry.token and entry.accepted),
             tuple(self._drained_ids),
-            {key: one.vacated.output for key, one in saved.items() if one.vacated},
+            {key: entry.vacated.output for key, entry in saved.items() if entry.vacated},
         )
 
     def restore(
@@ -481,13 +483,13 @@ class LocalState:
         accepted = set(saved.accepted)
         for service in saved.services:
             with _logged_errors(service.id):
-                owner, token = (one.get(service.id, "") for one in (saved.owners, saved.tokens))
+                owner, token = (by_id.get(service.id, "") for by_id in (saved.owners, saved.tokens))
                 self.register(service, now=now, owner=owner, token=token)
                 self.registrations[service.id].accepted = service.id in accepted
                 self.vacate(service.id, saved.vacated.get(service.id))
-        for one in saved.checks:
-            with _logged_errors(one.check.id):
-                self.register_check(one.check, one.service_id, now=now)
+        for saved_check in saved.checks:
+            with _logged_errors(saved_check.check.id):
+                self.register_check(saved_check.check, saved_check.service_id, now=now)
         if NODE in self._maintenance_reasons:
             self.maintain(NODE, self._maintenance_reasons.pop(NODE))
 
@@ -498,7 +500,7 @@ class LocalState:
     @property
     def has_checks(self) -> bool:
         """True if any check is registered."""
-        return any(one.runs for one in self.registrations.values())
+        return any(entry.runs for entry in self.registrations.values())
 
     def results(self, *, now: float) -> dict[str, CheckResult]:
         """Return the last result of each check, with the seconds for which it is still valid."""
@@ -506,8 +508,8 @@ class LocalState:
             check_id: CheckResult(
                 run.state.kind, run.state.status, run.state.output, run.expires_at - now
             )
-            for one in self.registrations.values()
-            for check_id, run in one.runs.items()
+            for entry in self.registrations.values()
+            for check_id, run in entry.runs.items()
         }
 
     # Details.

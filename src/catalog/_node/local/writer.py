@@ -71,7 +71,7 @@ class NodeWriter:
         try:
             return await self.servers().read(Services.node, name)
         except TokenNotFound:
-            own = (one.token for one in self._local.registrations.values())
+            own = (registration.token for registration in self._local.registrations.values())
             for token in dict.fromkeys(filter(None, (*self._latest_tokens.values(), *own))):
                 with suppress(TokenNotFound):
                     return await self.servers(token).read(Services.node, name)
@@ -135,5 +135,5 @@ class NodeWriter:
             return False
         states = registration.states.values()
         return registration.service.terminating or any(
-            one.status is Status.CRITICAL for one in states
+            state.status is Status.CRITICAL for state in states
         )

@@ -71,11 +71,11 @@ class SentLookups:
         new = _Slot(old.number, view.instances, parts)
         ended = self._slots_to_evict(key, new.size - (old.size if key in self._slots else 0))
         frame = _serializer().plain(_with_instances(reply, ()))
-        numbers = [self._slots[one].number for one in ended]
+        numbers = [self._slots[ended_key].number for ended_key in ended]
         fields = [frame, new.number, spans, new_items(spans, parts), numbers]
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
-        for one in (*ended, key):  # only now, because the caller must get the same changes
-            self._size -= self._slots.pop(one).size if one in self._slots else 0
+        for ended_key in (*ended, key):  # only now, because the caller must get the same changes
+            self._size -= self._slots.pop(ended_key).size if ended_key in self._slots else 0
         self._slots[key], self._size = new, self._size + new.size
         return body
 
@@ -116,8 +116,8 @@ class ReceivedLookups:
             if spans != [[0, len(instances)]]:
                 new = decode_instances(reply.value.name, parts) if parts else ()
                 instances = self._slots[slot] = apply_spans(spans, instances, new)
-            for one in ended:
-                self._slots.pop(one, None)
+            for ended_key in ended:
+                self._slots.pop(ended_key, None)
         except Exception as error:
             raise ProtocolError(f"the result of a lookup is not valid: {error!r:.300}") from error
         return _with_instances(reply, instances)

@@ -33,7 +33,7 @@ def encode_instances(
     before, parts = _cache.get(service, ((), []))
     if instances is not before:
         known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
-        parts = [known.get(id(one)) or cbor2.dumps(_serializer().plain(one)) for one in instances]
+        parts = [known.get(id(row)) or cbor2.dumps(_serializer().plain(row)) for row in instances]
         _cache_put(service, instances, parts)
     return parts
 
@@ -55,7 +55,7 @@ def _decode(part: bytes) -> Instance:
 
 def _cache_put(service: str, instances: tuple[Instance, ...], parts: list[bytes]) -> None:
     _cache[service] = instances, parts
-    size = sum(sum(map(len, each)) for _, each in _cache.copy().values())
+    size = sum(sum(map(len, cached_parts)) for _, cached_parts in _cache.copy().values())
     if len(_cache) > SERVICES_MAX or size > BYTES_MAX:
         _cache.clear()
 

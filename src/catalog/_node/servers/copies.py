@@ -107,7 +107,7 @@ class QueryCache:
     @property
     def readers(self) -> int:
         """The number of calls that wait for a change."""
-        return sum(one.readers for one in self._entries.values())
+        return sum(entry.readers for entry in self._entries.values())
 
     @contextmanager
     def reading(

@@ -48,7 +48,7 @@ async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) 
         await read(Transactions.read, reads) if reads else Outcome(await _latest_index(read), ())
     )
     results = iter(outcome.parts)
-    parts = (StepOutcome() if isinstance(one, DestroySession) else next(results) for one in steps)
+    parts = (StepOutcome() if isinstance(step, DestroySession) else next(results) for step in steps)
     return evolve(outcome, parts=tuple(parts) if values or not outcome.ok else ())
 
 

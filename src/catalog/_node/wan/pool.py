@@ -97,11 +97,11 @@ class Pool:
         now = trio.current_time()
         if now - self._viewed_at >= age:
             members = list(self._members())
-            seen = {one.datacenter for one in members}
+            seen = {member.datacenter for member in members}
             self._missing_members = {
-                name: one
-                for name, one in self._missing_members.items()
-                if one.datacenter not in seen and now < self._missing_until
+                name: member
+                for name, member in self._missing_members.items()
+                if member.datacenter not in seen and now < self._missing_until
             }
             self._view = WanView(
                 self._local_datacenter, (*members, *self._missing_members.values())
@@ -174,9 +174,11 @@ class Pool:
         outage = Outage()
         while seeds:
             others = (
-                one for one in self.view().seen.values() if one.datacenter != self._local_datacenter
+                member
+                for member in self.view().seen.values()
+                if member.datacenter != self._local_datacenter
             )
-            if not any(one.alive for one in others):
+            if not any(member.alive for member in others):
                 try:
                     await self.join(seeds)
                 except Unavailable as error:

@@ -83,9 +83,9 @@ class Wan:
             return found
         home = self._config.datacenter
         servers = [
-            WanMember(wan_name(one.name, home), home, one.address, one.health, None)
-            for one in self._agents.present.values()
-            if one.server
+            WanMember(wan_name(agent.name, home), home, agent.address, agent.health, None)
+            for agent in self._agents.present.values()
+            if agent.server
         ]
         return WanView(home, servers).datacenters()
 
@@ -136,7 +136,7 @@ class Wan:
         pool = self._pool
 
         def addresses() -> list[Address]:
-            return [one.address for one in _servers(pool, there)]
+            return [server.address for server in _servers(pool, there)]
 
         with _datacenter_errors(there, servers := _servers(pool, there)):
             timeout = timeout if servers[0].alive else 0.0
@@ -158,7 +158,7 @@ class Wan:
                 self._connections, self._gateways(), there, relayed=relayed
             )
         with _datacenter_errors(there, servers := _servers(self._pool, there)):
-            best = [one.address for one in servers if one.health is servers[0].health]
+            best = [server.address for server in servers if server.health is servers[0].health]
             return await self._open_next_hop(
                 self._pool.network.connections, best, there, relayed=relayed
             )
@@ -203,7 +203,9 @@ class Wan:
             self._demoted_at[address] = trio.current_time()
             # Calls prefer open connections, so the ranking alone would not move them.
             with trio.move_on_after(SWITCH_SECONDS), suppress(Unavailable):
-                await connections.reach([one for one in ranked() if one != address], in_order=True)
+                await connections.reach(
+                    [other for other in ranked() if other != address], in_order=True
+                )
 
         try:
             result = await connections.send_to_any(
@@ -239,8 +241,10 @@ class Wan:
 
     @property
     def _lacks_wan_pool(self) -> bool:
-        alive_servers = [one for one in self._agents.present.values() if one.server and one.alive]
-        return bool(alive_servers) and not any(one.metadata.wan for one in alive_servers)
+        alive_servers = [
+            agent for agent in self._agents.present.values() if agent.server and agent.alive
+        ]
+        return bool(alive_servers) and not any(server.metadata.wan for server in alive_servers)
 
     def _gateways(self) -> list[Address]:
         """Return the servers of this data centre that are in the WAN pool."""
@@ -252,7 +256,11 @@ class Wan:
                 f"bind_wan, where it would meet others"
             )
         present = self._agents.present.values()
-        return [one.address for one in present if one.server and one.alive and one.metadata.wan]
+        return [
+            agent.address
+            for agent in present
+            if agent.server and agent.alive and agent.metadata.wan
+        ]
 
 
 def _servers(pool: Pool, datacenter: str) -> list[WanMember]:

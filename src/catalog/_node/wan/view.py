@@ -70,11 +70,11 @@ class WanView:
 
     def __init__(self, home: str, seen: Iterable[WanMember]) -> None:
         self._local_datacenter = home
-        self.seen: Mapping[str, WanMember] = {one.name: one for one in seen}
+        self.seen: Mapping[str, WanMember] = {member.name: member for member in seen}
         """All members by name."""
         self._by_datacenter: dict[str, list[WanMember]] = {home: []}
-        for one in self.seen.values():
-            self._by_datacenter.setdefault(one.datacenter, []).append(one)
+        for member in self.seen.values():
+            self._by_datacenter.setdefault(member.datacenter, []).append(member)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -94,10 +94,13 @@ class WanView:
         """
         members = sorted(
             self._by_datacenter.get(datacenter, ()),
-            key=lambda one: (one.health is MemberHealth.SUSPECT, _or_infinity(one.distance)),
+            key=lambda member: (
+                member.health is MemberHealth.SUSPECT,
+                _or_infinity(member.distance),
+            ),
         )
-        failed = [one for one in members if one.health is MemberHealth.FAILED]
-        return [one for one in members if one.alive] or failed[:1]
+        failed = [member for member in members if member.health is MemberHealth.FAILED]
+        return [member for member in members if member.alive] or failed[:1]
 
     def datacenters(self) -> tuple[Datacenter, ...]:
         """Return all data centres: this one, then the others, the nearest first."""
@@ -105,24 +108,26 @@ class WanView:
             Datacenter(
                 name,
                 0.0 if name == self._local_datacenter else _median_distance(members),
-                tuple(one.to_server() for one in sorted(members, key=lambda one: one.name)),
+                tuple(
+                    member.to_server() for member in sorted(members, key=lambda member: member.name)
+                ),
             )
             for name, members in self._by_datacenter.items()
         ]
         return tuple(
             sorted(
                 found,
-                key=lambda one: (
-                    one.name != self._local_datacenter,
-                    _or_infinity(one.distance),
-                    one.name,
+                key=lambda datacenter: (
+                    datacenter.name != self._local_datacenter,
+                    _or_infinity(datacenter.distance),
+                    datacenter.name,
                 ),
             )
         )
 
 
 def _median_distance(members: Iterable[WanMember]) -> float | None:
-    known = [one.distance for one in members if one.alive and one.distance is not None]
+    known = [member.distance for member in members if member.alive and member.distance is not None]
     return median(known) if known else None
 
 

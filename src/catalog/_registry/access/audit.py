@@ -98,9 +98,9 @@ class Audit:
 
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
-    names = {name: one for name in NAMES if isinstance(one := arguments.get(name), str)}
+    names = {name: text for name in NAMES if isinstance(text := arguments.get(name), str)}
     for value in map(arguments.get, ("service", "token", "policy", "role")):
-        names |= {name: one for name in NAMES if isinstance(one := getattr(value, name, 0), str)}
+        names |= {name: text for name in NAMES if isinstance(text := getattr(value, name, 0), str)}
     return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
 
 

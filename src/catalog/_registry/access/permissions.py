@@ -119,14 +119,15 @@ class Permissions:
         return self._decision_for(
             resource, Access.READ, self._longest_prefix_match(resource, "")
         ).allowed or any(
-            kind == resource and one.rule.access.includes(Access.READ) for (kind, _), one in grants
+            kind == resource and grant.rule.access.includes(Access.READ)
+            for (kind, _), grant in grants
         )
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Decide about one name, or about a resource that has no names."""
         if resource == ANY_WRITE.resource:
             grants = chain(self._exact.values(), self._prefixes.values())
-            enough = (one for one in grants if one.rule.access.includes(wanted))
+            enough = (grant for grant in grants if grant.rule.access.includes(wanted))
             return self._decision_for(resource, wanted, next(enough, None))
         resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)

@@ -69,16 +69,18 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
         settings = read_settings(text)
     except ValueError as error:
         raise RulesError(str(error)) from None
-    _reject_duplicates(one for one in settings if one.name.lower() in UNNAMED)
+    _reject_duplicates(setting for setting in settings if setting.name.lower() in UNNAMED)
     return tuple(rule for setting in settings for rule in _parse_resource_rules(setting))
 
 
 def _reject_duplicates(settings: Iterable[Setting]) -> None:
     """Refuse a name with two values; Consul silently uses the last one."""
     values: dict[str, object] = {}
-    for one in settings:
-        if values.setdefault(one.name.lower(), one.value) != one.value:
-            raise RulesError(f"line {one.line}: {one.name!r} is given twice; keep one of them")
+    for setting in settings:
+        if values.setdefault(setting.name.lower(), setting.value) != setting.value:
+            raise RulesError(
+                f"line {setting.line}: {setting.name!r} is given twice; keep one of them"
+            )
 
 
 def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
@@ -90,7 +92,7 @@ def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
         return
     resource = word.removesuffix("_prefix")
     if resource not in NAMED:
-        known = ", ".join([*NAMED, *(f"{one}_prefix" for one in NAMED), *UNNAMED])
+        known = ", ".join([*NAMED, *(f"{kind}_prefix" for kind in NAMED), *UNNAMED])
         raise RulesError(f"{place}: {word!r} is not a resource; there are: {known}")
     if isinstance(setting.value, str):
         raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
@@ -104,10 +106,10 @@ def _policy(block: Setting, word: str) -> Setting:
     """Return the setting `policy` of the block about a name."""
     what = f"line {block.line}: {word} {block.name!r}"
     inner = () if isinstance(block.value, str) else block.value
-    settings = [one for one in inner if one.name.lower() not in IGNORED_SETTINGS]
-    for one in settings:
-        if one.name.lower() != "policy":
-            raise RulesError(f"{what} has no setting {one.name!r}, only 'policy'")
+    settings = [setting for setting in inner if setting.name.lower() not in IGNORED_SETTINGS]
+    for setting in settings:
+        if setting.name.lower() != "policy":
+            raise RulesError(f"{what} has no setting {setting.name!r}, only 'policy'")
     if not settings:
         raise RulesError(f'{what} needs a policy, such as policy = "read"')
     _reject_duplicates(settings)
@@ -116,7 +118,9 @@ def _policy(block: Setting, word: str) -> Setting:
 
 def _parse_access(setting: Setting, word: str) -> Access:
     levels = [
-        one.value for one in Access if one is not Access.LIST or word in ("key", "key_prefix")
+        access.value
+        for access in Access
+        if access is not Access.LIST or word in ("key", "key_prefix")
     ]
     value = setting.value if isinstance(setting.value, str) else "{...}"
     if value.lower() not in levels:

@@ -177,7 +177,7 @@ class Keys(quorum.lowlevel.Expiring):
         entries = tuple(self.entries.starting_with(prefix).values())
         deletions = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
         return entries, max(
-            [one.modify_index for one in entries] + [one.index for one in deletions]
+            [entry.modify_index for entry in entries] + [tombstone.index for tombstone in deletions]
         )
 
     def _floor(self, name: str) -> Tombstone:
@@ -233,14 +233,15 @@ class Keys(quorum.lowlevel.Expiring):
 
     def _reap_tombstones(self, new: dict[str, Tombstone]) -> None:
         """Forget the oldest of the stored and the new tombstones. That wakes many readers."""
-        by_age = sorted((self.tombstones.scan() | new).items(), key=lambda one: one[1].index)
+        by_age = sorted((self.tombstones.scan() | new).items(), key=lambda item: item[1].index)
         reaped = dict(by_age[: -TOMBSTONES_MAX // 2])
         for key in reaped:
             if new.pop(key, None) is None:
                 self.tombstones.pop(key)
         deletions = (self._floor("swept"), *reaped.values())
         floor = Tombstone(
-            max(one.index for one in deletions), max(one.lock_index for one in deletions)
+            max(tombstone.index for tombstone in deletions),
+            max(tombstone.lock_index for tombstone in deletions),
         )
         self.floors.put("swept", floor)
 

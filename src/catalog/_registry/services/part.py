@@ -70,7 +70,7 @@ class Services(ServiceTables):
         """Return all instances of a service, including unhealthy ones."""
         view = self._view(name)
         if near or node_meta:
-            found = (one for one in view.instances if has_meta(one.node, node_meta))
+            found = (instance for instance in view.instances if has_meta(instance.node, node_meta))
             view = View(view.index, name, nearest_first(found, self._stored_node_name(near)))
         return reply(view, view.index)
 
@@ -123,7 +123,7 @@ class Services(ServiceTables):
             for state in owner.states.values()
             if status in (None, state.status)
         ]
-        found.sort(key=lambda one: (one.node.name, one.state.id))
+        found.sort(key=lambda check: (check.node.name, check.state.id))
         topics = list(STATUSES.values()) if status is None else [STATUSES[status]]
         return reply(nearest_first(found, self._stored_node_name(near)), max(map(index_of, topics)))
 
@@ -503,9 +503,9 @@ class Services(ServiceTables):
         return [row for row in self.node_rows.scan().values() if has_meta(row.node, meta)]
 
 
-def has_meta(one: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
+def has_meta(owner: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
     """Return true if a node or a service has all of this metadata."""
-    return all(one.meta.get(key) == value for key, value in wanted)
+    return all(owner.meta.get(key) == value for key, value in wanted)
 
 
 def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
@@ -520,7 +520,7 @@ def readable(tags: Tags, reader: Caller) -> Tags:
     """Return the services that a caller may read."""
     if reader.reads_all("service"):
         return tags
-    return {name: one for name, one in tags.items() if reader.may_read("service", name)}
+    return {name: names for name, names in tags.items() if reader.may_read("service", name)}
 
 
 def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need:

@@ -175,7 +175,7 @@ class ServiceTables:
         views = {} if quorum.current_call().is_command else self._views  # it may yet be undone
         view = views.get(lower)
         if view is None or view.index != index:
-            known = {} if view is None else {one.key: one for one in view.instances}
+            known = {} if view is None else {instance.key: instance for instance in view.instances}
             instances = []
             for key, row in self.instance_rows.where("lower_name", lower).items():
                 node_row, old = self.node_rows[row.node], known.get(key)
@@ -234,7 +234,8 @@ class ServiceTables:
 
     def _remove_check(self, owner: Owner, state: CheckState) -> None:
         self._put_checks(
-            owner, {check_id: one for check_id, one in owner.states.items() if check_id != state.id}
+            owner,
+            {check_id: other for check_id, other in owner.states.items() if check_id != state.id},
         )
 
     def _remove_instance(self, row: InstanceRow) -> None:
@@ -267,9 +268,9 @@ class ServiceTables:
 
 def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
     """Return the stored spelling of a name; an unknown one stays as it is."""
-    for one in (requested_name, requested_name.lower()):
-        if one in case_variants:
-            return one
+    for spelling in (requested_name, requested_name.lower()):
+        if spelling in case_variants:
+            return spelling
     return min(case_variants, default=requested_name)
 
 

@@ -337,9 +337,9 @@ class View(quorum.Immutable):
         if not healthy and tag is None:
             return self
         instances = [
-            one
-            for one in self.instances
-            if (not healthy or one.healthy) and (tag is None or tag in one.service.tags)
+            row
+            for row in self.instances
+            if (not healthy or row.healthy) and (tag is None or tag in row.service.tags)
         ]
         is_all = len(instances) == len(self.instances) and type(self) is View
         return self if is_all else View(self.index, self.name, tuple(instances))
@@ -355,7 +355,7 @@ class View(quorum.Immutable):
         elif caller.reads_all("node"):
             return self
         else:
-            shown = tuple([one for one in self.instances if caller.may_read("node", one.node.name)])
+            shown = tuple([row for row in self.instances if caller.may_read("node", row.node.name)])
         return (
             self if len(shown) == len(self.instances) else evolve_unchecked(self, instances=shown)
         )

@@ -114,7 +114,7 @@ class Sessions(quorum.lowlevel.Expiring):
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
         expire_due_timers(
-            self.timers, self.destroy, lambda one: f"a session on {self.rows[one].node!r}"
+            self.timers, self.destroy, lambda key: f"a session on {self.rows[key].node!r}"
         )
 
     def _on_node_removed(self, node: str) -> None:
