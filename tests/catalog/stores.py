@@ -88,12 +88,14 @@ class Store:
         return machine.snapshot()
 
     def _parts(self) -> list[tuple[tuple[str, ...], Any]]:
-        names = [one.name for one in attrs.fields(type(self.state))]
+        names = [field.name for field in attrs.fields(type(self.state))]
         return [((), self.state), *(((name,), getattr(self.state, name)) for name in names)]
 
     def _checked(self, method, args, kwargs, *, is_command: bool) -> tuple[quorum.Call, Any]:
         path, part = next(
-            one for one in self._parts() if getattr(type(one[1]), method.__name__, None) is method
+            pair
+            for pair in self._parts()
+            if getattr(type(pair[1]), method.__name__, None) is method
         )
         bound = _signature_of(method).bind(part, *args, **kwargs)
         bound.apply_defaults()

@@ -40,20 +40,20 @@ async def test_all_servers_and_clients_show_the_same_catalog(agents, eventually)
         await agent.register(Service("web", port=80, tags=[name]))
 
     found = [await agent.lookup("web") for agent in (*servers.values(), client)]
-    assert ["c1", "s1", "s2", "s3"] == [one.node.name for one in found[0].instances]
+    assert ["c1", "s1", "s2", "s3"] == [instance.node.name for instance in found[0].instances]
     assert [found[0]] * 4 == found
     assert ("c1", "s1", "s2", "s3") == (await client.services())["web"]
 
     async def has_all_servers() -> bool:
         there = await client.lookup("consul")
-        return list(servers) == [one.node.name for one in there.instances]
+        return list(servers) == [instance.node.name for instance in there.instances]
 
     await eventually(has_all_servers)
 
     async def has_met_all() -> bool:
         nodes = await client.nodes()
         return 4 == sum(
-            one.health is not None and one.health.status is Status.PASSING for one in nodes
+            view.health is not None and view.health.status is Status.PASSING for view in nodes
         )
 
     await eventually(has_met_all)
@@ -81,13 +81,15 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
             healthy: list[str] = []
             while healthy != ["later-0", "later-1", "later-2"]:
                 news.append(await anext(web))
-                healthy = [one.service.id for one in web.view.select(healthy=True).instances]
-        changes = [one for one in news[1:] if isinstance(one, Change)]
+                healthy = [
+                    instance.service.id for instance in web.view.select(healthy=True).instances
+                ]
+        changes = [update for update in news[1:] if isinstance(update, Change)]
 
         assert isinstance(first, View)
-        assert ["first"] == [one.service.id for one in first.instances]
+        assert ["first"] == [instance.service.id for instance in first.instances]
         assert len(news) - 1 == len(changes)
-        assert sorted(changes, key=lambda one: one.index) == changes
+        assert sorted(changes, key=lambda change: change.index) == changes
         assert web.connected
 
         address = await client.info()
@@ -99,7 +101,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
         assert (b"after the crash", index) == (found.value, found.modify_index)
 
         async def is_back() -> bool:
-            node = {one.node.name: one for one in await client.nodes()}[lost]
+            node = {view.node.name: view for view in await client.nodes()}[lost]
             return node.health is not None and node.health.status is Status.PASSING
 
         await eventually(is_back)
@@ -117,7 +119,9 @@ async def test_the_services_of_a_dead_client_become_unhealthy(agents, eventually
         await agents.crash("c1")
 
         async def is_gone() -> bool:
-            return ["alive"] == [one.service.id for one in web.view.select(healthy=True).instances]
+            return ["alive"] == [
+                instance.service.id for instance in web.view.select(healthy=True).instances
+            ]
 
         await eventually(is_gone)
         assert 2 == len(web.view.instances)
@@ -135,11 +139,11 @@ async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
     await agents.crash(leaver)
 
     async def is_gone() -> bool:
-        return leaver not in [one.node.name for one in await others[0].nodes()]
+        return leaver not in [view.node.name for view in await others[0].nodes()]
 
     await eventually(is_gone)
     assert () == (await others[0].lookup("web", healthy=False)).instances
-    assert {"left", "alive"} == {one.health.value for one in await others[1].members()}
+    assert {"left", "alive"} == {member.health.value for member in await others[1].members()}
 
 
 @pytest.mark.long
@@ -247,7 +251,7 @@ async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, are_eq
         reply = await client.with_token(token).call(
             Lookups.lookup, "web", ReadOptions(after=before)
         )
-        found.append([one.service.port for one in reply.value.instances])
+        found.append([instance.service.port for instance in reply.value.instances])
 
     with trio.fail_after(3 * TEST_TIMEOUT):  # each token needs a watch of its own
         async with trio.open_nursery() as nursery:

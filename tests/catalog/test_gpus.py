@@ -39,7 +39,7 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
             return await stack.enter_async_context(open_catalog(config, Gpus()))
 
         async def has_both() -> bool:
-            return all([len(await one.call(Wan.datacenters)) == 2 for one in (first, second)])
+            return all([len(await agent.call(Wan.datacenters)) == 2 for agent in (first, second)])
 
         server = {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"}
         server["gossip_wan"] = rumor.Config.local()

@@ -102,16 +102,16 @@ async def test_a_stale_answer_that_is_too_old_is_not_given(agent):
 
 async def test_a_lock_has_one_holder_and_a_token(agent):
     """The test uses the public methods. The second session must wait for the release."""
-    one = await agent.create_session(agent.name, ttl=30, lock_delay=0)
+    session = await agent.create_session(agent.name, ttl=30, lock_delay=0)
     two = await agent.create_session(agent.name, ttl=30)
-    token = await agent.acquire("jobs", one, b"one")
+    token = await agent.acquire("jobs", session, b"one")
     with pytest.raises(Refused) as refused:
         await agent.acquire("jobs", two)
     assert LOCKED == refused.value.code
 
-    await agent.destroy_session(one)
+    await agent.destroy_session(session)
     later = await agent.acquire("jobs", two)
-    assert (("jobs", 1, one), ("jobs", 2, two)) == (
+    assert (("jobs", 1, session), ("jobs", 2, two)) == (
         (token.key, token.lock_index, token.session),
         (later.key, later.lock_index, later.session),
     )
@@ -152,7 +152,7 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
     async with connect(agent.address) as client, client.subscribe_keys("config/") as config:
         with trio.fail_after(20):
             assert await anext(config) == config.view
-            assert [("config/a", b"1")] == [(one.key, one.value) for one in config.view]
+            assert [("config/a", b"1")] == [(entry.key, entry.value) for entry in config.view]
             index = await agent.put("config/b", b"2")
             change = await anext(config)
             assert isinstance(change, KeyChange)
@@ -178,7 +178,7 @@ async def test_external_registrations_stay(agent):
 
     await agent.do(Services.set_check, "router", "ping", Status.CRITICAL, "lost")
     reply = await agent.call(Lookups.checks, Status.CRITICAL)
-    assert ["ping"] == [one.state.id for one in reply.value]
+    assert ["ping"] == [check.state.id for check in reply.value]
 
 
 async def test_the_agents_own_checks_and_maintenance_reach_the_catalog(agent):
@@ -195,7 +195,7 @@ async def test_the_agents_own_checks_and_maintenance_reach_the_catalog(agent):
         assert (await agent.lookup("web")).instances == ()
         await agent.maintain("web", enable=False)
         await until_healthy(agent, 1)
-    found = {one.state.id: one.state.status for one in await agent.call(Registrar.checks)}
+    found = {check.state.id: check.state.status for check in await agent.call(Registrar.checks)}
     assert {"extra", "mirror", "service:web"} == found.keys()
 
 
@@ -231,8 +231,8 @@ async def test_a_check_may_be_replaced_by_another_kind(agent, unused_address):
     await agent.register_check(TcpCheck(unused_address, id="c", interval=0.05), "")
     with trio.fail_after(20):
         while True:
-            (one,) = await agent.call(Registrar.checks)
-            if one.state.status is Status.CRITICAL:
+            (check,) = await agent.call(Registrar.checks)
+            if check.state.status is Status.CRITICAL:
                 break
             await trio.sleep(0.02)
-    assert "tcp" == one.state.kind
+    assert "tcp" == check.state.kind

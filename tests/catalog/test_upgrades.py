@@ -145,7 +145,9 @@ async def test_a_diverged_server_is_unhealthy_and_forwards_its_requests(
         assert "s1 reports that" in caplog.text
         health = await cluster.nodes["c1"].call(Operator.health)
         assert [("s1", True)] == [
-            (one.name, "differs" in one.problem) for one in health.servers if not one.healthy
+            (server.name, "differs" in server.problem)
+            for server in health.servers
+            if not server.healthy
         ]
         assert 2 == await odd.do(First.add, 1)
         await trio.sleep(1)
@@ -205,8 +207,8 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
 
         async def counts() -> list[int | None]:
             return [
-                await one.replica.read_stale(lambda it: it.mirror.rows.get("c"))
-                for one in cluster.servers
+                await server.replica.read_stale(lambda it: it.mirror.rows.get("c"))
+                for server in cluster.servers
             ]
 
         for name in ("s1", "s2", "s3"):

@@ -234,7 +234,10 @@ async def open_sqlite(name: str, servers: dict[str, str], _version: int):
     from quorum_sqlite.server import open_database  # noqa: PLC0415 - only this kind needs it
 
     async with AsyncExitStack() as stack:
-        raft, databases = None, [f"{one}.db" for one in ([name] if name in servers else servers)]
+        raft, databases = (
+            None,
+            [f"{server}.db" for server in ([name] if name in servers else servers)],
+        )
         if name in servers:
             given: Any = {"name": name, "members": servers, "raft": RAFT, **keywords(data_dir=name)}
             settings = load_settings(default_cluster="sqlite", **given, **credentials(name))
@@ -352,7 +355,7 @@ class RegistryUser:
         return {
             "sold": await self.registry.read(ShopRegistry.sales),
             "without_price": [item for item in priced if f"prices/{item}" not in keys],
-            "services": sorted(one.service.id for one in shops.instances),
+            "services": sorted(instance.service.id for instance in shops.instances),
         }
 
 
@@ -525,8 +528,17 @@ async def see_spread(user: RegistryUser, servers: int) -> None:
 
 
 ORDERS: dict[str, Any] = {
-    one.__name__: one
-    for one in (become_ready, compare, follow, drop_log, read, library_version, spread, see_spread)
+    function.__name__: function
+    for function in (
+        become_ready,
+        compare,
+        follow,
+        drop_log,
+        read,
+        library_version,
+        spread,
+        see_spread,
+    )
 }
 OPENINGS: dict[str, Any] = {"class": open_class, "sqlite": open_sqlite, "registry": open_registry}
 

@@ -48,7 +48,7 @@ async def add_to_class(directory: str, item: str):
     ) as shop:
         await shop.do(Shop.add, item)
         assert Tags(bytearray(1)) == await shop.read(lambda it: it.rows[0])
-        yield shop.server, await shop.read(lambda it: [one for one in ITEMS if one in it.rows])
+        yield shop.server, await shop.read(lambda it: [key for key in ITEMS if key in it.rows])
 
 
 @asynccontextmanager
@@ -62,7 +62,7 @@ async def add_to_sqlite(directory: str, item: str):
         quorum.connect([ADDRESS], Schedules) as locks,
     ):
         await locks.do(Schedules.acquire, item, item, 3600.0)
-        yield server, [one for one in ITEMS if not await locks.read(Schedules.is_free, one)]
+        yield server, [key for key in ITEMS if not await locks.read(Schedules.is_free, key)]
 
 
 @asynccontextmanager

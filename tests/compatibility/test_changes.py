@@ -104,9 +104,9 @@ class Classes:
             rows: list[row] = attrs.Factory(list)
 
             @quorum.command
-            def add(self, one: row) -> row:
-                self.rows.append(one)
-                return one
+            def add(self, item: row) -> row:
+                self.rows.append(item)
+                return item
 
             @quorum.command
             def all(self) -> list[row]:
@@ -155,9 +155,9 @@ class Registries:
             rows: Table[str, row] = attrs.Factory(Table)
 
             @quorum.command
-            def add(self, one: row) -> row:
-                self.rows.put(one.name, one)
-                return one
+            def add(self, item: row) -> row:
+                self.rows.put(item.name, item)
+                return item
 
             def all(self) -> list[row]:
                 return list(self.rows.scan().values())

@@ -30,8 +30,8 @@ WIDER = row(port=PORT, site=(str, ""))
 MODEL = row(model_row, port=PORT)
 
 
-def with_site(one: Any) -> Any:
-    return attrs.evolve(one, site="berlin")
+def with_site(item: Any) -> Any:
+    return attrs.evolve(item, site="berlin")
 
 
 class Rollout(NamedTuple):
@@ -75,7 +75,7 @@ async def test_a_rollout_under_writes_keeps_replicas_equal(nursery, autojump_clo
             break
     for name in "abc":
         rows = await servers.running[name].rows()
-        assert list("abc" if completes else "a") == [one.name for one in rows]
+        assert list("abc" if completes else "a") == [row.name for row in rows]
         assert is_ready(servers, name)
 
 
@@ -136,9 +136,9 @@ def shop_of(make: Any, base: Any, mail: str, credit: str) -> tuple[Any, Any]:
         users: Table[str, user] = attrs.Factory(Table)
 
         @command
-        def store(self, one: user) -> user:
-            self.users.put(one.name, one)
-            return one
+        def store(self, item: user) -> user:
+            self.users.put(item.name, item)
+            return item
 
         def copies(self, count: int) -> list[user | None]:
             return [self.users.get("eva")] * count

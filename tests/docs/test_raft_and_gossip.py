@@ -70,7 +70,7 @@ def test_the_consumer_sees_its_job_assigned(project):
     ) as shell:
         try:
             lines = iter(shell.stdout.readline, "ended\n")
-            assert any("{'encode': Worker(name='w" in one for one in lines)
+            assert any("{'encode': Worker(name='w" in entry for entry in lines)
         finally:
             os.killpg(shell.pid, signal.SIGKILL)
 

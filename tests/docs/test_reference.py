@@ -22,7 +22,9 @@ def test_each_public_name_is_described_once():
         for listed in re.findall(r"(?::members:|py:data::) (.*)", page(module, names))
         for name in listed.split(", ")
     ]
-    public = {(name, id(one)) for module in MODULES for name, one in public_names(module).items()}
+    public = {
+        (name, id(value)) for module in MODULES for name, value in public_names(module).items()
+    }
 
     assert sorted(public) == sorted(described)
     assert "`~quorum.Unavailable`" in page("catalog", homes()["catalog"])
@@ -58,18 +60,18 @@ def test_the_documents_and_examples_import_only_what_is_in_the_reference():
 @pytest.mark.long
 def test_each_error_is_in_the_reference():
     """The reference covers `errors.py`, and the errors that a listed docstring says are raised."""
-    public = {name: one for module in MODULES for name, one in public_names(module).items()}
+    public = {name: value for module in MODULES for name, value in public_names(module).items()}
     wanted = {
         name
         for package in ("quorum.errors", "rumor._errors", "catalog.errors")
-        for name, one in vars(import_module(package)).items()
-        if isinstance(one, type) and issubclass(one, Exception)
-        if one.__module__ != "quorumkit._errors"  # these only add the outcome to a message
+        for name, value in vars(import_module(package)).items()
+        if isinstance(value, type) and issubclass(value, Exception)
+        if value.__module__ != "quorumkit._errors"  # these only add the outcome to a message
         if name != "CallRefused"  # callers catch it as `Refused`
     }
     for owner in public.values():
-        for one in [owner, *(vars(owner).values() if isinstance(owner, type) else ())]:
-            raises = (getattr(one, "__doc__", None) or "").partition("Raises:\n")[2]
+        for value in [owner, *(vars(owner).values() if isinstance(owner, type) else ())]:
+            raises = (getattr(value, "__doc__", None) or "").partition("Raises:\n")[2]
             wanted |= set(re.findall(r"^ +([A-Z]\w+): ", raises.partition("\n\n")[0], re.MULTILINE))
 
     assert set() == wanted - public.keys() - vars(builtins).keys()

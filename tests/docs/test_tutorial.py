@@ -19,7 +19,9 @@ def owners(directory, export, lines):
         offices = []
         for line in lines:
             *variables, _python, program = line.split()
-            env = os.environ | dict(one.split("=", 1) for one in [export.split()[1], *variables])
+            env = os.environ | dict(
+                assignment.split("=", 1) for assignment in [export.split()[1], *variables]
+            )
             words = [sys.executable, "-W", "error", program]
             office = subprocess.Popen(words, cwd=directory, env=env, stdout=subprocess.PIPE)
             stack.enter_context(office)

@@ -52,12 +52,12 @@ with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), Gpus()) as server:
 def test_the_example_is_short_and_uses_only_public_names():
     """It has at most 100 lines, and imports only from the top of `catalog`."""
     text = EXAMPLE.read_text()
-    imports = [one for one in ast.walk(ast.parse(text)) if isinstance(one, ast.ImportFrom)]
-    ours = [one for one in imports if str(one.module).startswith("catalog")]
+    imports = [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.ImportFrom)]
+    ours = [node for node in imports if str(node.module).startswith("catalog")]
 
     assert len(text.splitlines()) <= 100
-    assert {"catalog"} == {one.module for one in ours}
-    used = {name.name for one in ours for name in one.names}
+    assert {"catalog"} == {node.module for node in ours}
+    used = {name.name for node in ours for name in node.names}
     assert used | set(re.findall(r"catalog\.(\w+)", text)) <= set(catalog.__all__)
 
 

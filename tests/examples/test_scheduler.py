@@ -40,7 +40,9 @@ def check_histories(count, first_seed):
     def check(steps, gossip_seed):
         async def history(world: World):
             for fault, victims, seconds in steps:
-                names = [(world.leader or "s1") if one == "leader" else one for one in victims]
+                names = [
+                    (world.leader or "s1") if victim == "leader" else victim for victim in victims
+                ]
                 await (world.heal() if fault == "heal" else getattr(world, fault)(*names))
                 await world.wait(seconds)
 

@@ -111,8 +111,8 @@ def needs_not_checked_before_the_log(patch):
 @caught_by(NamedTest(f"{AUTHORIZER}a_transaction_with_a_forbidden_step_does_nothing"))
 def transaction_judged_by_its_first_step(patch):
     """Access control decides about only one step of a transaction."""
-    each = transactions._permissions_for_each
-    patch.setattr(transactions, "_permissions_for_each", lambda steps: each(steps[:1]))
+    original = transactions._permissions_for_each
+    patch.setattr(transactions, "_permissions_for_each", lambda steps: original(steps[:1]))
 
 
 @caught_by(NamedTest(f"{CUSTOM}a_query_sees_only_visible_rows"))

@@ -123,7 +123,9 @@ def lost_voter_removed(patch):
 
     def remove_silent(members, states):
         left = autopilot.GossipStatus.LEFT
-        states = {n: evolve(one, status=left) if one.silent else one for n, one in states.items()}
+        states = {
+            n: evolve(state, status=left) if state.silent else state for n, state in states.items()
+        }
         return remove(members, states)
 
     patch.setattr(autopilot, "_remove_departed", remove_silent)

@@ -458,7 +458,7 @@ def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
 
     def mutated(state: State, event: UserEvent, **options: bool) -> None:
         known = state.user_events.values()
-        if all((one.name, one.payload) != (event.name, event.payload) for one in known):
+        if all((seen.name, seen.payload) != (event.name, event.payload) for seen in known):
             on_event(state, event, **options)
 
     patch.setattr(user_events, "on_event", mutated)

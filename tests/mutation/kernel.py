@@ -28,7 +28,7 @@ def admitted_without_a_feature(patch):
 )
 def returned_without_a_feature(patch):
     """The autopilot adds a server with data, whatever its release."""
-    patch.setattr(ServerState, "eligible", property(lambda one: one.status.value == "alive"))
+    patch.setattr(ServerState, "eligible", property(lambda state: state.status.value == "alive"))
 
 
 @caught_by(

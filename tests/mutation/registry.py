@@ -61,7 +61,9 @@ REGISTRY_SWEEP = NamedTest(
 def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     """A lock can be acquired during its lock-delay."""
     ended = Keys._on_session_ended
-    patch.setattr(Keys, "_on_session_ended", lambda it, one: ended(it, evolve(one, lock_delay=0)))
+    patch.setattr(
+        Keys, "_on_session_ended", lambda it, session: ended(it, evolve(session, lock_delay=0))
+    )
 
 
 @caught_by(named(f"{HOLDERS}a_lock_is_taken_over_after_its_holder_has_stopped"))
@@ -69,7 +71,7 @@ def long_session_ends_with_its_node(patch: pytest.MonkeyPatch) -> None:
     """Gossip ends a session whose holder relies on it for longer than the lock delay."""
     patch.setattr(
         "catalog._client.api.LiveSession",
-        lambda catalog, one: LiveSession(catalog, evolve(one, node_checks=[GOSSIP_CHECK])),
+        lambda catalog, session: LiveSession(catalog, evolve(session, node_checks=[GOSSIP_CHECK])),
     )
 
 
@@ -263,9 +265,9 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age of a result ignores the time for which the client was paused."""
     read = BaseSubscription._read
 
-    async def mutated(one: Any, wait: float) -> None:
-        await read(one, wait)
-        one._last_current_at = trio.current_time()
+    async def mutated(subscription: Any, wait: float) -> None:
+        await read(subscription, wait)
+        subscription._last_current_at = trio.current_time()
 
     patch.setattr(BaseSubscription, "_read", mutated)
 
@@ -316,7 +318,9 @@ def tags_decoded(patch: pytest.MonkeyPatch) -> None:
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
     """A subscriber is not told of the first of the changes in an answer."""
     find = BaseSubscription._diff_rows
-    patch.setattr(BaseSubscription, "_diff_rows", lambda one, before: find(one, before)[1:])
+    patch.setattr(
+        BaseSubscription, "_diff_rows", lambda subscription, before: find(subscription, before)[1:]
+    )
 
 
 @caught_by(

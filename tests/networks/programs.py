@@ -68,7 +68,10 @@ def named_agent(name, role, secret_file):
         while True:
             with suppress(QuorumError):
                 registry.register(Service("web", port=80))
-                print("web is at", sorted(one.address for one in registry.lookup("web").instances))
+                print(
+                    "web is at",
+                    sorted(instance.address for instance in registry.lookup("web").instances),
+                )
             time.sleep(0.5)
 
 

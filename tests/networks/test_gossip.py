@@ -47,9 +47,9 @@ def firewall(host, rule, hook="input"):
 @contextmanager
 def printing(text, *hosts):
     """Wait after the block until each host has printed the text once more."""
-    before = {one: one.output.count(text) for one in hosts}
+    before = {host: host.output.count(text) for host in hosts}
     yield
-    has_printed = lambda: all(one.output.count(text) > count for one, count in before.items())
+    has_printed = lambda: all(host.output.count(text) > count for host, count in before.items())
     assert wait_until(has_printed, SECONDS_MAX), text
 
 
@@ -77,7 +77,7 @@ class Cluster:
         ann, self.bob, cem = site.servers
         self.others, self.options = (ann, cem), options
         for host in self.others:
-            start(host, *(one for one in options if one != "hidden"))
+            start(host, *(option for option in options if option != "hidden"))
         if "hidden" in options:
             rule = f"udp dport {PORT} redirect to :{HIDDEN_PORT}"
             add_rule(self.bob, "nat", "nat hook prerouting", rule)
@@ -105,14 +105,14 @@ class Cluster:
 
     def assert_no_failure(self):
         time.sleep(ATTACK_SECONDS)
-        assert not any("Failed" in one.output for one in (self.bob, *self.others))
+        assert not any("Failed" in host.output for host in (self.bob, *self.others))
 
 
 @isolated
 def test_firewall_rejects_and_pauses_are_not_reported_as_crashes(site):
     """A real crash is, even if a forked child survives; the member then rejoins without seeds."""
     cluster = Cluster(site)
-    rules = [(one, "input") for one in (REJECT_TCP, REJECT_UDP, REJECT_ANN, "reject")]
+    rules = [(rule, "input") for rule in (REJECT_TCP, REJECT_UDP, REJECT_ANN, "reject")]
     for rule, hook in [*rules, ("reject", "output")]:
         with firewall(cluster.bob, rule, hook):
             cluster.assert_no_failure()
@@ -138,7 +138,7 @@ def test_stream_resets_and_a_dead_proxy_are_not_reported_as_crashes(site):
     cluster.start_bob()
     cluster.proxy.kill()
     time.sleep(ATTACK_SECONDS)
-    assert [one.output.count("Failed") for one in cluster.others] == [1, 1]
+    assert [host.output.count("Failed") for host in cluster.others] == [1, 1]
 
 
 @isolated

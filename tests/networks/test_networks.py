@@ -63,21 +63,21 @@ class Site:
 
     def update_names(self):
         """Let DNS have the present address of each server."""
-        self.names |= {f"{one.name}.shop": one.ip for one in self.servers}
+        self.names |= {f"{host.name}.shop": host.ip for host in self.servers}
 
     def silence_first_name_server(self):
         """Let each lookup wait 5 s for a name server that does not answer."""
         shell(f"ip address add {SILENT_NAME_SERVER}/24 dev br0")
         self._silent = _dns_port(SILENT_NAME_SERVER)
-        for one in (*self.servers, self.client):
+        for host in (*self.servers, self.client):
             servers = f"nameserver {SILENT_NAME_SERVER}\nnameserver {HUB}\n"
-            (one.folder / "resolv.conf").write_text(servers)
+            (host.folder / "resolv.conf").write_text(servers)
 
-    def start_cluster(self, host_of=lambda one: f"{one.name}.shop"):
+    def start_cluster(self, host_of=lambda host: f"{host.name}.shop"):
         """Start a Raft server on each of the three hosts."""
-        members = ",".join(f"{one.name}={host_of(one)}:7000" for one in self.servers)
-        for one in self.servers:
-            one.python(PROGRAMS, "server", one.name, members, self.secret_file)
+        members = ",".join(f"{host.name}={host_of(host)}:7000" for host in self.servers)
+        for host in self.servers:
+            host.python(PROGRAMS, "server", host.name, members, self.secret_file)
 
     def _answer(self, port):
         while True:
@@ -114,11 +114,11 @@ def run_quorum(*arguments):
 
 def expect(text, *hosts, times=1):
     """Wait until each host has printed the text, from now on."""
-    before = {one: one.output.count(text) for one in hosts}
-    for one, count in before.items():
+    before = {host: host.output.count(text) for host in hosts}
+    for host, count in before.items():
         wanted = count + times
-        is_there = wait_until(lambda: one.output.count(text) >= wanted, SECONDS_MAX)  # noqa: B023
-        assert is_there, f"{one.name} has not printed {text!r}"
+        is_there = wait_until(lambda: host.output.count(text) >= wanted, SECONDS_MAX)  # noqa: B023
+        assert is_there, f"{host.name} has not printed {text!r}"
 
 
 def expect_writes(*hosts):
@@ -200,8 +200,8 @@ def test_a_cluster_survives_a_dns_outage_and_address_changes(site):
     expect_writes(*site.servers)
 
     site.is_dns_up = True
-    for number, one in enumerate(site.servers, 21):
-        one.move(number)
+    for number, host in enumerate(site.servers, 21):
+        host.move(number)
     site.update_names()
     expect_writes(*site.servers)
 
@@ -223,15 +223,15 @@ def test_the_registry_follows_dns_to_new_addresses(site):
     """One agent's name means loopback to itself, and DNS never learns that of the client agent."""
     hosts = [*site.servers, site.client]
     (hosts[0].folder / "hosts").write_text("127.0.0.1 localhost\n127.0.1.1 ann.shop\n")
-    for one in hosts:
-        role = "client" if one is site.client else "server"
-        one.python(PROGRAMS, "named_agent", one.name, role, site.secret_file)
-    expect(f"web is at {sorted(one.ip for one in hosts)}", *hosts)
+    for host in hosts:
+        role = "client" if host is site.client else "server"
+        host.python(PROGRAMS, "named_agent", host.name, role, site.secret_file)
+    expect(f"web is at {sorted(host.ip for host in hosts)}", *hosts)
 
-    for number, one in enumerate(hosts, 21):
-        one.move(number)
+    for number, host in enumerate(hosts, 21):
+        host.move(number)
     site.update_names()
-    expect(f"web is at {sorted(one.ip for one in hosts)}", *hosts)
+    expect(f"web is at {sorted(host.ip for host in hosts)}", *hosts)
 
 
 @isolated
@@ -250,7 +250,7 @@ def test_a_client_falls_back_to_its_load_balancer(site):
     """The advertised addresses are unreachable. A write that cannot be sent is not in doubt."""
     balancer, client = Host("balancer", 11, site.folder), site.client
     client.cut_off(*site.servers)
-    site.start_cluster(lambda one: one.ip)
+    site.start_cluster(lambda host: host.ip)
     process = balancer.python(PROGRAMS, "load_balancer", site.servers[0].ip)
     expect_writes(*site.servers)
     client.python(PROGRAMS, "client", f"{balancer.ip}:7000", 5, site.secret_file)

@@ -51,8 +51,8 @@ ERRORS_OF_ONE_PROCESS = [
 @pytest.mark.parametrize(("error", "outcome"), ERRORS + ERRORS_OF_ONE_PROCESS)
 def test_an_error_message_ends_with_the_request_outcome_even_after_pickling(error, outcome):
     """A worker process sends its error to its parent with `pickle`."""
-    for each in (error, copy(error), pickle.loads(pickle.dumps(error))):
-        assert str(each) == f"{error.reason}. {outcome}"
+    for variant in (error, copy(error), pickle.loads(pickle.dumps(error))):
+        assert str(variant) == f"{error.reason}. {outcome}"
 
 
 @pytest.mark.parametrize("error", [error for error, _ in ERRORS])
@@ -60,8 +60,8 @@ def test_both_protocols_send_an_error_without_its_outcome_suffix(error):
     """The receiver's class adds the outcome again."""
     with pytest.raises(errors.QuorumError) as received:
         result_of([1, *fields_of(error)])
-    for each in (received.value, error_of(failure_of(1, error))):
-        assert (each.reason, str(each)) == (error.reason, str(error))  # type: ignore[attr-defined]
+    for variant in (received.value, error_of(failure_of(1, error))):
+        assert (variant.reason, str(variant)) == (error.reason, str(error))  # type: ignore[attr-defined]
 
 
 def test_a_quoted_error_has_no_outcome():

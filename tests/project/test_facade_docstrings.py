@@ -27,7 +27,7 @@ FACADES = [
 def methods(module):
     """Return the public methods of a module's classes, each with its original for trio."""
     facade, package = import_module(module), import_module(module.partition(".")[0])
-    classes = [one for name in facade.__all__ if inspect.isclass(one := getattr(facade, name))]
+    classes = [value for name in facade.__all__ if inspect.isclass(value := getattr(facade, name))]
     found = {}
     for kind in sorted(classes, key=lambda kind: len(kind.__mro__)):  # base classes come first
         for name, method in inspect.getmembers(kind, inspect.isfunction):
@@ -54,7 +54,9 @@ def test_each_facade_method_has_a_full_docstring(module):
     """It is that of trio, and more than a pointer to another method."""
     names = [method.__qualname__ for method in outdated(module)]
     assert [] == names, f"run `python -m {__name__}`"
-    assert [] == [one.__qualname__ for one in methods(module) if one.__doc__.startswith("See ")]
+    assert [] == [
+        method.__qualname__ for method in methods(module) if method.__doc__.startswith("See ")
+    ]
 
 
 @pytest.mark.parametrize("module", FACADES)
@@ -63,7 +65,7 @@ def test_each_method_has_the_parameters_of_trio(module):
 
     def parameters(function):
         found = inspect.signature(function).parameters.values()
-        return [(one.name, one.kind, one.default) for one in found]
+        return [(param.name, param.kind, param.default) for param in found]
 
     for method, original in methods(module).items():
         assert parameters(original) == parameters(method), method
@@ -99,7 +101,9 @@ def write_docstring(method, text):
     source = path.read_text()
     node: Any = ast.parse(source)
     for name in method.__qualname__.split("."):
-        node = [one for one in node.body if getattr(one, "name", "") == name][-1]  # after overloads
+        node = [child for child in node.body if getattr(child, "name", "") == name][
+            -1
+        ]  # after overloads
     if re.search(r"(?m)^(Args|Raises|Returns):$", text):
         text += "\n"  # the linter wants an empty line after the last section
     quoted = f'"""{text}\n"""\n' if "\n" in text else f'"""{text}"""\n'

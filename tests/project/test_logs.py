@@ -24,7 +24,7 @@ async def test_a_log_record_has_a_message_and_structured_fields(autojump_clock, 
     with caplog.at_level(logging.INFO, "quorum"):
         async with open_cluster(Counter) as cluster:
             leader = await cluster.leader()
-    elected = next(one for one in caplog.records if getattr(one, "role", "") == "leader")
+    elected = next(record for record in caplog.records if getattr(record, "role", "") == "leader")
     assert ("announced", leader.id, leader.term) == (elected.event, elected.server, elected.term)
     assert f"Raft: node {leader.id} is leader, term {leader.term} (elected)" == elected.getMessage()
 

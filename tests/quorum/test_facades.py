@@ -64,8 +64,8 @@ def test_the_blocking_facade_runs_servers():
     settings = cluster()
     with ExitStack() as stack:
         servers = {
-            name: stack.enter_context(blocking.open_server(**each))
-            for name, each in settings.items()
+            name: stack.enter_context(blocking.open_server(**options))
+            for name, options in settings.items()
         }
         leader = servers[servers["ann"].wait_leader()]
         assert (True, leader.id, leader.id) == (leader.is_leader, leader.id, leader.leader)
@@ -91,8 +91,8 @@ def test_the_asyncio_facade_runs_servers():
         settings = cluster()
         async with asyncio.timeout(TEST_TIMEOUT), AsyncExitStack() as stack:
             servers = {
-                name: await stack.enter_async_context(aio.open_server(**each))
-                for name, each in settings.items()
+                name: await stack.enter_async_context(aio.open_server(**options))
+                for name, options in settings.items()
             }
             leader = servers[await servers["ann"].wait_leader()]
             totals = await asyncio.gather(*(leader.propose(b"1") for _ in range(300)))
@@ -248,16 +248,18 @@ FORK_WARNING = "ignore:This process:DeprecationWarning"
 def run_program(text, *, interrupt=False):
     """Run this after `PROGRAM`, optionally with SIGINT; return its output and status."""
     line = [sys.executable, "-W", "error", "-W", FORK_WARNING, "-c", dedent(PROGRAM) + dedent(text)]
-    with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as one:
+    with subprocess.Popen(
+        line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as process:
         first = ""
         try:
             if interrupt:
-                first = one.stdout.readline()
-                one.send_signal(signal.SIGINT)
-            output, errors = one.communicate(timeout=TEST_TIMEOUT)
+                first = process.stdout.readline()
+                process.send_signal(signal.SIGINT)
+            output, errors = process.communicate(timeout=TEST_TIMEOUT)
         finally:
-            one.kill()
-    return first + output, errors.strip().splitlines()[-1:], one.returncode
+            process.kill()
+    return first + output, errors.strip().splitlines()[-1:], process.returncode
 
 
 @pytest.mark.long

@@ -77,11 +77,11 @@ async def test_a_second_server_of_the_same_name_is_refused():
     """Prometheus would drop the samples of one of them."""
     registry = CollectorRegistry()
     async with (
-        open_cluster(Counter, names=["ann"]) as one,
-        open_cluster(Counter, names=["ann"]) as other,
+        open_cluster(Counter, names=["ann"]) as first,
+        open_cluster(Counter, names=["ann"]) as second,
     ):
-        with exported(one.servers["ann"], registry):
-            with pytest.raises(ValueError, match="ann"), exported(other.servers["ann"], registry):
+        with exported(first.servers["ann"], registry):
+            with pytest.raises(ValueError, match="ann"), exported(second.servers["ann"], registry):
                 pass
             assert 1 == generate_latest(registry).count(b"quorum_voters{")
 

@@ -204,8 +204,8 @@ def send_signal(sender, name, process, terminal):
         case "killpg":
             os.killpg(process.pid, number)
         case "each process":  # like systemd and pm2
-            for each in (process, *psutil.Process(process.pid).children()):
-                each.send_signal(number)
+            for target in (process, *psutil.Process(process.pid).children()):
+                target.send_signal(number)
         case "keyboard":
             os.write(terminal, KEYS[name])
 

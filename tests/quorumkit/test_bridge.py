@@ -581,8 +581,8 @@ def test_timed_out_threads_do_not_block_later_wakeups():
     replies = []
 
     def answer_all(reply):
-        for each in (*replies, reply):
-            each(outcome.Value("answered"))
+        for deliver in (*replies, reply):
+            deliver(outcome.Value("answered"))
 
     with open_portal() as portal:
         callers = from_threads.ThreadCallers(portal, lambda error: error)

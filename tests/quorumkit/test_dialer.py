@@ -34,7 +34,7 @@ class World:
         await trio.sleep(self.lookup_seconds)
         if host not in self.names:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(0, 0, 0, "", (one, port)) for one in self.names[host]]
+        return [(0, 0, 0, "", (ip, port)) for ip in self.names[host]]
 
     async def connect(self, host, _port, **_):
         self.tried.append(host)

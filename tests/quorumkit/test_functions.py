@@ -33,8 +33,8 @@ async def async_generator() -> AsyncIterator[int]:
 def test_async_functions_and_generators_are_detected_through_wrappers(function: Any) -> None:
     """A decorated function and a partial are judged as the function is."""
     decorated = wraps(function)(lambda: function())  # noqa: PLW0108 - it hides the kind
-    for each in function, decorated, partial(function):
-        assert is_deferred(each) == (function is not plain)
+    for variant in function, decorated, partial(function):
+        assert is_deferred(variant) == (function is not plain)
 
 
 @pytest.mark.parametrize(

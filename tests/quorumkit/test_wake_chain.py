@@ -110,8 +110,8 @@ def test_a_call_from_a_signal_handler_does_not_block_other_wakeups():
     replies, is_handling, results, waiting = [], Event(), [], get_ident()
 
     def answer_both(reply):
-        for each in (*replies, reply):
-            each(Value(1))
+        for deliver in (*replies, reply):
+            deliver(Value(1))
 
     def interrupt():
         while not is_handling.wait(0.01):

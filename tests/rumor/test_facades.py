@@ -28,12 +28,14 @@ def test_the_blocking_agent_works():
             assert "bob" == next(events).member.name
             assert {"role": "db"} == dict(ada.members["bob"].meta)
             bob.broadcast("hello", b"all")
-            assert "hello" == next(one for one in events if isinstance(one, UserEvent)).name
+            assert "hello" == next(event for event in events if isinstance(event, UserEvent)).name
             with bob.query("load", names=["ada"], timeout=0.3) as poll:
                 question = next(events)
                 assert ("bob", "load") == (question.origin, question.name)
                 question.answer(b"low")
-                assert [("ada", b"low")] == [(one.source, one.payload) for one in poll]
+                assert [("ada", b"low")] == [
+                    (response.source, response.payload) for response in poll
+                ]
             with pytest.raises(TooLarge), bob.query("x" * 100):
                 pytest.fail("it is too long")
             bob.leave()
@@ -60,7 +62,7 @@ def test_the_asyncio_agent_works():
             assert {"ada", "bob"} == (await ada.members).keys() == (await bob.members).keys()
             async with bob.query("load", names=["ada"], timeout=0.3, acks=True) as poll:
                 await (await anext(events)).answer(b"low")
-                assert [b"low"] == [one.payload async for one in poll]
+                assert [b"low"] == [response.payload async for response in poll]
                 assert {"ada": None} == poll.acknowledged
             assert (await ada.keys.list()).is_complete
 

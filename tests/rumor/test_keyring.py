@@ -87,10 +87,10 @@ def test_repr_hides_the_keys() -> None:
 
 def test_new_keys_differ() -> None:
     """They are random, and long enough for AES-256."""
-    one, two = Keyring.new_key(), Keyring.new_key()
+    first, second = Keyring.new_key(), Keyring.new_key()
 
-    assert len(one) == len(two) == 32
-    assert one != two
+    assert len(first) == len(second) == 32
+    assert first != second
 
 
 def test_without_the_package_the_error_says_what_to_install(

@@ -49,11 +49,11 @@ def test_fresh_seeds_find_no_violation(fresh_seeds):
 @pytest.mark.long
 def test_a_seed_determines_its_run(monkeypatch):
     """A repeated seed gives the same entries and steps, even on a machine with slow queries."""
-    one = run(7, seconds=10.0)
+    first = run(7, seconds=10.0)
     monkeypatch.setattr("quorum._calls.queries.perf_counter", partial(next, count()))
-    two = run(7, seconds=10.0)
+    second = run(7, seconds=10.0)
 
-    assert (one.digest, one.counts) == (two.digest, two.counts)
+    assert (first.digest, first.counts) == (second.digest, second.counts)
 
 
 @pytest.mark.long

@@ -24,8 +24,8 @@ MUST_HAPPEN = (
 def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: int) -> None:
     """The seeds exercise every checked property."""
     missing = list(MUST_HAPPEN)
-    for each in range(seed, seed + 5):  # one is usually enough
-        report = run(each, datacenters=datacenters, seconds=15.0)
+    for next_seed in range(seed, seed + 5):  # one is usually enough
+        report = run(next_seed, datacenters=datacenters, seconds=15.0)
         assert [] == report.violations
         missing = [name for name in missing if not report.counts[name]]
         if not missing:

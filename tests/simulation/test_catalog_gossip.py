@@ -47,7 +47,7 @@ class Users:
             healthy = (
                 await agent.call(Lookups.lookup, "web", replication="gossip")
             ).value.instances
-            assert agent.name not in [one.node.name for one in healthy]
+            assert agent.name not in [instance.node.name for instance in healthy]
             if not self.changing:
                 return
             await agent.deregister("web")
@@ -62,12 +62,12 @@ class Users:
                 reply = await agent.call(Lookups.lookup, "web", healthy=False, replication="gossip")
                 before, failed = (
                     failed,
-                    {n for n, one in agent.node.agents.known.items() if not one.alive},
+                    {n for n, member in agent.node.agents.known.items() if not member.alive},
                 )
-                for one in reply.value.instances:
-                    assert one.node.name not in before & failed
-                    assert one.service.port >= newest.get(one.node.name, 0)
-                    newest[one.node.name] = one.service.port
+                for instance in reply.value.instances:
+                    assert instance.node.name not in before & failed
+                    assert instance.service.port >= newest.get(instance.node.name, 0)
+                    newest[instance.node.name] = instance.service.port
                 self.found[agent.name] = {i.node.name: i.service.port for i in web.view.instances}
 
 

@@ -94,5 +94,5 @@ def test_the_example_survives_the_faults_of_the_registry_simulator(seed):
                 world.kill(site)
 
     assert tables == {users.seen["c1"]} == {users.seen["c2"]}
-    assert [one.name for one in users.seen["c1"]] == ["c1", "c2"]
+    assert [worker.name for worker in users.seen["c1"]] == ["c1", "c2"]
     assert users.claims

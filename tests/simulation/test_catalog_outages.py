@@ -39,7 +39,7 @@ def test_a_mutation_is_caught(monkeypatch, promise, target, name, value) -> None
     monkeypatch.setattr(target, name, value)
     if promise == "NotKnown":  # a lookup has a second defence
         monkeypatch.setattr(lookups, "may_discover", lambda *_: True)
-    assert [promise] == [one.promise for one in outages.run(1, outages=1).violations]
+    assert [promise] == [violation.promise for violation in outages.run(1, outages=1).violations]
 
 
 @pytest.mark.long
@@ -51,4 +51,4 @@ def test_a_false_empty_list_is_found(monkeypatch) -> None:
 
     monkeypatch.setattr(lookups.Lookups, "_has_gossip", lambda *_: True)
     monkeypatch.setattr(lookups.Lookups, "_result", merged)
-    assert ["NotKnown"] == [one.promise for one in outages.run(1, outages=1).violations]
+    assert ["NotKnown"] == [violation.promise for violation in outages.run(1, outages=1).violations]

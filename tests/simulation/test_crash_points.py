@@ -62,7 +62,7 @@ def test_a_recovery_that_is_interrupted_is_repeated(server):
 
 def test_a_crash_point_is_deterministic():
     """The rig has no randomness and no real clock, so a failure can be repeated."""
-    one, two = (play(Crash("b", 77)) for _ in range(2))
+    first, second = (play(Crash("b", 77)) for _ in range(2))
 
-    assert one.now == two.now
-    assert one.observer.committed == two.observer.committed
+    assert first.now == second.now
+    assert first.observer.committed == second.observer.committed

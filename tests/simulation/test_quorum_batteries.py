@@ -57,7 +57,7 @@ class History:
 
     def newest(self, name: str) -> Any:
         """Return the latest result of this command."""
-        return next((each.result for each in reversed(self.done.values()) if each.name == name), 0)
+        return next((call.result for call in reversed(self.done.values()) if call.name == name), 0)
 
 
 def histories(make: Callable[[], Any], draw: Callable[[History, Random], bytes], seeds=3):

@@ -114,9 +114,9 @@ def test_two_processes_with_one_name_keep_all_invariants(budget, depth):
 
 def test_equal_searches_visit_equal_states():
     """Nothing depends on chance, or on the order in which sets are kept."""
-    one, two = (searched(2, 12, requests=1, crashes=1) for _ in range(2))
+    first, second = (searched(2, 12, requests=1, crashes=1) for _ in range(2))
 
-    assert (one.states, one.transitions) == (two.states, two.transitions)
+    assert (first.states, first.transitions) == (second.states, second.transitions)
 
 
 def test_a_forked_state_shares_nothing_mutable():

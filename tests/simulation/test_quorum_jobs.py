@@ -275,7 +275,7 @@ class World:
     async def break_machine(self, copy: Copy) -> None:
         self.broken, before = copy.server.id, len(self.attempts["hourly"])
         await trio.sleep(10 * HOUR)
-        machines = [each.copy.server.id for each in self.attempts["hourly"][before:]]
+        machines = [attempt.copy.server.id for attempt in self.attempts["hourly"][before:]]
         assert machines.count(self.broken) <= 1, "a job leaves a broken machine"
         self.broken = ""
 
@@ -331,7 +331,9 @@ def check(world: World, name: str) -> None:
         else:
             assert earlier.is_complete, "each run that begins is run to its end"
             assert not earlier.has_failed or earlier.run.attempt > 1, "a failure is retried"
-    skipped = {due for due in due_times if due < MONTH - HOUR} - {each.due for each in attempts}
+    skipped = {due for due in due_times if due < MONTH - HOUR} - {
+        attempt.due for attempt in attempts
+    }
     for failed, retry in pairwise(attempts):
         if failed.has_failed and failed.due == retry.due:
             skipped = {due for due in skipped if not failed.due < due < retry.ended}
@@ -361,7 +363,9 @@ def test_each_scheduled_run_of_a_month_completes_once(month, seed, monkeypatch):
 
     for name in JOBS:
         check(world, name)
-    assert any(each.run.attempt > 1 for each in world.attempts["hourly"]), "faults have hit runs"
+    assert any(attempt.run.attempt > 1 for attempt in world.attempts["hourly"]), (
+        "faults have hit runs"
+    )
     assert {"fatal", "hung"} == set(world.fates.values())
 
 
@@ -402,10 +406,12 @@ async def test_jobs_survive_a_broken_machine_a_fatal_run_and_a_hung_run(
         for name in cluster.replicas:
             nursery.start_soon(supervise, name)
         await trio.sleep_until(295)
-        statuses = [(await each.read(Schedules.jobs))["job"] for each in cluster.replicas.values()]
+        statuses = [
+            (await replica.read(Schedules.jobs))["job"] for replica in cluster.replicas.values()
+        ]
         nursery.cancel_scope.cancel()
 
-    times = [each.due for each in attempts]
+    times = [attempt.due for attempt in attempts]
     assert [10, 10, 20, 30, 40] + [fatal] * schedules.ATTEMPTS_MAX == [
         due for due in times if due <= fatal
     ]

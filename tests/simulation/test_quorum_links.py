@@ -36,7 +36,7 @@ def barred(topologies):
     """Return the situations in which a server reaches a majority but none is electable."""
     found = {}
     for topology in topologies:
-        stuck = [str(each) for each in situations(topology) if not each.electable]
+        stuck = [str(situation) for situation in situations(topology) if not situation.electable]
         if stuck and topology.connected:
             found[topology.name] = stuck
     return found
@@ -44,10 +44,14 @@ def barred(topologies):
 
 def judge(every, seed=1):
     """Play situations with different timeouts; return what was not as it must be."""
-    outcomes = [play(each, hold=HOLD_MIN, seed=seed + k) for k, each in enumerate(every)]
+    outcomes = [play(situation, hold=HOLD_MIN, seed=seed + k) for k, situation in enumerate(every)]
 
     assert outcomes
-    return [f"{each.situation.topology}, {each.situation}" for each in outcomes if each.broken]
+    return [
+        f"{outcome.situation.topology}, {outcome.situation}"
+        for outcome in outcomes
+        if outcome.broken
+    ]
 
 
 @pytest.mark.parametrize(("size", "count"), [(2, 2), (3, 4), (4, 11), (5, 34)])
@@ -68,9 +72,9 @@ def test_situations_are_distinguished_up_to_symmetry():
     """In a whole cluster all leaders are alike; in a chain its middle differs from its ends."""
     whole, chain = links(3, "ab ac bc"), links(3, "ab ac")
 
-    assert ["a led", "a led, c behind"] == [str(each) for each in situations(whole)]
+    assert ["a led", "a led, c behind"] == [str(situation) for situation in situations(whole)]
     assert ["a led", "a led, c behind", "b led", "b led, c behind", "b led, a behind"] == [
-        str(each) for each in situations(chain)
+        str(situation) for situation in situations(chain)
     ]
 
 
@@ -99,29 +103,31 @@ def test_the_docs_list_every_topology_without_progress():
 
     for name in BARRED:
         (row,) = (line for line in text.splitlines() if line.startswith(f"| {name} |"))
-        (topology,) = (each for each in named(5) if each.name == name)
+        (topology,) = (known for known in named(5) if known.name == name)
         assert topology == links(5, row.split("|")[2].replace(",", ""))
 
 
 @pytest.mark.long
 def test_three_servers_make_progress_wherever_the_topology_allows():
     """Progress is as predicted, the leader is stable, and the cluster recovers in time."""
-    assert [] == judge(each for topology in two_way(3) for each in situations(topology))
-    assert [] == judge(each for topology in any_way(3) for each in situations(topology))
+    assert [] == judge(situation for topology in two_way(3) for situation in situations(topology))
+    assert [] == judge(situation for topology in any_way(3) for situation in situations(topology))
 
 
 @pytest.mark.long
 def test_five_servers_make_progress_wherever_the_topology_allows():
     """With equal logs, one server with links to a majority is enough."""
     every = [
-        Situation(topology, each.leader, ALL_SERVERS)
+        Situation(topology, situation.leader, ALL_SERVERS)
         for topology in two_way(5)
-        for each in situations(topology)
-        if each.fresh == ALL_SERVERS
+        for situation in situations(topology)
+        if situation.fresh == ALL_SERVERS
     ]
 
     assert 90 == len(every)
-    assert all(bool(each.topology.connected) == bool(each.electable) for each in every)
+    assert all(
+        bool(situation.topology.connected) == bool(situation.electable) for situation in every
+    )
     assert [] == judge(every)
 
 
@@ -129,12 +135,12 @@ def test_five_servers_make_progress_wherever_the_topology_allows():
 def test_five_servers_wait_where_none_is_electable():
     """No term is started meanwhile, and the cluster recovers when the links heal."""
     every = [
-        each
+        situation
         for topology in (*two_way(5), *one_way_family(5))
-        for each in situations(topology)
-        if topology.connected and not each.electable
+        for situation in situations(topology)
+        if topology.connected and not situation.electable
     ]
-    outcomes = [play(each, hold=HOLD_MIN, seed=k) for k, each in enumerate(every)]
+    outcomes = [play(situation, hold=HOLD_MIN, seed=k) for k, situation in enumerate(every)]
 
     assert len(outcomes) >= sum(map(len, BARRED.values()))
     assert not any(outcome.live or outcome.terms for outcome in outcomes)
@@ -145,10 +151,10 @@ def test_five_servers_wait_where_none_is_electable():
 def test_five_servers_tolerate_one_way_links():
     """Known one-way topologies are played with equal logs."""
     assert [] == judge(
-        each
+        situation
         for topology in one_way_family(5)
-        for each in situations(topology)
-        if each.fresh == ALL_SERVERS
+        for situation in situations(topology)
+        if situation.fresh == ALL_SERVERS
     )
 
 
@@ -158,17 +164,17 @@ def test_plain_raft_flaps_where_ours_does_not():
     (chain,) = (topology for topology in named(5) if topology.name == "chain")
     every = [Situation(chain, leader, ALL_SERVERS) for leader in range(5)]
 
-    assert sum(play(each, hold=30, config=PLAIN).elections for each in every) > 5
-    assert sum(play(each, hold=30).elections for each in every) == 0
+    assert sum(play(situation, hold=30, config=PLAIN).elections for situation in every) > 5
+    assert sum(play(situation, hold=30).elections for situation in every) == 0
 
 
 @pytest.mark.long
 def test_an_idle_cluster_starts_no_elections_either(monkeypatch):
     """No election or new term occurs, although the candidates' logs stay up to date."""
     monkeypatch.setattr("tests.simulation.raft.links.WRITES", 0.001)
-    every = [each for topology in any_way(3) for each in situations(topology)]
-    equal = [each for each in every if len(each.fresh) == 3]
-    outcomes = [play(each, hold=HOLD_MIN, seed=k) for k, each in enumerate(equal)]
+    every = [situation for topology in any_way(3) for situation in situations(topology)]
+    equal = [situation for situation in every if len(situation.fresh) == 3]
+    outcomes = [play(situation, hold=HOLD_MIN, seed=k) for k, situation in enumerate(equal)]
 
     assert 0 == sum(outcome.elections + outcome.terms for outcome in outcomes)
 
@@ -229,8 +235,10 @@ def test_topology_names_are_unique_and_simulated():
     topologies = list(named(5))
 
     assert not any(
-        one.renamed(order) == other
-        for one, other in combinations(topologies, 2)
+        left.renamed(order) == right
+        for left, right in combinations(topologies, 2)
         for order in [tuple(range(5))]
     )
-    assert {each.name for each in topologies} == {each.name for each in two_way(5)} - {""}
+    assert {topology.name for topology in topologies} == {
+        topology.name for topology in two_way(5)
+    } - {""}

@@ -114,8 +114,8 @@ def test_a_new_server_in_place_of_one_that_lost_its_disk_loses_nothing():
     """Several disks are lost in turn, during crashes and partitions."""
     replaced = 0
     for seed in range(1, 9):
-        one, disk_loss = trial(seed, steps=4000)
-        report = one.report()
+        simulation, disk_loss = trial(seed, steps=4000)
+        report = simulation.report()
         assert [] == report.violations, str(report.violations[0])
         replaced += disk_loss.replaced
     assert replaced > 8

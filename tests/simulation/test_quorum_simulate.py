@@ -62,7 +62,7 @@ def test_a_correct_state_machine_passes_and_reports_its_coverage():
 
     assert report["runs"] == 6
     assert min(report["completed"], report["commands"]) > 60
-    assert all(report[each] for each in ("interrupted", "crashes", "partitions", "restores"))
+    assert all(report[fault] for fault in ("interrupted", "crashes", "partitions", "restores"))
 
 
 def test_a_machine_that_forgets_a_command_at_restore_is_found():
@@ -271,20 +271,20 @@ def test_invariants_are_checked_on_every_replica_after_every_batch():
 def test_in_the_end_replicas_are_compared_with_what_clients_know():
     """Acknowledged commands are all there, but indeterminate ones need not be."""
 
-    async def one(client):
+    async def workload(client):
         client.notes["asked"] += 1
         await client.propose(b"1")
         client.notes["acknowledged"] += 1
 
     def at_least(counters, notes):
         assert counters
-        assert all(notes["acknowledged"] <= each.total <= notes["asked"] for each in counters)
+        assert all(notes["acknowledged"] <= counter.total <= notes["asked"] for counter in counters)
 
     def all_of_it(counters, notes):
-        assert all(each.total == notes["asked"] for each in counters), "some never happened"
+        assert all(counter.total == notes["asked"] for counter in counters), "some never happened"
 
-    simulate(Counter, workload=one, outcome=at_least, seeds=range(4))
-    assert "Outcome: AssertionError" in found_in(Counter, one, outcome=all_of_it)
+    simulate(Counter, workload=workload, outcome=at_least, seeds=range(4))
+    assert "Outcome: AssertionError" in found_in(Counter, workload, outcome=all_of_it)
 
 
 @pytest.mark.long
@@ -652,6 +652,6 @@ def test_mistakes_in_the_arguments_get_clear_errors():
     with pytest.raises(ConfigError, match=r"is not a quorum\.lowlevel\.StateMachine"):
         simulate(Duck, workload=count)
     assert "returned False" in found_in(Counter, invariant=lambda counter: counter.total < 5)
-    assert "or `await`" in found_in(Counter, invariant=lambda one: invariant(counter=one))
+    assert "or `await`" in found_in(Counter, invariant=lambda state: invariant(counter=state))
     assert "define it with `async def`" in found_in(Counter, lambda _client: None)
     assert "use `client.propose`" in found_in(Counter, buy_any)

@@ -128,7 +128,7 @@ def test_all_variants_run_the_same_parameter_combinations() -> None:
         given.extend(runs)
         return [(100 if run.arm == "SWIM" else run.blocked, 0, 1, 1) for run in given]
 
-    result = SCENARIOS["lifeguard"](seeds=2, each=pretend)
+    result = SCENARIOS["lifeguard"](seeds=2, mapper=pretend)
     assert 2 * 18 * 5 == len(given)
     assert {2 * 18} == {sum(run.arm == arm for run in given) for arm in ARMS}
     plain, probe = result.rows[:2]

@@ -49,13 +49,13 @@ def test_an_application_that_forgets_an_event_is_found():
             if isinstance(event, Suspected):
                 self.online.discard(event.member.name)
 
-    with pytest.raises(SimulationFailed, match=r"Outcome: AssertionError .*: m\d sees ") as one:
+    with pytest.raises(SimulationFailed, match=r"Outcome: AssertionError .*: m\d sees ") as caught:
         simulate(Forgetful, outcome=everybody_is_seen)
-    assert " s  all faults have ended" in str(one.value)
-    assert "repeat it: SIMULATE_SEED=" in str(one.value)
+    assert " s  all faults have ended" in str(caught.value)
+    assert "repeat it: SIMULATE_SEED=" in str(caught.value)
     with pytest.raises(SimulationFailed) as two:
         simulate(Forgetful, outcome=everybody_is_seen)
-    assert str(one.value) == str(two.value)
+    assert str(caught.value) == str(two.value)
 
 
 def test_an_application_that_raises_is_found():

@@ -61,7 +61,7 @@ class Site:
         return f"{self._network}.{next(self._host_numbers) % 256}"
 
     def others(self, machine: Machine) -> list[Machine]:
-        return [each for each in self.machines if each is not machine]
+        return [other for other in self.machines if other is not machine]
 
     def report(self, text: str, indent: int = 4) -> None:
         """Report the progress."""

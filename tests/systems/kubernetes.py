@@ -107,7 +107,10 @@ class Cluster:
 
     def is_ready(self, name: str) -> bool:
         pod = self.get(f"pod/{name}")
-        conditions = {one["type"]: one["status"] for one in pod["status"].get("conditions", [])}
+        conditions = {
+            condition["type"]: condition["status"]
+            for condition in pod["status"].get("conditions", [])
+        }
         return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
     def wait_ready(self, replicas: int) -> None:

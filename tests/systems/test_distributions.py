@@ -68,7 +68,11 @@ def run(program: str, *arguments: str) -> str:
 def check_index_pages() -> None:
     """Each link in a description is absolute, and names a file of the repository."""
     installed = distributions(path=[str(path) for path in Path().glob("venv/lib/*/site-packages")])
-    ours = [one.metadata for one in installed if one.name.startswith("quorumkit")]
+    ours = [
+        distribution.metadata
+        for distribution in installed
+        if distribution.name.startswith("quorumkit")
+    ]
     assert 1 + len(APPLICATIONS) == len(ours)
     for metadata in ours:
         assert f"Source, {REPOSITORY}" in metadata.get_all("Project-URL", [])

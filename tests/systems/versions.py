@@ -110,7 +110,7 @@ def lock() -> int:
         "--custom-compile-command", "python -m tests.systems.versions --lock",
         "--no-emit-package", "quorumkit", "--no-emit-package", "quorumkit-balancer",
         "--output-file", "tests/requirements.txt",
-        "pyproject.toml", *(f"{one}/pyproject.toml" for one in APPLICATIONS), "-",
+        "pyproject.toml", *(f"{app}/pyproject.toml" for app in APPLICATIONS), "-",
     ]  # fmt: skip
     ours = b"--editable .\n--editable apps/balancer"  # the applications must get these from here
     return subprocess.run(command, cwd=ROOT, input=ours, check=False).returncode
@@ -123,9 +123,9 @@ def run_tests(python: str, versions: str, tests: list[str]) -> str:
     if python.endswith("t"):  # RE2, which the agent needs, has no wheels for it
         applications = ("apps/balancer", "apps/patroni", "apps/sqlite")
         library = LIBRARY_TESTS
-        tests = [one for one in tests if not one.startswith("apps/agent")]
-    if not any(Path(ROOT, one.partition("::")[0]).exists() for one in tests if one):
-        tests = [*tests, *library, *(f"{one}/tests" for one in applications)]
+        tests = [test for test in tests if not test.startswith("apps/agent")]
+    if not any(Path(ROOT, test.partition("::")[0]).exists() for test in tests if test):
+        tests = [*tests, *library, *(f"{app}/tests" for app in applications)]
     with TemporaryDirectory(prefix="quorumkit-") as directory:
         interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
         excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))
@@ -133,7 +133,7 @@ def run_tests(python: str, versions: str, tests: list[str]) -> str:
             *UV, "pip", "install", "--python", interpreter, "--resolution", RESOLUTIONS[versions],
             "--only-binary", ":all:", "--no-binary", "ydiff",  # Patroni needs it; it is pure Python
             "--excludes", excluded, "--editable", ".", "--requirements", "pyproject.toml",
-            "--all-extras", "--group", "test", *(f"--editable={one}" for one in applications),
+            "--all-extras", "--group", "test", *(f"--editable={app}" for app in applications),
         ]  # fmt: skip
         steps = {
             f"there is no python{python}": new_environment(python, directory),

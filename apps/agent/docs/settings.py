@@ -73,21 +73,21 @@ def shown(value: Any) -> str:
     if value == float("inf"):
         return "unlimited"
     if attrs.has(type(value)):
-        return f"`{{{', '.join(f'{key} = {one}' for key, one in attrs.asdict(value).items())}}}`"
+        return f"`{{{', '.join(f'{key} = {item}' for key, item in attrs.asdict(value).items())}}}`"
     return f"`{json.dumps(value.value if isinstance(value, enum.Enum) else value)}`"
 
 
 def rows(kind: Any, defaults: object = None) -> Iterator[str]:
     """Yield a table row for each setting that a class adds to its bases."""
     texts = descriptions(kind)
-    for one in attrs.fields(kind):
-        if one.init and not one.inherited and one.name not in SKIPPED:
-            declaration = f"{one.name}: {kind.__annotations__[one.name]}"
+    for field in attrs.fields(kind):
+        if field.init and not field.inherited and field.name not in SKIPPED:
+            declaration = f"{field.name}: {kind.__annotations__[field.name]}"
             unit = next(unit for pattern, unit in UNITS if re.search(pattern, declaration))
-            default = one.default
+            default = field.default
             if default is not attrs.NOTHING:
-                default = getattr(defaults, one.name, default)
-            yield f"| `{one.name}` | {unit} | {shown(default)} | {texts.get(one.name, '')} |"
+                default = getattr(defaults, field.name, default)
+            yield f"| `{field.name}` | {unit} | {shown(default)} | {texts.get(field.name, '')} |"
 
 
 def tables() -> Iterator[str]:

@@ -37,7 +37,8 @@ async def test_operators_are_warned_until_the_certificate_is_renewed(
 
     assert problem.text.startswith("the certificate for HTTPS of s1 expires at")
     assert 1 == sum(
-        one.levelname == "WARNING" and problem.text in one.message for one in caplog.records
+        record.levelname == "WARNING" and problem.text in record.message
+        for record in caplog.records
     )
     alerts = (Path(__file__).parents[3] / "deploy" / "alerts.yml").read_text()
     assert all("catalog_certificate_expiry_seconds" in text for text in (metrics, alerts))

@@ -88,7 +88,7 @@ def ask(home) -> Ask:
         data = await server.respond(dns.message.make_query(name, kind).to_wire())
         assert data is not None
         reply = dns.message.from_wire(data)
-        return reply.rcode(), [str(one) for each in reply.answer for one in each]
+        return reply.rcode(), [str(record) for rrset in reply.answer for record in rrset]
 
     return ask
 
@@ -122,11 +122,13 @@ async def test_every_call_of_the_http_api_may_name_a_data_centre(web, home):
     steps = [{"KV": {"Verb": "set", "Key": "b", "Value": "MQ=="}}]
     assert 200 == (await web.put("txn", json=steps, **there)).status_code
     session = (await web.put("session/create", json={}, **there)).json()["ID"]
-    assert [session] == [one["ID"] for one in (await web.get("session/list", **there)).json()]
+    assert [session] == [record["ID"] for record in (await web.get("session/list", **there)).json()]
     body = {"Datacenter": "away", "Node": "db", "Address": "10.0.0.8"}
     assert (await web.put("catalog/register", json=body)).json()
     nodes = (await web.get("catalog/nodes", **there)).json()
-    assert [("db", "away"), ("n1", "away")] == [(one["Node"], one["Datacenter"]) for one in nodes]
+    assert [("db", "away"), ("n1", "away")] == [
+        (entry["Node"], entry["Datacenter"]) for entry in nodes
+    ]
     assert 1 == len((await web.get("health/service/web", **there)).json())
     assert {"away"} == set((await web.get("operator/usage", **there)).json()["Usage"])
     leaders = [(await web.get(path)).json() for path in ("status/leader", "status/leader?dc=away")]
@@ -134,21 +136,23 @@ async def test_every_call_of_the_http_api_may_name_a_data_centre(web, home):
 
     assert () == await home.keys()
     assert () == await home.sessions()
-    assert ["n1"] == [one.node.name for one in await home.nodes()]
+    assert ["n1"] == [view.node.name for view in await home.nodes()]
 
 
 async def test_the_servers_of_all_data_centres_are_listed_by_http(web):
     """The list has their coordinates. Endpoints about the agent ignore `dc`."""
     members = (await web.get("agent/members?wan=1")).json()
     assert [("n1.away", "away"), ("n1.home", "home")] == sorted(
-        (one["Name"], one["Tags"]["dc"]) for one in members
+        (member["Name"], member["Tags"]["dc"]) for member in members
     )
     places = (await web.get("coordinate/datacenters")).json()
     assert [("home", ["n1"]), ("away", ["n1"])] == [
-        (one["Datacenter"], [place["Node"] for place in one["Coordinates"]]) for one in places
+        (entry["Datacenter"], [place["Node"] for place in entry["Coordinates"]]) for entry in places
     ]
     assert 200 == (await web.get("agent/services?dc=nowhere")).status_code
-    address = next(f"{one['Addr']}:{one['Port']}" for one in members if one["Name"] == "n1.away")
+    address = next(
+        f"{member['Addr']}:{member['Port']}" for member in members if member["Name"] == "n1.away"
+    )
     assert 200 == (await web.put(f"agent/join/{address}?wan=1")).status_code
     refused = await web.put("agent/force-leave/n1.away?wan=1")
     assert (400, True) == (refused.status_code, "does not know a failed member" in refused.text)
@@ -221,12 +225,12 @@ async def test_the_cli_can_query_any_data_centre(run, home):
     assert "away" in (await run("members --dc away"))[1]
     rows = json.loads((await run("datacenters --json"))[1])
     assert [("home", 1, 1), ("away", 1, 1)] == [
-        (one["name"], one["alive"], one["servers"]) for one in rows
+        (entry["name"], entry["alive"], entry["servers"]) for entry in rows
     ]
     assert 3 == len((await run("datacenters"))[1].splitlines())
     servers = json.loads((await run("members --wan --json"))[1])
-    assert ["n1.away", "n1.home"] == sorted(one["name"] for one in servers)
-    address = next(one["address"] for one in servers if one["name"] == "n1.away")
+    assert ["n1.away", "n1.home"] == sorted(server["name"] for server in servers)
+    address = next(server["address"] for server in servers if server["name"] == "n1.away")
     assert (0, "1 of 1 answered\n", "") == await run(f"join --wan {address}")
 
 
@@ -247,5 +251,7 @@ async def test_an_event_is_fired_only_in_the_data_centre_that_it_names(home: Age
     async with connect(home.address, AgentRegistry) as user:
         fired = await user.at("away").call(UserEvents.fire, "deploy")
 
-    assert [fired.id] == [one.id for one in (await home.at("away").call(UserEvents.list)).events]
+    assert [fired.id] == [
+        event.id for event in (await home.at("away").call(UserEvents.list)).events
+    ]
     assert () == (await home.call(UserEvents.list)).events

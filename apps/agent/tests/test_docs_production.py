@@ -45,12 +45,12 @@ def runbooks(page: str) -> dict[str, list[str]]:
 def follow(deployment: Deployment, *blocks: str) -> str:
     """Run blocks in the directory that all machines share as /etc/catalog."""
     on = r"export CATALOG_CONFIG=/etc/catalog/\1.toml"
-    each = [
+    expanded = [
         block.replace(EACH, f"NAME={name}\n# on {name}")
         for block in blocks
         for name in (("s1", "s2", "s3", "c1") if EACH in block else ("",))
     ]
-    scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in each)
+    scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in expanded)
     deployment.places["/var/log/catalog"] = str(deployment.home / "backups")
     return "".join(deployment.run(f"cd /etc/catalog\n{TOKEN}\n{script}") for script in scripts)
 

@@ -61,10 +61,12 @@ async def test_an_embedded_client_agent_works_and_logs_no_problem(
 
     await eventually(is_found)
     assert b"green" == (await root.get("color")).value
-    assert "all" in [one.name for one in (await root.call(UserEvents.list)).events]
+    assert "all" in [event.name for event in (await root.call(UserEvents.list)).events]
     assert "'app'" in repr(await root.read(History.events))
     assert "'app'" in repr(await root.call(Overviews.overview))
-    assert [] == [one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING]
+    assert [] == [
+        record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING
+    ]
     if acl.enabled:
         with pytest.raises(Denied):
             await agent.put("color", b"red")
@@ -95,7 +97,7 @@ async def test_an_embedded_server_is_not_admitted(agents, embedded, eventually, 
 
     await eventually(is_refused)
     assert "or as a client agent" in str(await late.info())
-    assert ["s1"] == [one.name for one in (await server.call(Operator.peers)).peers if one.voter]
+    assert ["s1"] == [peer.name for peer in (await server.call(Operator.peers)).peers if peer.voter]
     await server.put("color", b"green")
 
 

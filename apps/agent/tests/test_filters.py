@@ -183,9 +183,12 @@ names = st.sampled_from(("a", "b", "c"))
 terms = st.recursive(
     st.builds(lambda name, value: (f'{name} == "{value}"', (name, value)), names, names),
     lambda inner: st.one_of(
-        st.builds(lambda one: (f"not ({one[0]})", ("not", one[1])), inner),
+        st.builds(lambda operand: (f"not ({operand[0]})", ("not", operand[1])), inner),
         st.builds(
-            lambda word, one, two: (f"({one[0]}) {word} ({two[0]})", (word, one[1], two[1])),
+            lambda word, left, right: (
+                f"({left[0]}) {word} ({right[0]})",
+                (word, left[1], right[1]),
+            ),
             st.sampled_from(("and", "or")),
             inner,
             inner,
@@ -200,10 +203,10 @@ def truth(term: Any, thing: dict[str, str]) -> bool:
     match term:
         case ("not", inner):
             return not truth(inner, thing)
-        case ("and", one, two):
-            return truth(one, thing) and truth(two, thing)
-        case ("or", one, two):
-            return truth(one, thing) or truth(two, thing)
+        case ("and", left, right):
+            return truth(left, thing) and truth(right, thing)
+        case ("or", left, right):
+            return truth(left, thing) or truth(right, thing)
     name, value = term
     return bool(thing.get(name) == value)
 

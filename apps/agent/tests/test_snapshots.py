@@ -50,7 +50,7 @@ def test_a_compressed_file_is_read_as_well():
 def test_an_archive_has_the_checksums_that_consul_verifies():
     """They are those of the other two files."""
     with tarfile.open(fileobj=io.BytesIO(archived(2, pack()))) as archive:
-        files = {one.name: archive.extractfile(one).read() for one in archive}
+        files = {member.name: archive.extractfile(member).read() for member in archive}
 
     sums = files.pop("SHA256SUMS").decode().splitlines()
     assert [f"{sha256(data).hexdigest()}  {name}" for name, data in files.items()] == sums
@@ -143,7 +143,7 @@ async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(a
             await client.register(Service("web", "web-2"))
 
             async def is_followed() -> bool:
-                return "web-2" in [one.service.id for one in web.view.instances]
+                return "web-2" in [instance.service.id for instance in web.view.instances]
 
             await eventually(is_followed)
     found = await client.get("key/1")

@@ -155,7 +155,7 @@ def no_proxies(monkeypatch):
         monkeypatch.delenv(name)
 
 
-@pytest.fixture(params=ADAPTERS, ids=lambda one: one.__name__)
+@pytest.fixture(params=ADAPTERS, ids=lambda adapter: adapter.__name__)
 def adapter(request):
     return partial(request.param, timeout=TEST_TIMEOUT)
 

@@ -150,7 +150,7 @@ def outcome(send, *request):
 def ejected(balancers):
     """Return the IDs of the ejected instances."""
     found = balancers["web"].statistics()
-    return "".join(one.endpoint.row.service.id for one in found if one.ejected)
+    return "".join(stats.endpoint.row.service.id for stats in found if stats.ejected)
 
 
 @pytest.fixture
@@ -189,7 +189,11 @@ FAILURES = {
 
 
 @pytest.mark.parametrize(
-    "fault", [pytest.param(one, marks=[pytest.mark.long] * (one == "frozen")) for one in FAILURES]
+    "fault",
+    [
+        pytest.param(failure, marks=[pytest.mark.long] * (failure == "frozen"))
+        for failure in FAILURES
+    ],
 )
 @pytest.mark.parametrize(
     "kind", ["PUT", "POST", pytest.param("POST with a key", marks=pytest.mark.long)]
@@ -206,7 +210,7 @@ def test_a_failed_request_is_retried_only_if_that_is_safe(adapter, balancers, pr
     assert found.count(200) * [(method, "web", "/", b"text")] == b.seen
     assert a is None or 1 == len(a.seen)
     assert "a" * ejects == ejected(balancers)
-    assert not any(one.in_flight for one in balancers["web"].statistics())
+    assert not any(stats.in_flight for stats in balancers["web"].statistics())
 
 
 @pytest.mark.parametrize("adapter", [*ADAPTERS, by_streaming_requests], ids=lambda a: a.__name__)
@@ -224,7 +228,7 @@ def test_the_outcome_of_a_request_is_recorded_when_its_body_ends(
         found,
         ejected(balancers),
     )
-    assert not any(one.in_flight for one in balancers["web"].statistics())
+    assert not any(stats.in_flight for stats in balancers["web"].statistics())
 
 
 def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, provide):
@@ -402,7 +406,7 @@ def test_a_request_that_crashes_every_instance_has_three_attempts(adapter, balan
     with adapter(balancers) as send, pytest.raises(ERRORS, match="it has had its 3 attempts"):
         send("GET", "http://web/")
 
-    assert (3, "") == (sum(len(one.seen) for one in servers), ejected(balancers))
+    assert (3, "") == (sum(len(server.seen) for server in servers), ejected(balancers))
 
 
 def test_aiohttp_still_retries_a_request_whose_idle_connection_was_closed(balancers, provide):
@@ -442,7 +446,7 @@ def test_no_instance_gets_the_password_of_the_proxy(adapter, balancers, provide,
     with adapter(balancers) as send:
         send("GET", "http://web/old")
 
-    assert [None, None] == [one["Proxy-Authorization"] for one in a.headers]
+    assert [None, None] == [headers["Proxy-Authorization"] for headers in a.headers]
 
 
 def test_a_proxy_that_the_program_names_gets_the_whole_url(adapter, balancers, provide, serve):
@@ -465,7 +469,9 @@ def test_a_request_whose_proxy_tunnel_fails_goes_to_another_instance(
     ):
         send("POST", "https://web/", b"text")
 
-    assert {f"127.0.0.1:{one.server_port}" for one in servers} == {one[2] for one in proxy.seen}
+    assert {f"127.0.0.1:{server.server_port}" for server in servers} == {
+        request[2] for request in proxy.seen
+    }
 
 
 def test_a_request_that_a_proxy_has_got_is_not_retried(adapter, balancers, provide, serve):
@@ -478,7 +484,7 @@ def test_a_request_that_a_proxy_has_got_is_not_retried(adapter, balancers, provi
         proxy.fault = "silence"
         assert "error" == outcome(send, "POST", "http://web/", b"text")
 
-    assert ["GET", "POST"] == [one[0] for one in proxy.seen]
+    assert ["GET", "POST"] == [request[0] for request in proxy.seen]
 
 
 @pytest.mark.long
@@ -488,11 +494,11 @@ def test_connections_are_reused_until_their_instance_leaves(adapter, agent, bala
     with adapter(balancers) as send:
         for _ in range(2 * len(servers)):
             send("GET", "http://web/")
-        assert {(2, 1)} == {(len(one.seen), len(one.opened)) for one in servers}
+        assert {(2, 1)} == {(len(server.seen), len(server.opened)) for server in servers}
 
         agent.deregister(first.name)
         wait_until(lambda: first.closed)
-        assert not any(one.closed for one in others)
+        assert not any(server.closed for server in others)
 
 
 def preempt_often():

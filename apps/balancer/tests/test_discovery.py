@@ -90,7 +90,7 @@ async def test_a_balancer_keeps_its_instances_if_it_starts_again_in_an_outage(au
         agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(20)
 
-        assert [81, 82] == [one.port for one in web.endpoints]
+        assert [81, 82] == [endpoint.port for endpoint in web.endpoints]
 
 
 async def test_a_balancer_restarted_in_an_outage_follows_the_agents_local_instances(autojump_clock):
@@ -104,7 +104,7 @@ async def test_a_balancer_restarted_in_an_outage_follows_the_agents_local_instan
         agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(5)
 
-        assert [82] == [one.port for one in web.endpoints]
+        assert [82] == [endpoint.port for endpoint in web.endpoints]
 
 
 @pytest.mark.parametrize("has_copy", [False, True])
@@ -122,7 +122,7 @@ async def test_a_new_worker_keeps_other_data_centres_in_an_outage(autojump_clock
         agent.nursery.start_soon(follow_service, agent, web)
         await trio.sleep(10)
 
-        assert [82] == [one.port for one in web.endpoints]
+        assert [82] == [endpoint.port for endpoint in web.endpoints]
 
 
 async def test_the_last_instance_of_the_agent_leaves_during_an_outage(autojump_clock):
@@ -219,7 +219,7 @@ def test_names_mean_the_same_as_in_dns_and_in_the_registry(agent):
 
 def has_copy_of_a_service(agent):
     copies = list(agent.inner.node.servers.copies._entries.values())
-    return any(one.reply and isinstance(one.reply.value, View) for one in copies)
+    return any(copy.reply and isinstance(copy.reply.value, View) for copy in copies)
 
 
 @pytest.mark.long
@@ -300,7 +300,9 @@ def test_threads_that_begin_together_share_one_balancer_and_one_connection(agent
     before = set(threading.enumerate())
     with Balancers(agent.address) as balancers, ThreadPoolExecutor(8) as threads:
         found = set(threads.map(balancers.__getitem__, ["web"] * 8))
-        (thread,) = (one for one in set(threading.enumerate()) - before if "balancers" in one.name)
+        (thread,) = (
+            other for other in set(threading.enumerate()) - before if "balancers" in other.name
+        )
 
     assert (1, False) == (len(found), thread.is_alive())
 

@@ -21,12 +21,14 @@ def endpoint(name, **fields):
 
 def pool_of(*endpoints, **settings):
     pool = Pool("web", BalancerConfig(**settings), Random(1))
-    pool.update(endpoint(one) if isinstance(one, str) else one for one in endpoints)
+    pool.update(endpoint(given) if isinstance(given, str) else given for given in endpoints)
     return pool
 
 
 def weighted(weights, **settings):
-    return pool_of(*(endpoint(str(n), weight=one) for n, one in enumerate(weights)), **settings)
+    return pool_of(
+        *(endpoint(str(n), weight=weight) for n, weight in enumerate(weights)), **settings
+    )
 
 
 def send(pool, count, *, now=0.0, failing=(), key=None):
@@ -45,7 +47,7 @@ def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 
     names, running, random = Counter(), [], Random(2)
     for number in range(count):
         now = number / 100
-        for ends, attempt in [one for one in running if one[0] <= now]:
+        for ends, attempt in [request for request in running if request[0] <= now]:
             running.remove((ends, attempt))
             pool.finish(attempt, now=ends)
         attempt = pool.start(now=now, key=key)
@@ -59,7 +61,7 @@ def answer(pool, count, errors, *, kind=Failure.SERVER_ERROR, latency=lambda _: 
 
 
 def ejected(pool):
-    return "".join(one.endpoint.name for one in pool.statistics() if one.ejected)
+    return "".join(stats.endpoint.name for stats in pool.statistics() if stats.ejected)
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -137,7 +139,7 @@ def test_consumers_that_start_together_spread_their_first_requests(policy, weigh
     first = Counter()
     for seed in range(400):
         pool = Pool("web", BalancerConfig(policy=policy), Random(seed))
-        pool.update(endpoint(str(n), weight=one) for n, one in enumerate(weights))
+        pool.update(endpoint(str(n), weight=weight) for n, weight in enumerate(weights))
         first += send(pool, 1)
 
     assert 100 == pytest.approx(first["0"], abs=30)
@@ -158,7 +160,7 @@ def test_round_robin_follows_the_weights_exactly(weights):
     """Each cycle gives each instance as many requests as its weight."""
     pool = weighted(weights, policy="round_robin")
 
-    assert {str(n): one for n, one in enumerate(weights)} == send(pool, sum(weights))
+    assert {str(n): weight for n, weight in enumerate(weights)} == send(pool, sum(weights))
 
 
 @pytest.mark.long
@@ -241,14 +243,14 @@ def test_keys_are_spread_over_instances_with_the_same_name():
     for key in range(50):
         send(pool, 1, key=str(key))
 
-    assert all(one.requests > 10 for one in pool.statistics())
+    assert all(stats.requests > 10 for stats in pool.statistics())
 
 
 @pytest.mark.parametrize("host", ["http://db", "10.0.0.2:80", "a b", "a..b", "999.0.0.1", "[::1]"])
 def test_an_instance_with_an_invalid_host_gets_no_request(host):
     """The HTTP libraries would refuse its URL, so its share of the requests would always fail."""
     valid = ["10.0.0.1", "::1", "fe80::1%eth0", "web_1", "1.example.org.", "3f2a"]
-    pool = pool_of(*(Endpoint(one, one, 80) for one in [host, *valid]))
+    pool = pool_of(*(Endpoint(name, name, 80) for name in [host, *valid]))
 
     assert set(valid) == set(send(pool, 60))
     assert pool.explain().endswith(f"{host!r} is neither a host name nor an IP address")
@@ -312,9 +314,11 @@ def test_a_retry_goes_to_another_address():
     pool = pool_of(*"abcdefgh", Endpoint("other", "10.0.0.2", 80))
     attempts = [pool.start(now=0) for _ in range(20)]
 
-    retries = [pool.retry([one], now=0) for one in attempts if one.endpoint.name != "other"]
+    retries = [
+        pool.retry([attempt], now=0) for attempt in attempts if attempt.endpoint.name != "other"
+    ]
 
-    assert {"other"} == {one.endpoint.name for one in retries}
+    assert {"other"} == {attempt.endpoint.name for attempt in retries}
 
 
 def test_nearer_instances_come_first():
@@ -326,9 +330,9 @@ def test_nearer_instances_come_first():
         endpoint("dc3", priority=2),
     ]
     pool = pool_of(*order)
-    for one in order[:-1]:
-        assert {one.name} == set(send(pool, 5))
-        send(pool, 1, failing=[one.name])
+    for preferred in order[:-1]:
+        assert {preferred.name} == set(send(pool, 5))
+        send(pool, 1, failing=[preferred.name])
 
     assert {"dc3"} == set(send(pool, 5))
 
@@ -376,7 +380,7 @@ class Traffic(RuleBasedStateMachine):
 
     @rule(key=st.none() | st.binary(max_size=2))
     def start(self, key):
-        working = {one.endpoint.name for one in self.pool.statistics() if not one.ejected}
+        working = {stats.endpoint.name for stats in self.pool.statistics() if not stats.ejected}
         attempt = self.pool.start(now=self.now, key=key)
         assert (attempt is not None) == bool(self.names), "ejection removed all instances"
         if attempt is not None:
@@ -390,7 +394,7 @@ class Traffic(RuleBasedStateMachine):
         attempts = self.running.pop(which % len(self.running))
         self.pool.finish(attempts[-1], now=self.now, failure=failure)
         if failure and not isinstance(again := self.pool.retry(attempts, now=self.now), str):
-            assert again.state not in [one.state for one in attempts]
+            assert again.state not in [attempt.state for attempt in attempts]
             assert len(attempts) < 3
             self.retries += 1
             self.running.append([*attempts, again])

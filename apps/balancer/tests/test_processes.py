@@ -283,7 +283,7 @@ def test_the_workers_of_a_server_are_one_instance(start, agent):
     """It leaves the registry while its port still answers."""
     server, port = start(agent.address, "--workers=2")
     wait_until(lambda: agent.lookup("web").instances)
-    assert [f"web-{port}"] == [one.service.id for one in agent.lookup("web").instances]
+    assert [f"web-{port}"] == [instance.service.id for instance in agent.lookup("web").instances]
 
     server.terminate()
     wait_until(lambda: not agent.lookup("web", healthy=False).instances)

@@ -23,7 +23,7 @@ def apscheduler(path):
         scheduler.add_job(job, "interval", minutes=5, id="report")
         scheduler.add_job(job, "cron", hour=3, id="backup")
         scheduler.remove_job("backup")
-        return [each.id for each in scheduler.get_jobs()]
+        return [job.id for job in scheduler.get_jobs()]
     finally:
         scheduler.shutdown()
 

@@ -286,7 +286,9 @@ def test_an_ordinary_file_is_imported_and_exported(cluster, tmp_path, page_size,
         )
         importing = ["import", str(original), str(cluster.path("ann"))]
         exporting = ["export", str(cluster.path("bob")), str(exported)]
-        assert [cli.main(each) for each in (importing, importing, exporting, exporting)] == [
+        assert [
+            cli.main(arguments) for arguments in (importing, importing, exporting, exporting)
+        ] == [
             0,
             1,
             0,

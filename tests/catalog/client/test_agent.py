@@ -56,7 +56,9 @@ async def test_a_ttl_service_is_healthy_after_a_heartbeat_and_not_after_its_ttl(
         after = await agent.lookup("web", healthy=False)
 
         assert before.instances == ()
-        assert [("127.0.0.1", 80)] == [(one.address, one.service.port) for one in found.instances]
+        assert [("127.0.0.1", 80)] == [
+            (instance.address, instance.service.port) for instance in found.instances
+        ]
         assert "TTL expired" in after.instances[0].checks[0].output
 
 
@@ -130,7 +132,7 @@ async def test_a_change_ends_a_blocking_query():
             await agent.register(Service("web", "web-2"))
 
         assert index == unchanged.index
-        assert ["web", "web-2"] == [one.service.id for one in answers[0].instances]
+        assert ["web", "web-2"] == [instance.service.id for instance in answers[0].instances]
         assert answers[0].index > index
 
 

@@ -74,7 +74,9 @@ async def test_a_change_sends_only_a_delta_and_an_idle_subscription_sends_nothin
             calls.clear()
             await trio.sleep(12)
             assert [] == calls
-            assert all(one.connected and one.age < 5 for one in (web, config))
+            assert all(
+                subscription.connected and subscription.age < 5 for subscription in (web, config)
+            )
 
             await server.do(Services.register_service, "a", Service("web", "web-7", port=1))
             await server.do(Services.deregister_service, "a", "web-8")
@@ -122,10 +124,15 @@ async def test_a_new_subscriber_without_a_quorum_gets_stale_state(autojump_clock
                 await anext(web)
                 await anext(config)
             assert (1, 1) == (len(web.view.instances), len(config.view))
-            assert all(one.age >= 10 and not one.connected for one in (web, config))
+            assert all(
+                subscription.age >= 10 and not subscription.connected
+                for subscription in (web, config)
+            )
             await cluster.start("s1")
             await trio.sleep(15)
-            assert all(one.age < 5 and one.connected for one in (web, config))
+            assert all(
+                subscription.age < 5 and subscription.connected for subscription in (web, config)
+            )
 
 
 def rules_for(nodes) -> dict[str, object]:
@@ -159,7 +166,9 @@ class History:
         await self.root.do(Tokens.set_policy, Policy(policy, f"p-{policy}", rules))
 
     async def fail_over(self) -> None:
-        name = self.random.choice([one for one in self.cluster.nodes if one.startswith("s")])
+        name = self.random.choice(
+            [server for server in self.cluster.nodes if server.startswith("s")]
+        )
         await self.cluster.crash(name)
         with suppress(Unavailable, Indeterminate):
             await self.write()

@@ -69,10 +69,10 @@ def registry(address) -> Iterator[blocking.Catalog]:
 
 
 def no_thread_stays() -> bool:
-    for one in threading.enumerate():
-        if one.name == "trio":
-            one.join(TEST_TIMEOUT)
-    return all(one.name != "trio" for one in threading.enumerate())
+    for thread in threading.enumerate():
+        if thread.name == "trio":
+            thread.join(TEST_TIMEOUT)
+    return all(thread.name != "trio" for thread in threading.enumerate())
 
 
 def test_methods_return_when_they_are_done(registry):
@@ -105,7 +105,7 @@ def test_a_subscription_is_iterated(registry):
         with registry.registered(Service("sub")):
             change = next(sub)
             assert isinstance(change, Change)
-            assert ["sub"] == [one.service.id for one in sub.view.instances]
+            assert ["sub"] == [instance.service.id for instance in sub.view.instances]
             assert 0 <= sub.age < TEST_TIMEOUT
     with registry.subscribe_keys("k/") as keys:
         assert () == next(keys)
@@ -203,10 +203,10 @@ def test_a_lock_is_held_by_one_thread_at_a_time(registry):
             inside -= 1
 
     workers = [threading.Thread(target=work) for _ in range(5)]
-    for one in workers:
-        one.start()
-    for one in workers:
-        one.join(TEST_TIMEOUT)
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join(TEST_TIMEOUT)
     assert [1, 2, 3, 4, 5] == tokens
 
     with registry.elected("k", b"me") as leading:
@@ -236,7 +236,7 @@ def test_a_session_may_hold_several_keys(registry):
     with registry.session("both") as session:
         with session.lock("a") as first, session.lock("b") as second:
             assert first.token.session == second.token.session == session.id
-        assert [session.id] == [one.id for one in registry.sessions()]
+        assert [session.id] == [record.id for record in registry.sessions()]
         assert "" == session.lost
     assert () == registry.sessions()
 
@@ -327,7 +327,9 @@ def test_the_catalog_works_under_asyncio(address):
                 assert isinstance(await anext(news), View)
                 async with registry.registered(Service("aio")):
                     assert isinstance(await anext(news), Change)
-                    assert ["aio"] == [one.service.id for one in (await news.view).instances]
+                    assert ["aio"] == [
+                        instance.service.id for instance in (await news.view).instances
+                    ]
                 assert await news.age < TEST_TIMEOUT
             async with registry.session() as session, session.lock("b") as held:
                 assert held.token.session == session.id

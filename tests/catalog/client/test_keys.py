@@ -33,7 +33,9 @@ RULES = """key_prefix "mine/" { policy = "write" } service "web" { policy = "wri
 @pytest.fixture
 async def root():
     """A client agent, with the management token. The token "app" has the rights in `RULES`."""
-    async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=ACCESS)) as cluster:
+    async with open_cluster(
+        servers=1, configure=lambda config: evolve(config, acl=ACCESS)
+    ) as cluster:
         root = cluster.nodes["c1"].with_token("root")
         await root.do(Tokens.set_policy, Policy(str(uuid4()), "app", RULES))
         await root.do(Tokens.set_token, Token(str(uuid4()), "app", policies=["app"]))
@@ -51,7 +53,7 @@ async def test_a_denied_step_is_named_and_reads_are_filtered(autojump_clock, roo
     assert [part.code for part in aborted.value.outcome.parts] == ["", Refusal.DENIED]
 
     (tree,) = (await app.transact([ReadTree("")])).parts
-    assert [(one.key, one.value) for one in tree.values] == [("mine/a", b"1")]
+    assert [(entry.key, entry.value) for entry in tree.values] == [("mine/a", b"1")]
     with pytest.raises(Aborted, match="exists"):
         await app.transact([ExpectAbsent("mine/a")])
 

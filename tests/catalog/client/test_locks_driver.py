@@ -79,16 +79,16 @@ async def test_draining_and_maintenance_are_visible_at_other_agents(agents, even
     await servers["s2"].register(Service("web", "b"))
 
     async def seen() -> list[str]:
-        return [one.service.id for one in (await servers["s3"].lookup("web")).instances]
+        return [instance.service.id for instance in (await servers["s3"].lookup("web")).instances]
 
     await servers["s1"].drain("a")
     assert ["b"] == await seen()
     found = (await servers["s3"].lookup("web", healthy=False)).instances
-    assert [True, False] == [one.service.terminating for one in found]
+    assert [True, False] == [instance.service.terminating for instance in found]
     await servers["s1"].drain("a", terminating=False)
     await servers["s2"].maintain(reason="new disks")
     assert ["a"] == await seen()
-    (sick,) = [one for one in await servers["s3"].nodes() if one.node.name == "s2"]
+    (sick,) = [view for view in await servers["s3"].nodes() if view.node.name == "s2"]
     assert ["new disks"] == [state.notes for state in sick.checks]
     await servers["s2"].maintain(enable=False)
     await servers["s1"].maintain("a", reason="repairs")

@@ -14,7 +14,9 @@ from catalog.testing import open_cluster
 
 
 def open_site():
-    return open_cluster(servers=1, configure=lambda one: evolve(one, gossip=rumor.Config.lan()))
+    return open_cluster(
+        servers=1, configure=lambda config: evolve(config, gossip=rumor.Config.lan())
+    )
 
 
 async def hold(lock, task_status):
@@ -55,7 +57,7 @@ async def test_a_long_ttl_outlasts_a_node_that_gossip_has_forgotten(autojump_clo
                 pass
 
         await trio.sleep(35)
-        assert ["s1"] == [one.node.name for one in await server.nodes()]
+        assert ["s1"] == [view.node.name for view in await server.nodes()]
 
 
 async def test_a_session_without_a_block_ends_with_its_node_whatever_its_ttl(autojump_clock):

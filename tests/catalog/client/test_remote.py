@@ -27,7 +27,9 @@ async def test_a_client_survives_the_replacement_of_all_its_initial_servers(auto
             await cluster.nodes[old].leave()
 
         assert 1 == await client.do(Jobs.add)
-        assert {"s4", "s5", "s6"} == {one.name for one in (await client.call(Operator.peers)).peers}
+        assert {"s4", "s5", "s6"} == {
+            peer.name for peer in (await client.call(Operator.peers)).peers
+        }
 
 
 @pytest.mark.long
@@ -132,12 +134,14 @@ async def test_a_long_hold_timeout_does_not_pin_a_service_to_a_dead_server(autoj
         await cluster.crash("s1")
         await trio.sleep(30)
 
-        assert ["s2"] == [one.node.name for one in (await client.lookup("web")).instances]
+        assert ["s2"] == [instance.node.name for instance in (await client.lookup("web")).instances]
 
 
 async def nodes_of(cluster, service):
     """Return the names of the nodes at which a service is healthy."""
-    return [one.node.name for one in (await cluster.nodes["s1"].lookup(service)).instances]
+    return [
+        instance.node.name for instance in (await cluster.nodes["s1"].lookup(service)).instances
+    ]
 
 
 async def test_a_service_without_an_address_waits_for_its_own_agent(autojump_clock):
@@ -187,14 +191,14 @@ async def test_stale_readers_leave_an_isolated_server(autojump_clock):
         await leader.put("colour", b"red")
         await cluster.settle()
         programs = [await stack.enter_async_context(cluster.connect(*names)) for _ in range(9)]
-        assert {(b"red", 0)} == {await read(one) for one in programs}
+        assert {(b"red", 0)} == {await read(program) for program in programs}
 
         cluster.partition(min({*names} - {leader.name}))
         await leader.put("colour", b"green")
         await leader.register(Service("web"))
         for _ in range(10):
             await trio.sleep(2)
-            seen = {await read(one) for one in programs}
+            seen = {await read(program) for program in programs}
 
         assert {(b"green", 1)} == seen
         cluster.heal()
@@ -218,8 +222,11 @@ async def test_subscribers_leave_an_isolated_agent(autojump_clock, kind):
         cluster.partition(names[0])
         await leader.register(Service("web", "web-2"))
         await trio.sleep(8)
-        assert not all(one.connected for one in subscriptions)
+        assert not all(subscription.connected for subscription in subscriptions)
         await trio.sleep(30)
 
-        assert {(True, 2)} == {(one.connected, len(one.view.instances)) for one in subscriptions}
+        assert {(True, 2)} == {
+            (subscription.connected, len(subscription.view.instances))
+            for subscription in subscriptions
+        }
         cluster.heal()

@@ -48,8 +48,8 @@ class Script:
         self._send, self._receive = trio.open_memory_channel[Reply[View] | Exception](99)
 
     def say(self, *answers: View | Exception, **fields) -> None:
-        for one in answers:
-            answer = Reply(one, one.index, **fields) if isinstance(one, View) else one
+        for given in answers:
+            answer = Reply(given, given.index, **fields) if isinstance(given, View) else given
             self._send.send_nowait(answer)
 
     async def __call__(self, _name, options, **_selection) -> Reply[View]:
@@ -104,7 +104,7 @@ async def test_changes_are_applied_in_order(script, web, autojump_clock):
     script.say(View(7, "web", (updated, instance(5))))
 
     expected = [(REMOVED, instance(4)), (ADDED, instance(5)), (UPDATED, updated)]
-    assert [Change(7, *one) for one in expected] == [await anext(web) for _ in range(3)]
+    assert [Change(7, *change) for change in expected] == [await anext(web) for _ in range(3)]
 
 
 async def test_a_subscription_without_a_context_manager_fetches_on_demand(
@@ -276,7 +276,7 @@ async def test_each_subscription_gets_its_own_changes(cluster, autojump_clock):
     """Changes of services and of keys arrive in order, and one that is refused fails alone."""
     server, client = cluster.nodes["s1"], cluster.nodes["c1"]
     async with client.subscribe("web") as web, client.subscribe("db") as db:
-        assert [(), ()] == [(await anext(one)).instances for one in (web, db)]
+        assert [(), ()] == [(await anext(subscription)).instances for subscription in (web, db)]
         with pytest.raises(ValueError, match="a name must have"):
             await anext(aiter(client.subscribe("")))
         for port in range(1, 5):
@@ -312,13 +312,13 @@ async def test_idle_subscriptions_take_one_request_at_a_time(cluster, monkeypatc
         reads.append(query)
         return ask(self, options, query, *arguments)
 
-    async with client.subscribe("web") as one, client.subscribe("web") as other:
+    async with client.subscribe("web") as first, client.subscribe("web") as second:
         await trio.sleep(2)
         monkeypatch.setattr(Servers, "_query_once", counted)
         await trio.sleep(16)
 
         assert Services.lookup not in reads
-        assert all(web.connected and web.age < 6 for web in (one, other))
+        assert all(web.connected and web.age < 6 for web in (first, second))
 
 
 async def test_subscriptions_do_not_poll_while_their_watches_are_queued(
@@ -419,4 +419,4 @@ async def test_a_subscription_continues_after_its_server_is_lost(autojump_clock)
             with trio.fail_after(300):
                 found = [await anext(web) for _ in range(2)]
             expected = [(REMOVED, "a"), (ADDED, "b")]
-            assert expected == [(one.kind, one.instance.service.id) for one in found]
+            assert expected == [(change.kind, change.instance.service.id) for change in found]

@@ -174,4 +174,6 @@ def test_a_client_agent_does_not_load_raft():
     code = "import sys, catalog._client.open_catalog; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
-    assert needed >= {one for one in loaded if one.startswith(("quorum._core", "quorum._trio"))}
+    assert needed >= {
+        module for module in loaded if module.startswith(("quorum._core", "quorum._trio"))
+    }

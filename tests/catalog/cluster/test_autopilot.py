@@ -154,10 +154,10 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
         new = set(after.voters) - set(now.voters)
         assert len(gone) <= 1 or not new
         assert len(new) <= 1
-        assert new or all(seen[one] is LEFT for one in gone)
+        assert new or all(seen[name] is LEFT for name in gone)
         assert "a" in after.voters
         if gone:
-            assert 2 * sum(seen[one].healthy for one in after.voters) > len(after.voters)
+            assert 2 * sum(seen[name].healthy for name in after.voters) > len(after.voters)
         now, changes = after, changes + 1
         assert changes <= 12
     event(f"{changes} changes")

@@ -42,7 +42,9 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
 
     async def is_seen_as_lost() -> bool:
         report = await fourth.call(Operator.health)
-        lost = [one.name for one in report.servers if one.standing == "lost" and one.voter]
+        lost = [
+            server.name for server in report.servers if server.standing == "lost" and server.voter
+        ]
         return ["s2"] == lost and (False, 0) == (report.healthy, report.failure_tolerance)
 
     await eventually(is_seen_as_lost)
@@ -60,7 +62,9 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
     async def is_seen() -> bool:
         report = await first.call(Operator.health, stale=True)
         first_one, *others = report.servers
-        return "no leader" in first_one.problem and {"lost"} == {one.standing for one in others}
+        return "no leader" in first_one.problem and {"lost"} == {
+            server.standing for server in others
+        }
 
     await eventually(is_seen)
     with pytest.raises(NoLeader, match=r"for \d+ s; voters: s1, s2, s3; s2 does not respond, s3"):

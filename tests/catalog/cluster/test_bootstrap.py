@@ -34,22 +34,22 @@ def fresh(*names: str) -> list[BootstrapState]:
 def proposing(*names: str) -> list[BootstrapState]:
     """Servers that have seen each other, and propose this set."""
     servers = fresh(*names)
-    return [advance(one, len(names), map(known, servers))[0] for one in servers]
+    return [advance(server, len(names), map(known, servers))[0] for server in servers]
 
 
 def test_three_servers_bootstrap_in_three_rounds():
     """Each proposes the set, then locks it, then sees that all have; the marks are equal."""
     servers = proposing("a", "b", "c")
-    assert [()] * 3 == [one.voters for one in servers]
-    seen = [known(one) for one in servers]
-    locked = [advance(one, 3, seen)[0] for one in servers]
-    assert [False] * 3 == [one.agreed for one in locked]
+    assert [()] * 3 == [server.voters for server in servers]
+    seen = [known(server) for server in servers]
+    locked = [advance(server, 3, seen)[0] for server in servers]
+    assert [False] * 3 == [state.agreed for state in locked]
 
-    seen = [known(one) for one in locked]
-    agreed = [advance(one, 3, seen) for one in locked]
+    seen = [known(state) for state in locked]
+    agreed = [advance(state, 3, seen) for state in locked]
 
-    assert [(True, None)] * 3 == [(one.agreed, waits) for one, waits in agreed]
-    assert 1 == len({one.digest for one, _ in agreed})
+    assert [(True, None)] * 3 == [(state.agreed, waits) for state, waits in agreed]
+    assert 1 == len({state.digest for state, _ in agreed})
 
 
 def test_a_single_server_bootstraps_at_once():
@@ -90,8 +90,8 @@ def test_the_bootstrap_waits_for_missing_servers():
 @pytest.mark.parametrize(
     ("others", "says"),
     [
-        ([known(one) for one in fresh("b", "c", "d")], "stop 1 of them, or expect 4 on all"),
-        ([known(one, 5) for one in fresh("b", "c")], "b expects 5"),
+        ([known(server) for server in fresh("b", "c", "d")], "stop 1 of them, or expect 4 on all"),
+        ([known(server, 5) for server in fresh("b", "c")], "b expects 5"),
     ],
 )
 def test_a_misconfiguration_is_reported_as_a_problem(others, says):
@@ -109,12 +109,12 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
 def test_an_existing_cluster_is_joined():
     """This holds for any `bootstrap_expect`, and even if that cluster is down."""
     a, b, d = fresh("a", "b", "d")
-    one = known(evolve(a, agreed=True, cluster_id="1d-5"))
+    agreed = known(evolve(a, agreed=True, cluster_id="1d-5"))
     down = evolve(known(evolve(b, agreed=True, cluster_id="1d-5")), health=MemberHealth.FAILED)
     old = known(evolve(b, name="old", agreed=True, cluster_id="1d"))
 
     for expect in (0, 1, 3):
-        state, waits = advance(d, expect, [known(d, expect), one, down, old], cluster_id="1d-5")
+        state, waits = advance(d, expect, [known(d, expect), agreed, down, old], cluster_id="1d-5")
         assert d == state
         assert waits is not None
         assert (False, ("a",)) == (waits.problem, waits.servers)
@@ -160,8 +160,8 @@ def test_a_locked_voter_set_never_changes():
 def test_one_server_that_has_agreed_confirms_the_voter_set():
     """A voter that missed the agreement learns of it from any other voter."""
     servers = proposing("a", "b", "c")
-    seen = [known(one) for one in servers]
-    a, b, _ = (advance(one, 3, seen)[0] for one in servers)
+    seen = [known(server) for server in servers]
+    a, b, _ = (advance(server, 3, seen)[0] for server in servers)
 
     state, waits = advance(a, 3, [known(a), known(evolve(b, agreed=True))])
 
@@ -172,7 +172,7 @@ def test_one_server_that_has_agreed_confirms_the_voter_set():
 def test_a_wiped_initial_voter_confirms_the_same_voter_set():
     """Raft tells its disks apart."""
     servers = proposing("a", "b", "c")
-    a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
+    a, b, _ = (advance(server, 3, map(known, servers))[0] for server in servers)
     (empty,) = fresh("c")
 
     assert advance(empty, 3, [known(a), known(b), known(empty)])[0].agreed
@@ -204,10 +204,10 @@ def test_a_proposal_that_another_server_has_locked_is_kept():
 def test_bootstrap_without_a_failed_initial_voter_needs_a_majority(failed, agreed):
     """An initial voter that is alive is awaited: it may have locked another set."""
     servers = proposing("a", "b", "c")
-    a, b, _ = (advance(one, 3, map(known, servers))[0] for one in servers)
+    a, b, _ = (advance(server, 3, map(known, servers))[0] for server in servers)
     seen = [
-        evolve(one, health=MemberHealth.FAILED) if one.name in failed else one
-        for one in map(known, (a, b, servers[2]))
+        evolve(server, health=MemberHealth.FAILED) if server.name in failed else server
+        for server in map(known, (a, b, servers[2]))
     ]
 
     assert agreed == advance(a, 3, seen)[0].agreed
@@ -218,19 +218,19 @@ def test_bootstrap_without_a_failed_initial_voter_needs_a_majority(failed, agree
 def test_no_two_agreed_sets_share_a_server(data):
     """No order of gossip and restarts puts a server into two clusters."""
     names = "abcd"
-    servers = {one.name: one for one in fresh(*names)}
-    told = {name: known(one) for name, one in servers.items()}
+    servers = {server.name: server for server in fresh(*names)}
+    told = {name: known(server) for name, server in servers.items()}
     for _ in range(data.draw(st.integers(0, 60))):
         # The first set is the likeliest, so that something is bootstrapped now and then.
         visible = data.draw(st.sampled_from(["abc", "abc", "abc", "bcd", "abcd", "ab"]))
         name = data.draw(st.sampled_from(visible))
-        seen = [known(servers[one]) if one == name else told[one] for one in visible]
+        seen = [known(servers[other]) if other == name else told[other] for other in visible]
         state, _ = advance(servers[name], 3, seen)
         servers[name] = state
         if data.draw(st.booleans()):  # otherwise what others see of it stays old
             told[name] = known(servers[name])
 
-    agreed = {one.voters for one in servers.values() if one.agreed}
+    agreed = {server.voters for server in servers.values() if server.agreed}
     event(f"{len(agreed)} agreed sets")
     for voters in agreed:
         assert 3 == len(voters)
@@ -245,9 +245,9 @@ def test_a_server_that_lacks_a_feature_is_not_counted():
     a, b, c, d = fresh("a", "b", "c", "d")
     seen = [known(a), known(b), known(c, kind="object")]
 
-    for one in (a, c):
-        state, waits = advance(one, 3, seen)
-        assert (one, True) == (state, waits.problem)
+    for server in (a, c):
+        state, waits = advance(server, 3, seen)
+        assert (server, True) == (state, waits.problem)
         assert "start all servers with the same class" in waits.text
 
     seen.append(known(d))

@@ -93,7 +93,7 @@ async def test_the_health_report_and_the_log_say_how_to_remove_a_dead_voter(auto
 
         advice = f"`catalog operator remove {dead}`"
         report = await leader.call(Operator.health)
-        assert [dead] == [one.name for one in report.servers if advice in one.problem]
+        assert [dead] == [server.name for server in report.servers if advice in server.problem]
         assert 1 == caplog.text.count(advice)
         await leader.call(Operator.remove_peer, dead)
         assert (await leader.call(Operator.health)).healthy
@@ -118,7 +118,7 @@ async def test_a_removed_voter_stays_out_although_its_address_answers(autojump_c
 
     async with open_cluster(First, clients=0, configure=configure) as cluster:
         leader = await cluster.leader()
-        dead, heir = (one for one in cluster.nodes.values() if one is not leader)
+        dead, heir = (server for server in cluster.nodes.values() if server is not leader)
         await trio.sleep(2)
         await cluster.crash(dead.name)
         listening = cluster._network.listening

@@ -314,9 +314,9 @@ async def test_servers_that_all_diverge_adopt_the_state_that_an_operator_chooses
         return 3 == len({path.parent for path in agents.directory.glob("*/raft/before-*.backup")})
 
     async def are_repaired() -> bool:
-        found = [one.server.statistics() for one in servers.values()]
+        found = [server.server.statistics() for server in servers.values()]
         repaired = [
-            one.id for one in found if one.last_divergence.is_decided and not one.divergence
+            stats.id for stats in found if stats.last_divergence.is_decided and not stats.divergence
         ]
         return repaired == ["s1", "s3"] and (await servers["s1"].call(Operator.health)).healthy
 

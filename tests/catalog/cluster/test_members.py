@@ -11,9 +11,9 @@ async def test_a_join_decodes_nothing_of_the_members_that_have_left(autojump_clo
     decoded = []
 
     def counting(decode):
-        def count(one):
-            decoded.append(one)
-            return decode(one)
+        def count(member):
+            decoded.append(member)
+            return decode(member)
 
         return count
 

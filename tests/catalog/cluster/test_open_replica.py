@@ -82,7 +82,9 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert 42 == await client.do(Counter.add, 2)
     assert 42 == await servers.replicas["d"].read(Counter.get)
     async with catalog.connect(servers.addresses["d"]) as operator:
-        assert ["b", "c", "d"] == [one.name for one in (await operator.call(Operator.peers)).peers]
+        assert ["b", "c", "d"] == [
+            peer.name for peer in (await operator.call(Operator.peers)).peers
+        ]
 
         async def has_three_servers() -> bool:  # the fourth is listed until gossip has lost it
             return 3 == len((await operator.call(Operator.health)).servers)

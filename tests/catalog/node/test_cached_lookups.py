@@ -150,7 +150,7 @@ async def test_equal_blocking_lookups_share_one_reply(agent, replication, autoju
         await trio.sleep(2)
         await agent.register(Service("web", "new", replication=replication))
 
-    assert ["new", "web"] == [one.service.id for one in replies[0].value.instances]
+    assert ["new", "web"] == [instance.service.id for instance in replies[0].value.instances]
     assert 1 == len(set(map(id, replies)))
 
 

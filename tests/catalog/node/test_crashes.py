@@ -14,7 +14,9 @@ from catalog.testing import open_cluster
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 async def test_the_instances_of_a_crashed_agent_leave_within_a_second(autojump_clock, replication):
     """Gossip has its default settings, and the agent has no `data_dir`."""
-    async with open_cluster(configure=lambda one: evolve(one, gossip=rumor.Config())) as cluster:
+    async with open_cluster(
+        configure=lambda config: evolve(config, gossip=rumor.Config())
+    ) as cluster:
         await cluster.nodes["c1"].register(Service("web", replication=replication))
         await trio.sleep(5)
         assert (await cluster.nodes["s1"].lookup("web")).instances

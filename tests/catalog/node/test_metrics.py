@@ -36,7 +36,7 @@ async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents, eventual
     """They are available by request, and in the application's own Prometheus registry."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, bind_wan="127.0.0.1:0")
     client = await agents.start("c1", join=[server.address])
-    await server.register(Service("web", checks=[TtlCheck(60.0, id=one) for one in "ab"]))
+    await server.register(Service("web", checks=[TtlCheck(60.0, id=check_id) for check_id in "ab"]))
     await eventually(partial(knows_its_age, server))
     async with connect(server.address) as user:
         found = values(await user.call(AgentControl.metrics))
@@ -77,11 +77,11 @@ async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
 @pytest.mark.long
 async def test_servers_of_one_process_share_their_help_lines(agents):
     """Parsers refuse a second HELP line for a name."""
-    one, other = [await agents.start(name, server=True, bootstrap_expect=1) for name in "ab"]
-    await one.wait_leader()
-    await other.wait_leader()
+    first, second = [await agents.start(name, server=True, bootstrap_expect=1) for name in "ab"]
+    await first.wait_leader()
+    await second.wait_leader()
     registry = CollectorRegistry()
-    with exported(one, registry), quorum.metrics.exported(other.server, registry):
+    with exported(first, registry), quorum.metrics.exported(second.server, registry):
         text = generate_latest(registry).decode()
 
     assert 1 == text.count("# HELP quorum_has_leader ")

@@ -45,7 +45,9 @@ def write(registry: Store, *operations: Operation) -> None:
 def do(registry: Store, *members: MemberView) -> tuple[Operation, ...]:
     """Reconcile these members."""
     nodes = {view.node.name: view for view in registry.read(Services.nodes).value}
-    gone, living = reconcile(nodes, {one.node.name: one for one in members}, leader="leader")
+    gone, living = reconcile(
+        nodes, {member.node.name: member for member in members}, leader="leader"
+    )
     return (*gone, *living)
 
 
@@ -84,7 +86,7 @@ def test_a_failed_member_turns_critical_and_keeps_its_services(settled: Store) -
     assert operations == (CRITICAL,)
 
     write(settled, *operations)
-    assert [False] == [one.healthy for one in instances(settled, "web")]
+    assert [False] == [instance.healthy for instance in instances(settled, "web")]
     assert do(settled, LEADER, failed) == ()
     assert do(settled, LEADER, MEMBER) == (PASSING,)
 
@@ -146,7 +148,7 @@ def test_a_server_is_registered_in_the_consul_service(registry: Store) -> None:
     assert (there,) == do(registry, server)
     moved = evolve(server, port=8301)
     write(registry, *do(registry, moved))
-    assert [8301] == [one.service.port for one in instances(registry, "consul")]
+    assert [8301] == [instance.service.port for instance in instances(registry, "consul")]
 
 
 @settings(deadline=None)

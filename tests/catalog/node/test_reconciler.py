@@ -45,4 +45,4 @@ async def test_each_agent_writes_its_coordinate(autojump_clock):
         await trio.sleep(20)
         found = await cluster.nodes["c1"].read(Coordinates.find)
 
-    assert ["c1", "s1"] == [one.node for one in found.value]
+    assert ["c1", "s1"] == [coordinate.node for coordinate in found.value]

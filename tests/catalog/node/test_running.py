@@ -120,7 +120,9 @@ async def test_an_error_in_a_leader_task_is_logged_and_stops_no_server(monkeypat
         await done.wait()
         assert "s" == await agent.wait_leader()
 
-    assert ["a mistake"] == [one.exc_info[1].args[0] for one in caplog.records if one.exc_info]
+    assert ["a mistake"] == [
+        record.exc_info[1].args[0] for record in caplog.records if record.exc_info
+    ]
 
 
 async def test_a_feature_runs_beside_the_standard_registry():

@@ -94,10 +94,10 @@ def test_a_restored_registry_is_equal(store: Store) -> None:
     copy = store.copy()
     assert store.read(Services.lookup, "web") == copy.read(Services.lookup, "web")
 
-    for one in (store, copy):
-        one.do(Services.set_check, "n1", "c", Status.WARNING)
-        one.do(Keys.put, "k", b"w", cas=4)
-        one.do(Keys.put, "l", b"", cas=0)
+    for replica in (store, copy):
+        replica.do(Services.set_check, "n1", "c", Status.WARNING)
+        replica.do(Keys.put, "k", b"w", cas=4)
+        replica.do(Keys.put, "l", b"", cas=0)
     assert store.snapshot() == copy.snapshot()
 
 
@@ -106,9 +106,9 @@ def test_states_do_not_depend_on_the_order_of_registration() -> None:
     nodes = [RegisterNode(Node(name, "10.0.0.1")) for name in ("n1", "n2")]
     services = [RegisterService(name, Service("web")) for name in ("n1", "n2")]
     keys = [PutKey("a", b""), PutKey("b", b"")]
-    one, other = Store(), Store()
-    one.do(Transactions.apply, (*nodes, *services, *keys))
-    other.do(Transactions.apply, (*nodes[::-1], *services[::-1], *keys[::-1]))
+    first, second = Store(), Store()
+    first.do(Transactions.apply, (*nodes, *services, *keys))
+    second.do(Transactions.apply, (*nodes[::-1], *services[::-1], *keys[::-1]))
 
     for query in (Services.nodes, Keys.items):
-        assert one.read(query) == other.read(query)
+        assert first.read(query) == second.read(query)

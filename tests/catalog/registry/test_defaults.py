@@ -147,7 +147,7 @@ def stored_classes() -> set[type]:
         todo += get_args(kind)
         if isinstance(kind, type) and attrs.has(kind) and kind not in found:
             found.add(kind)
-            todo += [one.type for one in attrs.fields(attrs.resolve_types(kind))]
+            todo += [field.type for field in attrs.fields(attrs.resolve_types(kind))]
             todo += [base for base in kind.__bases__ if attrs.has(base)]
     return found
 
@@ -159,10 +159,10 @@ def test_defaults_are_frozen() -> None:
     they are served.
     """
     found = {
-        f"{kind.__name__}.{one.name}={shown(one.default)}"
+        f"{kind.__name__}.{field.name}={shown(field.default)}"
         for kind in stored_classes()
-        for one in attrs.fields(kind)
-        if one.default is not attrs.NOTHING
+        for field in attrs.fields(kind)
+        if field.default is not attrs.NOTHING
     }
 
     assert set() == set(FROZEN.splitlines()[1:]) - found

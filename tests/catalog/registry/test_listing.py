@@ -64,7 +64,7 @@ def test_without_a_management_token_only_rows_with_visible_to_are_listed(full):
     full.do(Tokens.set_mode, Mode(WRITE, "dc1", False, ""))
     full.token = ""
 
-    assert [("models", 1)] == [(one.name, one.rows) for one in full.read(TableListing.tables)]
+    assert [("models", 1)] == [(table.name, table.rows) for table in full.read(TableListing.tables)]
     assert ["ant"] == [*full.read(TableListing.rows, "models")]
     with pytest.raises(Refused, match="no table"):
         full.read(TableListing.rows, "secrets")

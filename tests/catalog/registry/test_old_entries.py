@@ -43,7 +43,7 @@ def refuse_everything(monkeypatch) -> None:
         for kind in vars(module).values() if name.startswith("catalog._registry") else ():
             if isinstance(kind, type) and attrs.has(kind):
                 names = getattr(kind.__init__, "__globals__", {})
-                for validator in [one for one in names if one.startswith("__attr_validator_")]:
+                for validator in [key for key in names if key.startswith("__attr_validator_")]:
                     monkeypatch.setitem(names, validator, refuse)
 
 

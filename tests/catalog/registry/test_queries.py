@@ -60,7 +60,7 @@ def test_a_lookup_selects_instances(full: Store) -> None:
 
     def nodes(name, *, healthy=False, tag=None, **arguments):
         view = full.read(Services.lookup, name, **arguments).value
-        return [one.node.name for one in view.select(healthy=healthy, tag=tag).instances]
+        return [instance.node.name for instance in view.select(healthy=healthy, tag=tag).instances]
 
     assert (["n1"], []) == (nodes("web", healthy=True), nodes("db", healthy=True))
     assert (["n1", "n2"], ["n2"]) == (nodes("web"), nodes("web", tag="v2"))
@@ -70,11 +70,11 @@ def test_a_lookup_selects_instances(full: Store) -> None:
 def test_nodes_come_with_their_instances_or_without(full: Store) -> None:
     """Without instances, changes of services do not affect the result."""
     reply = full.read(Services.nodes)
-    assert ([1, 2], 6) == ([len(one.instances) for one in reply.value], reply.index)
+    assert ([1, 2], 6) == ([len(view.instances) for view in reply.value], reply.index)
 
     reply = full.read(Services.nodes, instances=False, near="n2")
-    assert ["n2", "n1"] == [one.node.name for one in reply.value]
-    assert ([0, 0], 3) == ([len(one.instances) for one in reply.value], reply.index)
+    assert ["n2", "n1"] == [view.node.name for view in reply.value]
+    assert ([0, 0], 3) == ([len(view.instances) for view in reply.value], reply.index)
 
 
 def test_checks_are_returned_with_their_node_and_service(full: Store) -> None:
@@ -83,8 +83,9 @@ def test_checks_are_returned_with_their_node_and_service(full: Store) -> None:
     critical = full.read(Services.checks, near="n1", status=Status.CRITICAL).value
 
     assert [("n1", None, "serfHealth"), ("n2", "web", "c")] == [
-        (one.node.name, one.service and one.service.name, one.state.id) for one in reply.value
+        (check.node.name, check.service and check.service.name, check.state.id)
+        for check in reply.value
     ]
-    assert (5, ["c"]) == (reply.index, [one.state.id for one in critical])
+    assert (5, ["c"]) == (reply.index, [check.state.id for check in critical])
     assert () == full.read(Services.checks, node_meta=EAST, status=Status.CRITICAL).value
     assert () == full.read(Services.checks, status=Status.WARNING).value

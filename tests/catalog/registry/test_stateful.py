@@ -60,7 +60,7 @@ READS: tuple[tuple[Any, tuple[Any, ...], dict[str, Any]], ...] = (
     *((Services.checks, (), {"status": status}) for status in (None, *Status)),
     *((Sessions.get, (name,), {}) for name in SESSIONS),
     *((Sessions.all, (name,), {}) for name in ("", *NODES)),
-    *((Services.nodes, (), {"instances": one}) for one in (True, False)),
+    *((Services.nodes, (), {"instances": flag}) for flag in (True, False)),
     (Coordinates.find, (), {}),
     (Services.names, (), {}),
 )
@@ -117,7 +117,7 @@ other_commands = st.one_of(
         Services.sync,
         nodes,
         st.none() | services,
-        st.lists(states, unique_by=lambda one: one.id, max_size=2).map(tuple),
+        st.lists(states, unique_by=lambda state: state.id, max_size=2).map(tuple),
     ),
     calls(
         Coordinates.update,
@@ -172,8 +172,8 @@ def runs_of(operations: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 def copied(value: Any) -> Any:
     """Copy nested dicts and lists, but not the other values in them."""
     if isinstance(value, dict):
-        return {key: copied(one) for key, one in value.items()}
-    return [copied(one) for one in value] if isinstance(value, list) else value
+        return {key: copied(item) for key, item in value.items()}
+    return [copied(item) for item in value] if isinstance(value, list) else value
 
 
 class Model:
@@ -220,7 +220,9 @@ class Model:
             case DeregisterNode(name):
                 self.nodes.pop(name, None)
                 self.coordinates.pop(name, None)
-                self.services = {key: one for key, one in self.services.items() if key[0] != name}
+                self.services = {
+                    key: service for key, service in self.services.items() if key[0] != name
+                }
             case Do(Services.set_node_health, (name, status, output)):
                 if name not in self.nodes:
                     return False
@@ -242,9 +244,9 @@ class Model:
                     del checks[check_id]
             case Do(Services.sync, (name, service, checks)):
                 return self.sync(name, service, checks)
-            case Do(Coordinates.update, ((one,),)):
-                if one.node in self.nodes:
-                    self.coordinates[one.node] = one
+            case Do(Coordinates.update, ((coordinate,),)):
+                if coordinate.node in self.nodes:
+                    self.coordinates[coordinate.node] = coordinate
             case _:
                 return None
         return True
@@ -288,7 +290,7 @@ class Model:
             if (home := self.checks_with(name, state.id)) not in (None, {}) and home is not own[1]:
                 del home[state.id]
                 self.moved.append((name, state.id))
-        health = {key: one for key, one in own[1].items() if key == GOSSIP_CHECK}
+        health = {key: state for key, state in own[1].items() if key == GOSSIP_CHECK}
         own[:] = service or own[0], health | said(states)
         return True
 
@@ -350,9 +352,9 @@ class Model:
             case DeleteKey(key, cas=cas, recurse=recurse):
                 if not recurse and old is not None and cas not in (None, old["modified"]):
                     return False
-                for one in list(self.keys):
-                    if one == key or (recurse and one.startswith(key)):
-                        del self.keys[one]
+                for stored_key in list(self.keys):
+                    if stored_key == key or (recurse and stored_key.startswith(key)):
+                        del self.keys[stored_key]
         return True
 
     def write(self, key: str, value: bytes, flags: int, session: str, index: int) -> None:
@@ -374,13 +376,13 @@ class Model:
     def end(self, session_id: str, index: int, stamp: float) -> None:
         """End a session."""
         session = self.sessions.pop(session_id)
-        for key, one in list(self.keys.items()):
-            if one["session"] == session_id:
+        for key, entry in list(self.keys.items()):
+            if entry["session"] == session_id:
                 self.delays[key] = stamp + session.lock_delay
                 if session.behaviour is Behaviour.DELETE:
                     del self.keys[key]
                 else:
-                    self.write(key, one["value"], one["flags"], "", index)
+                    self.write(key, entry["value"], entry["flags"], "", index)
 
     def content(self, name: str) -> list[Any]:
         """Return what a lookup must contain."""
@@ -401,12 +403,12 @@ def content(registry: Store, name: str) -> list[Any]:
     """Return what a lookup does contain, in the model's terms."""
     return [
         (
-            one.node,
-            said(one.node_checks + ((one.node_health,) if one.node_health else ())),
-            one.service,
-            list(said(one.checks).items()),
+            instance.node,
+            said(instance.node_checks + ((instance.node_health,) if instance.node_health else ())),
+            instance.service,
+            list(said(instance.checks).items()),
         )
-        for one in instances(registry, name)
+        for instance in instances(registry, name)
     ]
 
 
@@ -506,23 +508,25 @@ class RegistryMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             for name in NAMES:
                 assert model.content(name) == content(replica, name)
-                for one in instances(replica, name):
-                    status = worst(state.status for state in one.all_checks)
-                    assert one.healthy == (status is Status.PASSING)
+                for instance in instances(replica, name):
+                    status = worst(state.status for state in instance.all_checks)
+                    assert instance.healthy == (status is Status.PASSING)
             items = replica.read(Keys.items).value
             found = {
-                one.key: {
-                    "value": one.value,
-                    "flags": one.flags,
-                    "session": one.session,
-                    "modified": one.modify_index,
+                entry.key: {
+                    "value": entry.value,
+                    "flags": entry.flags,
+                    "session": entry.session,
+                    "modified": entry.modify_index,
                 }
-                for one in items
+                for entry in items
             }
             assert model.keys == found
             assert sorted(model.keys) == list(found)
             assert sorted(model.nodes) == node_names(replica)
-            assert sorted(model.sessions) == [one.id for one in replica.read(Sessions.all).value]
+            assert sorted(model.sessions) == [
+                session.id for session in replica.read(Sessions.all).value
+            ]
             assert list(replica.read(Coordinates.find).value) == [
                 model.coordinates[name] for name in sorted(model.coordinates)
             ]
@@ -533,14 +537,14 @@ class RegistryMachine(RuleBasedStateMachine):
 
         The index may skip values, because swept tombstones leave only their highest index.
         """
-        for one in self.replicas[0].read(Keys.items).value:
-            if one.session:
-                assert one.session in self.model.sessions
-                count = self.model.locks[one.key]
-                seen, fence = self.fences.get(one.key, (0, 0))
-                assert one.lock_index >= fence + count - seen
-                assert count > seen or one.lock_index == fence
-                self.fences[one.key] = count, one.lock_index
+        for entry in self.replicas[0].read(Keys.items).value:
+            if entry.session:
+                assert entry.session in self.model.sessions
+                count = self.model.locks[entry.key]
+                seen, fence = self.fences.get(entry.key, (0, 0))
+                assert entry.lock_index >= fence + count - seen
+                assert count > seen or entry.lock_index == fence
+                self.fences[entry.key] = count, entry.lock_index
 
 
 TestRegistry = RegistryMachine.TestCase

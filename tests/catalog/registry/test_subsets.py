@@ -37,7 +37,7 @@ async def test_services_alone_list_the_members(autojump_clock):
         await trio.sleep(5)
         nodes = await (await cluster.leader()).nodes()
 
-    assert ["c1", "s1"] == [one.node.name for one in nodes]
+    assert ["c1", "s1"] == [view.node.name for view in nodes]
 
 
 @pytest.mark.long

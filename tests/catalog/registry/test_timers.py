@@ -77,4 +77,4 @@ def test_no_timer_expires_early_or_late(renewals: list[tuple[str, int, int]]):
     for name, ttl, pause in renewals:
         store.do(Rows.renew, name, ttl)
         due[name], until = store.time + ttl, store.time + pause
-        assert run_until(store, until) == {one for one in due if due[one] > until}
+        assert run_until(store, until) == {key for key in due if due[key] > until}

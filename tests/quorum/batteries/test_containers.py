@@ -32,5 +32,5 @@ async def test_a_client_reads_keys_items_and_lengths():
         assert [5, 3] == await prices.read(Dict.values)
         assert {"pear": 5, "fig": 3} == await prices.read(Dict.to_dict)
         assert (["new"], [7]) == (await tags.read(Set.to_list), await orders.read(Queue.to_list))
-        assert [2, 1, 1] == [await each.read(len) for each in (prices, tags, orders)]
+        assert [2, 1, 1] == [await container.read(len) for container in (prices, tags, orders)]
         assert 2 == await anext(prices.watch(len))

@@ -31,7 +31,7 @@ def alone():
 
 
 def failures(caplog):
-    return [type(one.exc_info[1]) for one in caplog.records if one.event == "job_failed"]
+    return [type(record.exc_info[1]) for record in caplog.records if record.event == "job_failed"]
 
 
 @pytest.fixture
@@ -223,7 +223,7 @@ def test_a_thread_leads_until_its_token_is_invalidated(error, logged, caplog, sh
 
     assert tokens[0] < tokens[1] < tokens[2]
     assert [logged] == failures(caplog)
-    assert "lease_lost" not in {one.event for one in caplog.records}
+    assert "lease_lost" not in {record.event for record in caplog.records}
 
 
 @pytest.mark.long
@@ -314,9 +314,9 @@ def test_a_job_thread_may_not_close_its_own_election_or_server():
     errors = queue.Queue()
 
     def job(_token):
-        for one in (opening, server):
+        for resource in (opening, server):
             try:
-                one.close()
+                resource.close()
             except RuntimeError as error:
                 errors.put(str(error))
 

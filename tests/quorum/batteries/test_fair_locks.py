@@ -157,4 +157,4 @@ async def test_the_log_says_why_a_job_runs_nowhere_and_who_leads(autojump_clock,
             await is_running.wait()
 
     expected = ["lock_unreachable", "leading_began", "leading_ended"]
-    assert expected == [one.event for one in caplog.records if one.event in expected]
+    assert expected == [record.event for record in caplog.records if record.event in expected]

@@ -141,7 +141,7 @@ def selections(draw):
 
 def query(columns, conditions, rest=""):
     where = " and ".join(["true", *(sql for sql, _ in conditions)])
-    parameters = tuple(one for _, values in conditions for one in values)
+    parameters = tuple(value for _, values in conditions for value in values)
     return f"select {columns} from tickets where {where} {rest}", parameters
 
 

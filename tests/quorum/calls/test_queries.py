@@ -162,9 +162,9 @@ async def test_watches_of_a_replica_compare_large_results_outside_the_loop(monke
         await shop.do(Shop.add, 0)
         await until(lambda: in_loop)
         await shop.do(Shop.refund_last)
-        await until(lambda: all(each[-1][-1].total == 0 for each in seen))
+        await until(lambda: all(results[-1][-1].total == 0 for results in seen))
         tasks.cancel_scope.cancel()
-    assert [len(each) for each in seen] == [2, 2, 2]
+    assert [len(results) for results in seen] == [2, 2, 2]
     assert set(in_loop) == {False}
 
 

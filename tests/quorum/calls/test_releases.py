@@ -138,7 +138,7 @@ class Cluster:
 
     async def names(self) -> list[str]:
         """Return the names of the jobs, on which all servers agree."""
-        found = [await each.read(lambda it: it.jobs) for each in self.replicas.values()]
+        found = [await replica.read(lambda it: it.jobs) for replica in self.replicas.values()]
         (names,) = {tuple(job.name for job in jobs) for jobs in found}
         return list(names)
 
@@ -379,7 +379,7 @@ async def test_a_failed_migration_changes_nothing_and_stops_no_server(
     for release in (Old, Corrected):
         await cluster.start(release, "bob")
         assert ["first", "first"] == await cluster.names()
-    assert {1} == {each.server.statistics().version for each in cluster.replicas.values()}
+    assert {1} == {replica.server.statistics().version for replica in cluster.replicas.values()}
     await cluster.start(Corrected, *NAMES)
     await cluster.replicas[name].server.upgrade(2)
     assert ["corrected"] == await cluster.names()

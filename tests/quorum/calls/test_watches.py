@@ -92,8 +92,8 @@ class Watchers:
         return results
 
     def are_idle(self):
-        shared = [each for group in self.groups.values() for each in group.watches.values()]
-        return sum(len(each.callers) - len(each.new_callers) for each in shared) == self._count
+        shared = [watch for group in self.groups.values() for watch in group.watches.values()]
+        return sum(len(watch.callers) - len(watch.new_callers) for watch in shared) == self._count
 
 
 async def test_equal_watches_share_one_query_evaluation(open_shop, runs):
@@ -105,7 +105,7 @@ async def test_equal_watches_share_one_query_evaluation(open_shop, runs):
         for _ in range(5):
             await shop.do(Shop.order)
         await shop.do(Shop.enable, "beta", "bo")
-        await until(lambda: all(each[1:] == [{"beta": ["eva", "bo"]}] for each in seen))
+        await until(lambda: all(results[1:] == [{"beta": ["eva", "bo"]}] for results in seen))
         assert len(runs) < len(seen)
         assert seen[0][1] is not seen[1][1]
 
@@ -132,7 +132,7 @@ async def test_a_watch_of_a_key_wakes_only_for_it(open_shop, runs, name, query, 
         await part.do(write, "other", *rest)
         await part.do(write, "d", *rest)
         await until(lambda: len(seen[-1]) == 2)
-        assert {(*each.args, *each.kwargs.values()) for each in runs} == {("d",)}
+        assert {(*run.args, *run.kwargs.values()) for run in runs} == {("d",)}
 
 
 async def test_a_watch_of_a_key_sees_a_change_in_place(open_shop, runs):
@@ -185,7 +185,7 @@ async def test_all_watches_get_a_bounded_share_of_the_time(autojump_clock):
             await shop.do(Shop.order)
             await trio.sleep(0.01)
         assert sum(costs) < 1.2 * watches.TIME_SHARE * (trio.current_time() - began)
-        await until(lambda: [each[-1] for each in seen] == [(n, True) for n in range(5)])
+        await until(lambda: [results[-1] for results in seen] == [(n, True) for n in range(5)])
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
             await until(lambda: not watchers.groups)
@@ -211,7 +211,7 @@ async def test_a_costly_watch_delays_only_itself(autojump_clock):
                 assert await anext(cheap) == orders
             await trio.sleep(0.2)
         await trio.sleep(watches.THROTTLE_SECONDS_MAX + 2)
-        assert {each[-1] for each in costly} == {9}
+        assert {results[-1] for results in costly} == {9}
         nursery.cancel_scope.cancel()
 
 

@@ -94,12 +94,12 @@ def test_an_election_starts_early_when_the_leader_exits():
     """Its followers ask for votes within two heartbeats, and say yes to each other."""
     follower, voter = make_server("a", term=3), make_server("c", term=3)
     heartbeat = Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))
-    for each in (follower, voter):
-        each.step([heartbeat], now=0.1)
-        each.step([PeerStopped("c" if each is follower else "a")], now=0.1)
-        assert each.deadline >= 0.1 + Config().election_timeout, "of a follower it means nothing"
-        each.step([PeerStopped("b")], now=0.1)
-        assert each.deadline <= 0.1 + 2 * Config().heartbeat
+    for server in (follower, voter):
+        server.step([heartbeat], now=0.1)
+        server.step([PeerStopped("c" if server is follower else "a")], now=0.1)
+        assert server.deadline >= 0.1 + Config().election_timeout, "of a follower it means nothing"
+        server.step([PeerStopped("b")], now=0.1)
+        assert server.deadline <= 0.1 + 2 * Config().heartbeat
 
     question = next(send for send in sends(follower.step([], now=0.2)) if send.to == "c")
     answer = voter.step([Received("a", question.message)], now=0.2)

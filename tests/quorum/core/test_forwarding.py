@@ -229,7 +229,7 @@ def test_a_refused_command_is_not_appended_by_a_very_late_copy(make_group):
     copy = list(group.in_flight)
     group.settle()
     others = [Forward(term, context, (b"other",)) for context in range(SEEN_FORWARDS_MAX)]
-    group.step("b", *[Received("c", each) for each in others])
+    group.step("b", *[Received("c", message) for message in others])
     group.advance_time(2.0, lambda sender, to, _: "c" not in (sender, to))
 
     group.in_flight += copy

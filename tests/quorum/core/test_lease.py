@@ -118,7 +118,7 @@ def test_disabled_leases_have_no_overhead(make_group):
     assert not gets_lease(group, "a")
     assert not gets_lease(group, "b")
     sent = [send.message for send in group.effects("b", Send)]
-    assert [one.wants_lease for one in sent if isinstance(one, ReadIndex)] == [False]
+    assert [message.wants_lease for message in sent if isinstance(message, ReadIndex)] == [False]
     assert b"lease" not in group.nodes["a"].statistics().members.to_bytes()
 
     group.step("a", TransferRequested(1, "b"))

@@ -28,7 +28,9 @@ def is_answered_at_once(group, follower, identity=None):
     request = ReadIndex(group.nodes["a"].statistics().term, 1)
     effects = group.step("a", Received(follower, request, identity or Identity()))
     messages = [effect.message for effect in effects if isinstance(effect, Send)]
-    return any(isinstance(one, ReadIndexReply) and one.index is not None for one in messages)
+    return any(
+        isinstance(message, ReadIndexReply) and message.index is not None for message in messages
+    )
 
 
 def led_by_a(make_group, members):

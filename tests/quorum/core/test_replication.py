@@ -289,13 +289,13 @@ def test_replies_of_other_terms(make_group):
     assert Role.FOLLOWER is leader.statistics().role
 
 
-def divergent(terms: int, each: int) -> tuple[Entries, Entries]:
+def divergent(terms: int, per_term: int) -> tuple[Entries, Entries]:
     """Two logs that agree on nothing but their first entry: odd terms against even ones."""
 
     def build(first_term):
         column = [1]
         for k in range(terms):
-            column += [first_term + 2 * k] * each
+            column += [first_term + 2 * k] * per_term
         count = len(column)
         return Entries(1, tuple(column), (0,) * count, bytes(count), (b"",) * count)
 
@@ -304,7 +304,7 @@ def divergent(terms: int, each: int) -> tuple[Entries, Entries]:
 
 def test_a_log_conflict_takes_one_round_trip_per_term():
     """10,000 entries in 50 terms need at most 52 probes, not one per entry."""
-    mine, theirs = divergent(terms=25, each=200)
+    mine, theirs = divergent(terms=25, per_term=200)
     two = SnapshotMark(members=Members(voters=("a", "b")))
     lagging = Raft(
         "b",
@@ -448,7 +448,7 @@ def test_a_dead_server_is_sent_only_heartbeats(make_group, leader):
     group.advance_time(2.0)
 
     sent = [send.message for send in group.effects(leader, Send) if send.to == "c"]
-    assert {0} == {len(each.entries) for each in sent if isinstance(each, AppendEntries)}
+    assert {0} == {len(message.entries) for message in sent if isinstance(message, AppendEntries)}
 
 
 @pytest.mark.parametrize("size", [0, 10, 400])

@@ -111,7 +111,9 @@ def test_servers_stagger_their_snapshots(make_group):
 
     fill(group, "a", 100)
 
-    marks = {name: [each.mark.index for each in group.effects(name, Snapshot)] for name in "abc"}
+    marks = {
+        name: [snapshot.mark.index for snapshot in group.effects(name, Snapshot)] for name in "abc"
+    }
     assert {"a": [30, 60, 90], "b": [10, 40, 70, 100], "c": [20, 50, 80]} == marks
 
 

@@ -108,7 +108,7 @@ class Script:
                 verb, *words = line[1:].split()
                 getattr(self, f"on_{verb}")(*words)
                 self.print_effects()
-                output += [f"  {each}" for each in self.lines]
+                output += [f"  {entry}" for entry in self.lines]
                 self.lines.clear()
         return "\n".join(output) + "\n"
 

@@ -123,7 +123,7 @@ class Notes:
     @command
     def add(self, line: str) -> None:
         """Add a line, unless this replica is short of memory."""
-        if any(self is each for each in self.short):
+        if any(self is machine for machine in self.short):
             raise MemoryError
         self.lines.append(line)
 

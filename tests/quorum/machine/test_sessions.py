@@ -486,9 +486,9 @@ def test_replicas_agree_with_the_model_however_entries_are_batched(log, seed):
             snapshot, cut = snapshot_bytes(cut), Sessions(Diary(), **LIMITS)
             cut.restore(snapshot)
             assert snapshot == snapshot_bytes(cut)
-    for result, one in zip(results[0], expected, strict=True):
-        if not (isinstance(result, Failed) and "the window" in result.reason and one is None):
-            assert one == result
+    for result, wanted in zip(results[0], expected, strict=True):
+        if not (isinstance(result, Failed) and "the window" in result.reason and wanted is None):
+            assert wanted == result
     assert results[0] == results[1]
     assert model.applied == lines(singly) == lines(cut)
     assert snapshot_bytes(singly) == snapshot_bytes(cut)

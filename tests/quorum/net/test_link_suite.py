@@ -72,7 +72,7 @@ class Limited(MemoryLink):
     """Drops the messages that do not fit into one frame."""
 
     def send(self, sends):
-        super().send([each for each in sends if len(wire.encode(each.message)) <= 64_000])
+        super().send([send for send in sends if len(wire.encode(send.message)) <= 64_000])
 
 
 class Outdated(MemoryLink):

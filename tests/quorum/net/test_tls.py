@@ -126,7 +126,7 @@ async def test_servers_with_matching_certificates_communicate(nursery, issuer):
         bob.send([Send("ann", TimeoutNow(number))])
     await wait_until(lambda: len(answers.events) == 50)
     for events in (mailbox.events, answers.events):
-        assert [TimeoutNow(number) for number in range(50)] == [one.message for one in events]
+        assert [TimeoutNow(number) for number in range(50)] == [event.message for event in events]
     message, snapshot = InstallSnapshot(1, 1, SnapshotMark(7, 1)), Random(1).randbytes(3 << 20)
     await ann.send_snapshot("bob", message, MemorySnapshot(snapshot))
     assert [("ann", message, snapshot)] == mailbox.snapshots

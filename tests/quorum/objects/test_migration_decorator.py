@@ -30,6 +30,6 @@ def traced(method: Any) -> Any:
 @pytest.mark.parametrize("method", [generator, async_generator, coroutine])
 def test_a_generator_or_coroutine_is_refused_as_a_migration(method: Any) -> None:
     """The cluster would switch to the version, and leave the state as it was."""
-    for each in method, traced(method):
+    for variant in method, traced(method):
         with pytest.raises(TypeError, match="must be synchronous, have no `yield`"):
-            migration(2)(each)
+            migration(2)(variant)

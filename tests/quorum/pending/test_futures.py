@@ -17,7 +17,7 @@ def test_a_callback_may_come_before_or_after_the_result(kind):
     late.settle(2)
     late.then(outcomes.append)
 
-    assert [each.unwrap() for each in outcomes] == [1, 2]
+    assert [result.unwrap() for result in outcomes] == [1, 2]
 
 
 def test_each_reader_gets_an_error_of_its_own():
@@ -28,8 +28,8 @@ def test_each_reader_gets_an_error_of_its_own():
     future.fail(stopped)
     future.then(outcomes.append)
 
-    for each in outcomes:
+    for result in outcomes:
         with pytest.raises(Stopped) as caught:
-            each.unwrap()
+            result.unwrap()
         errors.add(caught.value)
     assert len(errors) == 3

@@ -52,9 +52,9 @@ def withhold(link, names, patch):
     """Let heartbeats reach these servers, but neither entries nor snapshots."""
     send, send_snapshot = link.send, link.send_snapshot
 
-    def passes(each):
-        has_entries = isinstance(each.message, AppendEntries) and each.message.entries
-        return not (has_entries and each.to in names)
+    def passes(outgoing):
+        has_entries = isinstance(outgoing.message, AppendEntries) and outgoing.message.entries
+        return not (has_entries and outgoing.to in names)
 
     async def send_late(*arguments):
         await trio.sleep(9)
@@ -81,7 +81,9 @@ async def lagging(cluster, name, *, needs_snapshot=True):
 
 
 async def a_follower(cluster):
-    await until(lambda: all(check(one.statistics()).ready for one in cluster.servers.values()))
+    await until(
+        lambda: all(check(server.statistics()).ready for server in cluster.servers.values())
+    )
     return cluster.followers(await cluster.leader())[0].id
 
 
@@ -149,8 +151,10 @@ async def test_a_client_does_not_pin_an_uncommitted_cluster_id(autojump_clock, m
     """The first leader fails during the bootstrap, and its successor chooses another ID."""
 
     def proposed_ids():
-        ids = {name: one.statistics().members.cluster_id for name, one in cluster.servers.items()}
-        return [each for each in ids.items() if each[1]]
+        ids = {
+            name: server.statistics().members.cluster_id for name, server in cluster.servers.items()
+        }
+        return [item for item in ids.items() if item[1]]
 
     async with open_cluster(Counter, config=CONFIG) as cluster:
         for link in cluster.links.values():

@@ -148,7 +148,7 @@ def test_closing_ends_the_calls_of_other_threads(address):
         while len(client.inner._shared.direct_driver._calls) < 2:
             client.read(App.get)
         client.close()
-    assert [type(each.exception()) for each in waiting] == [quorum.Stopped] * 2
+    assert [type(future.exception()) for future in waiting] == [quorum.Stopped] * 2
 
 
 def test_a_client_survives_an_exception_from_a_signal_handler(address, monkeypatch):
@@ -221,7 +221,7 @@ async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, m
             await servers.replicas[min({*"abc"} - {lonely})].do(App.add, 1)
 
         def send_around(send, sender, lonely, sends):
-            send([each for each in sends if lonely not in (sender, each.to)])
+            send([outgoing for outgoing in sends if lonely not in (sender, outgoing.to)])
 
         nursery.start_soon(cut_off_and_write)
         with trio.fail_after(20):

@@ -23,7 +23,11 @@ def test_a_long_call_of_c_code_costs_no_connection(start):  # noqa: F811
 
     def connections():
         found = psutil.Process().net_connections()
-        return {each.laddr for each in found if each.raddr and each.raddr.port == port}
+        return {
+            connection.laddr
+            for connection in found
+            if connection.raddr and connection.raddr.port == port
+        }
 
     with blocking.connect(f"127.0.0.1:{port}", timeout=100) as client:
         client.do(Counter.add)

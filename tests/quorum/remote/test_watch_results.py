@@ -174,7 +174,7 @@ async def test_a_caller_may_mutate_its_watch_result(autojump_clock, query):
     """Each caller empties all that it gets. A plain object is the model."""
     model = Desk()
     async with served(Desk) as (replica, client):
-        watches = [each.watch(query) for each in (replica, replica, client)]
+        watches = [source.watch(query) for source in (replica, replica, client)]
         for step, numbers in enumerate([list(range(ROWS)), [3], [4]]):
             model.tag(numbers, str(step))
             await replica.do(Desk.tag, numbers, str(step))
@@ -242,7 +242,7 @@ class Hotel:
 async def test_the_value_decides_whether_a_row_is_immutable(autojump_clock, number, kind):
     """The annotation promises immutable rows, and at first they are."""
     async with served(Hotel) as (replica, client):
-        watches = [each.watch(Hotel.all_spaces) for each in (replica, client)]
+        watches = [source.watch(Hotel.all_spaces) for source in (replica, client)]
 
         async def seen():
             results = [await anext(watch) for watch in watches]

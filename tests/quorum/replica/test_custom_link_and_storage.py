@@ -65,7 +65,7 @@ async def test_concurrent_calls_respect_the_message_size_limit(nursery, autojump
     network, names, counters, sizes = quorum.lowlevel.MemoryNetwork(), ["ann", "bob"], [], []
 
     def send(name, sends):
-        sizes.extend(len(wire.encode(each.message)) for each in sends)
+        sizes.extend(len(wire.encode(outgoing.message)) for outgoing in sends)
         network.link(name).send(sends)
 
     for name in names:

@@ -166,7 +166,9 @@ async def test_the_advice_on_an_address_conflict_is_not_buried_in_the_log(site, 
     await start(site, "n4")
 
     def levels():
-        return [one.levelno for one in caplog.records if "n4 is connected" in one.getMessage()]
+        return [
+            record.levelno for record in caplog.records if "n4 is connected" in record.getMessage()
+        ]
 
     await wait_until(lambda: len(levels()) > 4 and "To take its place" in caplog.text)
     assert levels().count(logging.INFO) <= 2

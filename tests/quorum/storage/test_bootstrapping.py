@@ -66,11 +66,13 @@ async def test_all_servers_have_the_same_join_setting_and_one_is_initialized(sit
 async def test_a_joiner_whose_cluster_is_down_is_not_told_to_bootstrap_one(site, caplog):
     """It has lost its disk, and is among its own seeds, as is another new server."""
     await start(site, "n1", "n2")
-    failures = lambda: [one for one in caplog.records if getattr(one, "event", "") == "join_failed"]
-    await wait_until(lambda: any("no cluster yet" in one.message for one in failures()))
+    failures = lambda: [
+        record for record in caplog.records if getattr(record, "event", "") == "join_failed"
+    ]
+    await wait_until(lambda: any("no cluster yet" in record.message for record in failures()))
 
-    assert not [one for one in failures() if "init" in one.message]
-    assert not [one for one in failures() if one.address == site.members[one.server]]
+    assert not [record for record in failures() if "init" in record.message]
+    assert not [record for record in failures() if record.address == site.members[record.server]]
 
 
 async def test_a_start_with_join_reads_the_journal_once(site, monkeypatch):

@@ -44,7 +44,7 @@ def add(self, number: int, times: int = 1) -> int:
 def release(method: Any = add, marks: Any = None, more: Any = None, **fields: Any) -> type:
     """Return a class with the command `add`; a field is a type and a default, or None."""
     fields = {"total": (int, 0), "job": (Job, Job()), "kind": (Kind, Kind.FAST)} | fields
-    present = {name: each for name, each in fields.items() if each}
+    present = {name: value for name, value in fields.items() if value}
     copy = type(method)(method.__code__, method.__globals__, "add", method.__defaults__)
     copy.__annotations__ = method.__annotations__
     body = {"add": command(**marks or {})(copy), **(more or {})}

@@ -262,8 +262,12 @@ async def test_nothing_acknowledged_is_lost_when_processes_are_killed(tmp_path, 
     with trio.fail_after(600):
         run, finals = await play(tmp_path, Random(run_seed))
 
-    told = [each for each in run.history if each.value is not None and each.seen is not None]
-    lost = [each for each in told if each.value not in finals[each.key][0]]
+    told = [
+        operation
+        for operation in run.history
+        if operation.value is not None and operation.seen is not None
+    ]
+    lost = [operation for operation in told if operation.value not in finals[operation.key][0]]
     assert [] == lost
     assert all(first == other for first, *others in finals.values() for other in others)
     assert unexplained(run.history) is None

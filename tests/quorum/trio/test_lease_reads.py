@@ -89,8 +89,11 @@ async def test_the_published_lease_is_withdrawn_before_a_message_is_sent(
     send, names = link_type.send, {id(it._loop.links): name for name, it in servers.items()}
 
     def noting(link, sends):
-        for one in sends:
-            if index in (getattr(one.message, "match", 0), getattr(one.message, "commit", 0)):
+        for outgoing in sends:
+            if index in (
+                getattr(outgoing.message, "match", 0),
+                getattr(outgoing.message, "commit", 0),
+            ):
                 when_sent.setdefault(names[id(link)], published[names[id(link)]])
         send(link, sends)
 

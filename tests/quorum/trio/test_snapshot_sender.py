@@ -114,7 +114,7 @@ async def test_a_transfer_without_progress_closes_its_snapshot(autojump_clock, m
         await trio.sleep(ATTEMPTS_MAX + 2)
 
         assert id(first) in closed
-        assert ATTEMPTS_MAX == sum(each is first for each in link.snapshots)
+        assert ATTEMPTS_MAX == sum(snapshot is first for snapshot in link.snapshots)
 
 
 async def test_a_snapshot_is_abandoned_if_the_entries_after_it_are_gone(autojump_clock):

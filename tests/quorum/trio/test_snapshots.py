@@ -253,7 +253,7 @@ async def test_a_full_disk_in_the_middle_of_a_snapshot_stops_nothing(autojump_cl
     disk, full = FaultyDisk(), False
 
     def before(name: str, _: int) -> None:
-        if full and name == "write" and any(".new" in each for each in disk.names(Path("/j"))):
+        if full and name == "write" and any(".new" in file for file in disk.names(Path("/j"))):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     disk.before = before

@@ -59,8 +59,8 @@ def keeper_of(kind: Any) -> Any:
         kept: list[kind] = field(default_factory=list)
 
         @command
-        def keep(self, one: kind) -> None:
-            self.kept.append(one)
+        def keep(self, item: kind) -> None:
+            self.kept.append(item)
 
     return Keeper
 

@@ -161,7 +161,7 @@ def test_values_round_trip_through_columns_and_share_nothing_mutable(state):
 
     assert repr(state) == repr(copy)
     given_fields = [
-        [job.model.model_fields_set for job in one.jobs.values()] for one in (state, copy)
+        [job.model.model_fields_set for job in version.jobs.values()] for version in (state, copy)
     ]
     assert given_fields[0] == given_fields[1]
     assert [] == shared_paths(copy)
@@ -201,8 +201,8 @@ CHANGES = {
 
 
 def many_jobs() -> Jobs:
-    one = Values(1.0, 1, Decimal(1), NOON, "a", None, (), ("a", 1))
-    return Jobs({str(at): Job(one, ["a"], {}, Model(), at, []) for at in range(BLOCK + 1)})
+    sample = Values(1.0, 1, Decimal(1), NOON, "a", None, (), ("a", 1))
+    return Jobs({str(at): Job(sample, ["a"], {}, Model(), at, []) for at in range(BLOCK + 1)})
 
 
 @pytest.mark.long
@@ -440,8 +440,10 @@ def two_releases(key: Any, keys: list[Any]) -> list[Replicated[Any]]:
     """Return a machine with a dict of these keys, and an empty one that has a further field."""
     fields: list[Any] = [("by_key", GenericAlias(dict, (key, int)))]
     old, new = (
-        Replicated(dataclasses.make_dataclass("Keys", each, namespace={"clear": Jobs.clear})({}))
-        for each in (fields, [*fields, ("added", int, 0)])
+        Replicated(
+            dataclasses.make_dataclass("Keys", declared, namespace={"clear": Jobs.clear})({})
+        )
+        for declared in (fields, [*fields, ("added", int, 0)])
     )
     old.schema = ActiveSchema(encode_schemas(old.schemas), old.schemas)
     old.state.by_key = dict.fromkeys(keys, 1)
@@ -530,9 +532,9 @@ def test_a_reader_with_other_classes_falls_back_to_row_decoding():
     column = Columns(tuple[tuple[int, ...], ...]).pack(((1,), (1,)))
     records = Columns(list[Box[int]]).pack([box([1], 2)])
 
-    one, other = Columns(list[Any]).unpack(decoded(column))
-    assert [1] == one == other
-    assert one is not other
+    first, second = Columns(list[Any]).unpack(decoded(column))
+    assert [1] == first == second
+    assert first is not second
     rows = Columns(list[Mapping[str, Any]]).unpack(decoded(records))
     assert [{"_items": [1], "opened": 2}] == rows
 

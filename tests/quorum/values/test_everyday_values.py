@@ -77,9 +77,9 @@ def test_a_value_round_trips_as_argument_result_and_field(kind, value):
         kept: list[kind] = Factory(list)
 
         @command
-        def keep(self, one: kind) -> kind:
-            self.kept.append(one)
-            return one
+        def keep(self, item: kind) -> kind:
+            self.kept.append(item)
+            return item
 
     machine, keep = Replicated(Keeper()), command_of(Keeper.keep)
     (result,) = machine.apply(log(machine.encode_call((), keep, [value], {})))

@@ -119,8 +119,8 @@ def encodings(kind: Any, value: Any) -> list[Any]:
         kept: kind
 
         @command
-        def keep(self, one: kind) -> None:
-            self.kept = one
+        def keep(self, item: kind) -> None:
+            self.kept = item
 
     machine = Replicated(Keeper(value))
     return [encode(Keeper.keep, value), machine.snapshot(), machine.state_digest()]

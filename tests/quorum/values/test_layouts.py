@@ -178,8 +178,8 @@ def check_both_paths(kind, value):
         assert cbor2.dumps(plain_of(column)) == cbor2.dumps(form.plain(value))
         with values_only():
             digest = digest_of(column_of(form.plain(value)), schema)
-            for one in (value, columns.unpack(column)):
-                assert digest == digest_of(columns.pack(one, verify=False), schema)
+            for variant in (value, columns.unpack(column)):
+                assert digest == digest_of(columns.pack(variant, verify=False), schema)
             assert digest == digest_of(columns.pack(value), schema)
 
 
@@ -308,18 +308,18 @@ def test_common_records_skip_the_round_trip_check(make, count, monkeypatch):
 
 def test_a_cached_property_keeps_a_state_on_the_fast_path(monkeypatch):
     """It is computed again after a restore, as the indexes of a table are."""
-    columns, one = Columns(Order), order()
-    assert one.first_tag == "a"
+    columns, placed = Columns(Order), order()
+    assert placed.first_tag == "a"
     monkeypatch.setattr("quorum._values.layouts.differ", None)
-    assert one == columns.unpack(decoded(columns.pack(one)))
+    assert placed == columns.unpack(decoded(columns.pack(placed)))
 
 
 def test_an_argument_with_an_attribute_that_is_not_a_field_is_refused():
     """Its field types alone would qualify it for the fast path."""
-    one = order()
-    one.discount = 5
+    placed = order()
+    placed.discount = 5
     with pytest.raises(TypeError, match="discount` would be lost"):
-        method_of(Order).plain_arguments([[one]], {})
+        method_of(Order).plain_arguments([[placed]], {})
 
 
 def test_a_frozen_row_keeps_what_its_class_would_now_refuse_or_change():

@@ -67,9 +67,9 @@ class Jobs:
     anything: Any = None
 
     @command
-    def add(self, one: Job, others: list[Job]) -> None:
+    def add(self, first: Job, others: list[Job]) -> None:
         """Queue jobs."""
-        self.queue += (one, *others)
+        self.queue += (first, *others)
 
     @command
     def take(
@@ -119,7 +119,7 @@ def test_an_object_in_several_places_is_restored_as_one():
     jobs.queue.popleft().done = True
 
     assert jobs.by_name["sweep"].done
-    assert [False, True] == [each.done for each in jobs.by_pair.values()]
+    assert [False, True] == [paired.done for paired in jobs.by_pair.values()]
     assert [(1, Job(done=True))] == jobs.heap
     assert [Ticket(Job(done=True))] * 2 == jobs.tickets
 

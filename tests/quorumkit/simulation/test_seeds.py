@@ -248,7 +248,7 @@ def test_an_expected_error_may_be_taken_out_of_its_group(simulate):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("result", [[False], (one for one in [False]), 0])
+@pytest.mark.parametrize("result", [[False], (value for value in [False]), 0])
 def test_an_outcome_check_passes_only_with_none_or_true(simulate, result):
     """Any other value may hide a failure, or checks that have never run."""
     said = failure_of(simulate, rest, outcome=lambda *_states: result, seconds=0)

@@ -55,7 +55,10 @@ def test_the_certificates_are_valid_at_any_time_that_a_clock_can_show():
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
     chain: list[Any] = [server.getpeercert(), *server.context.get_ca_certs()]
-    years = [(one["notBefore"].split()[3], one["notAfter"].split()[3]) for one in chain]
+    years = [
+        (certificate["notBefore"].split()[3], certificate["notAfter"].split()[3])
+        for certificate in chain
+    ]
     assert [("1960", "9999")] * 2 == years
 
 

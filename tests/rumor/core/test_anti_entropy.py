@@ -152,7 +152,9 @@ def test_a_list_that_has_changed_is_no_longer_the_same() -> None:
         0
     ].request
     equal, larger = Bench("a", config=QUIET), Bench("a", "b", config=QUIET)
-    answers = [only(SendReply, one.step(RequestReceived(5, asked)))[0] for one in (equal, larger)]
+    answers = [
+        only(SendReply, bench.step(RequestReceived(5, asked)))[0] for bench in (equal, larger)
+    ]
 
     assert [Same, Digest] == [type(answer.reply) for answer in answers]
 

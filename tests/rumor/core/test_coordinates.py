@@ -48,12 +48,12 @@ def test_gravity_keeps_coordinates_from_drifting() -> None:
 
 def test_distances_are_symmetric_and_add_both_heights() -> None:
     """A negative sum with the adjustments does not count."""
-    one = evolve(ORIGIN, vector=(3.0, *[0.0] * 7), height=0.1)
-    two = evolve(ORIGIN, vector=(0.0, 4.0, *[0.0] * 6), height=0.2, adjustment=0.5)
+    first = evolve(ORIGIN, vector=(3.0, *[0.0] * 7), height=0.1)
+    second = evolve(ORIGIN, vector=(0.0, 4.0, *[0.0] * 6), height=0.2, adjustment=0.5)
 
-    assert raw_distance(one, two) == pytest.approx(5.3)
-    assert distance(one, two) == distance(two, one) == pytest.approx(5.8)
-    assert distance(one, evolve(two, adjustment=-9.0)) == pytest.approx(5.3)
+    assert raw_distance(first, second) == pytest.approx(5.3)
+    assert distance(first, second) == distance(second, first) == pytest.approx(5.8)
+    assert distance(first, evolve(second, adjustment=-9.0)) == pytest.approx(5.3)
 
 
 def test_the_latency_filter_ignores_one_outlier() -> None:

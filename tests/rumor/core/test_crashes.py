@@ -26,7 +26,9 @@ def settled(names: str = "abcdef", seed: int = 0) -> World:
 def reporters(world: World, name: str) -> str:
     """Return the members that list this one as failed."""
     lists = {host.name: host.core.members for host in world.up() if host.core}
-    return "".join(one for one, members in lists.items() if members[name].health is Health.DEAD)
+    return "".join(
+        observer for observer, members in lists.items() if members[name].health is Health.DEAD
+    )
 
 
 def hear(world: World, name: str, update: Suspect | Dead) -> None:

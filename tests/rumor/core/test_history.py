@@ -25,11 +25,11 @@ def test_the_history_keeps_the_latest_queries_and_detects_duplicates(
 ) -> None:
     """The history keeps the greatest keys, in any order of arrival."""
     memory, delivered = QueryHistory(), list[EventKey]()
-    for one in heard:
-        if memory.is_new(one.key):
-            delivered.append(one.key)
-            memory.add(one, count_max)
-    everything = sorted({one.key for one in heard})
+    for event in heard:
+        if memory.is_new(event.key):
+            delivered.append(event.key)
+            memory.add(event, count_max)
+    everything = sorted({event.key for event in heard})
 
     assert [key for key in everything if memory.get(key)] == everything[-count_max:]
     assert len(delivered) == len(set(delivered))

@@ -108,7 +108,7 @@ def test_the_next_address_of_a_seed_is_tried_when_one_fails() -> None:
     effects = bench.step(ReplyReceived(requests.pop().ticket, Push((record("a"),))))
 
     assert [Completed(8, 1)] == only(Completed, effects)
-    assert [] == addresses(bench.step(*(RequestFailed(each.ticket) for each in requests)))
+    assert [] == addresses(bench.step(*(RequestFailed(request.ticket) for request in requests)))
 
 
 def test_silent_addresses_of_a_seed_do_not_block_the_others() -> None:
@@ -130,7 +130,7 @@ def test_seeds_that_resolve_to_the_member_itself_do_not_count() -> None:
 
     assert Refused(Refusal.SELF) == answer.reply
     assert [Completed(8, 0)] == only(Completed, effects)
-    assert [other] == [one.to for one in only(SendRequest, bench.resolve(other))], "a balancer"
+    assert [other] == [sent.to for sent in only(SendRequest, bench.resolve(other))], "a balancer"
 
 
 def test_a_join_without_seeds_is_completed_at_once() -> None:
@@ -232,10 +232,10 @@ def member(name: str, *others: str, seeds: tuple[int, ...]) -> Bench:
     return bench
 
 
-def contact(one: Bench, other: Bench) -> object:
+def contact(first: Bench, second: Bench) -> object:
     """Let a member contact the other one at a seed's address, by itself; return the reply."""
-    (request,) = only(SendRequest, one.resolve(address_of("somewhere")))
-    (answer,) = only(SendReply, other.step(RequestReceived(1, request.request)))
+    (request,) = only(SendRequest, first.resolve(address_of("somewhere")))
+    (answer,) = only(SendReply, second.step(RequestReceived(1, request.request)))
     return answer.reply
 
 
@@ -247,7 +247,7 @@ def test_clusters_without_a_name_do_not_merge_when_an_address_is_used_again() ->
 
 
 @pytest.mark.parametrize(
-    ("one", "other"),
+    ("first", "second"),
     [
         (member("x", "a", seeds=(1, 2)), member("y", "b", seeds=(2, 3))),
         (member("x", seeds=(1,)), member("y", "b", seeds=(2,))),
@@ -256,16 +256,16 @@ def test_clusters_without_a_name_do_not_merge_when_an_address_is_used_again() ->
     ],
     ids=["a seed in common", "new sender", "new receiver", "known sender"],
 )
-def test_clusters_without_a_name_merge_if_they_belong_together(one: Bench, other: Bench) -> None:
+def test_clusters_without_a_name_merge_if_they_belong_together(first: Bench, second: Bench) -> None:
     """A partition heals, and members that start at the same time meet."""
-    assert Refused(Refusal.OTHER_CLUSTER) != contact(one, other)
+    assert Refused(Refusal.OTHER_CLUSTER) != contact(first, second)
 
 
 def test_a_user_may_merge_clusters_without_a_name() -> None:
     """The user knows that they belong together."""
-    one, other = member("x", "a", seeds=(1,)), member("y", "b", seeds=(2,))
-    (request,) = only(SendRequest, one.join(address_of("other"), tag=5))
-    (answer,) = only(SendReply, other.step(RequestReceived(1, request.request)))
+    first, second = member("x", "a", seeds=(1,)), member("y", "b", seeds=(2,))
+    (request,) = only(SendRequest, first.join(address_of("other"), tag=5))
+    (answer,) = only(SendReply, second.step(RequestReceived(1, request.request)))
 
     assert isinstance(request.request, Join)
     assert isinstance(request.request.request, Compare)

@@ -81,7 +81,7 @@ def test_a_member_that_acks_only_over_tcp_is_reported_unreachable_once() -> None
     peer = bench.peer("a")
     me = bench.peer("me")  # it has no other member to tell whose datagrams are blocked
 
-    assert {number: one for number, one in enumerate(reported, 1) if one} == {
+    assert {number: report for number, report in enumerate(reported, 1) if report} == {
         INDIRECT_MIN: [Unreachable(peer)],
         EVIDENCE_MIN: [Unreachable(me, Fault.DATAGRAMS.value)],
     }

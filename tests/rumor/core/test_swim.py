@@ -220,7 +220,7 @@ def play(history: list[tuple[float, list[Event]]], *, leaves: bool) -> list[list
     for wait, batch in [*history, (0.1, leave_message), *history]:
         now += wait
         effects.append(swim.step(with_open_tickets(batch, tickets), now=now))
-        tickets += [each.ticket for each in effects[-1] if isinstance(each, SendRequest)]
+        tickets += [effect.ticket for effect in effects[-1] if isinstance(effect, SendRequest)]
         gossip_in(effects[-1])  # the others can read all of it
         me = swim.members["me"]
         assert me.health is Health.ALIVE or (leaves and me.health is Health.LEFT)

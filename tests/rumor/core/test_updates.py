@@ -468,7 +468,7 @@ def test_the_priority_of_an_update_depends_on_its_effect(word: Update, rank: Pri
         backlog.remove(name)
     bench.receive_gossip(word)
 
-    assert [each for each in Priority if backlog.count(each)] == [rank]
+    assert [priority for priority in Priority if backlog.count(priority)] == [rank]
 
 
 def test_a_refutation_behind_thousands_of_events_counts_in_time() -> None:

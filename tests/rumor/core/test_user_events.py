@@ -193,26 +193,26 @@ def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
 
 def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
     """Counts are compared in both directions, and afterwards nothing differs."""
-    one, two = Bench("b", config=QUIET), Bench("b", config=QUIET, seed=2)
-    one.receive_gossip(foreign(sequence=1), foreign(sequence=2))
-    two.receive_gossip(foreign(sequence=2), foreign(sequence=3))
-    (ask,) = only(SendRequest, one.join(address_of("q")))
-    (answer,) = only(SendReply, two.step(RequestReceived(1, ask.request)))
+    first, second = Bench("b", config=QUIET), Bench("b", config=QUIET, seed=2)
+    first.receive_gossip(foreign(sequence=1), foreign(sequence=2))
+    second.receive_gossip(foreign(sequence=2), foreign(sequence=3))
+    (ask,) = only(SendRequest, first.join(address_of("q")))
+    (answer,) = only(SendReply, second.step(RequestReceived(1, ask.request)))
     assert isinstance(answer.reply, Digest)
-    (push,) = only(SendRequest, one.step(ReplyReceived(ask.ticket, answer.reply)))
+    (push,) = only(SendRequest, first.step(ReplyReceived(ask.ticket, answer.reply)))
     assert isinstance(push.request, Join)
     assert isinstance(push.request.request, Push)
     assert push.request.request.events == (foreign(sequence=1), foreign(sequence=2))
     assert push.request.request.counts == (EventCount("z", 0, 2, 1),)
-    effects = two.step(RequestReceived(2, push.request))
+    effects = second.step(RequestReceived(2, push.request))
     (reply,) = only(SendReply, effects)
 
     assert delivered(effects) == [foreign(sequence=1)]
-    assert delivered(one.step(ReplyReceived(push.ticket, reply.reply))) == [foreign(sequence=3)]
-    assert one.swim.user_events == two.swim.user_events
-    counts = one.swim.event_counts
-    summary = Compare(fingerprint(two.swim.members.values(), counts, two.swim.clock))
-    assert only(SendReply, two.step(RequestReceived(3, summary))) == [SendReply(3, Same())]
+    assert delivered(first.step(ReplyReceived(push.ticket, reply.reply))) == [foreign(sequence=3)]
+    assert first.swim.user_events == second.swim.user_events
+    counts = first.swim.event_counts
+    summary = Compare(fingerprint(second.swim.members.values(), counts, second.swim.clock))
+    assert only(SendReply, second.step(RequestReceived(3, summary))) == [SendReply(3, Same())]
 
 
 def test_an_event_that_no_member_can_supply_is_reported_lost() -> None:
@@ -222,7 +222,7 @@ def test_an_event_that_no_member_can_supply_is_reported_lost() -> None:
     early = bench.run(GAP_PERIODS, dead=())
     late = bench.run(GAP_PERIODS + 2, dead=())
 
-    assert [Compare] == [type(one.request) for one in only(SendRequest, early)]
+    assert [Compare] == [type(request.request) for request in only(SendRequest, early)]
     assert ([], [EventsLost(1)]) == (only(EventsLost, early), only(EventsLost, late))
     assert [] == delivered(bench.receive_gossip(foreign(sequence=2)))
 

@@ -616,7 +616,7 @@ async def test_a_member_bound_to_a_name_with_both_ip_versions_can_be_joined(monk
 
     async def both_versions(host, *arguments, **options):
         hosts = ["::1", "127.0.0.1"] if host == "localhost" else [host]
-        return [found for one in hosts for found in await look_up(one, *arguments, **options)]
+        return [found for ip in hosts for found in await look_up(ip, *arguments, **options)]
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", both_versions)
     async with open_agent("a", bind="localhost:0") as a, open_agent("b") as b:

@@ -125,4 +125,4 @@ async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
 
         assert took < 2
         assert 200 < len(said) < 300  # the rest was refused, as too much waited
-        assert [sorted(each) for each in received] == [sorted(said)] * 7
+        assert [sorted(payloads) for payloads in received] == [sorted(said)] * 7

@@ -22,7 +22,7 @@ async def test_all_members_detect_crashes_within_a_second(autojump_clock, surviv
         await cluster.kill(*members[survivors:])
         await trio.sleep(1)
 
-        assert {len(one.only(Failed)) for one in members[:survivors]} == {30 - survivors}
+        assert {len(member.only(Failed)) for member in members[:survivors]} == {30 - survivors}
 
 
 @pytest.mark.parametrize("survivors", [1, 3])
@@ -45,11 +45,11 @@ async def test_all_members_report_a_crash_together(autojump_clock):
             doomed = await cluster.start(49 + crashes, config=BY_PROBES)
             await trio.sleep(5)
             await cluster.kill(doomed)
-            while all(len(one.only(Failed)) < crashes for one in members):  # noqa: ASYNC110
+            while all(len(member.only(Failed)) < crashes for member in members):  # noqa: ASYNC110
                 await trio.sleep(0.1)
             await trio.sleep(2)
 
-            assert [crashes] * 50 == [len(one.only(Failed)) for one in members]
+            assert [crashes] * 50 == [len(member.only(Failed)) for member in members]
 
 
 @pytest.mark.parametrize("downtime", [0, 0.05, 0.3])
@@ -63,9 +63,9 @@ async def test_a_quick_restart_is_no_failure(autojump_clock, downtime):
         await cluster.start(4, random=Random(99))
         await trio.sleep(10)
 
-        for one in members:
-            assert (len(one.only(Restarted)), one.only(Failed)) == (1, [])
-            assert all(event.member.run_id == gone for event in one.only(Suspected))
+        for member in members:
+            assert (len(member.only(Restarted)), member.only(Failed)) == (1, [])
+            assert all(event.member.run_id == gone for event in member.only(Suspected))
 
 
 async def test_a_member_with_too_many_crash_monitors_is_not_accused(autojump_clock):
@@ -75,4 +75,4 @@ async def test_a_member_with_too_many_crash_monitors_is_not_accused(autojump_clo
         await cluster.start(6, config=Config(tuning=Tuning(exchanges_max=2)))
         await trio.sleep(70)
 
-        assert not any(one.only(Suspected) for one in members)
+        assert not any(member.only(Suspected) for member in members)

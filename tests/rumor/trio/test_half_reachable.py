@@ -44,13 +44,15 @@ def firewall(monkeypatch) -> set[Fault]:
 
 def causes(member: Watched) -> set[str]:
     """Return the causes that a member has reported about itself."""
-    return {one.cause for one in member.only(Unreachable) if one.member.name == member.agent.name}
+    return {
+        event.cause for event in member.only(Unreachable) if event.member.name == member.agent.name
+    }
 
 
 def warnings(caplog) -> list[str]:
     """Return the warnings, except that about missing keys."""
-    records = [one for one in caplog.records if one.levelno >= logging.WARNING]
-    return [one.getMessage() for one in records if one.event != "unsealed"]
+    records = [record for record in caplog.records if record.levelno >= logging.WARNING]
+    return [record.getMessage() for record in records if record.event != "unsealed"]
 
 
 @pytest.mark.long
@@ -79,7 +81,7 @@ async def test_a_member_behind_a_firewall_reports_it(autojump_clock, caplog, fir
 
         firewall.clear()
         await trio.sleep(CALM + 30)  # the members soon have nothing to exchange
-        assert "m4" in [one.member.name for one in victim.only(Reachable)]
+        assert "m4" in [event.member.name for event in victim.only(Reachable)]
         assert 0 == victim.agent.statistics().swim.unreachable
 
 
@@ -319,7 +321,7 @@ async def test_a_seed_with_a_wrong_address_reports_it(autojump_clock, wrong):
 
         for number, member in enumerate(members):
             assert ({Fault.ADDRESS.value} if number in wrong else set()) == causes(member)
-            assert member.agent.name not in [one.member.name for one in member.only(Reachable)]
+            assert member.agent.name not in [event.member.name for event in member.only(Reachable)]
 
 
 @pytest.mark.long
@@ -345,7 +347,7 @@ async def test_loss_partitions_and_crashes_are_not_reported_as_partial_reachabil
         members = await cluster.boot(8)
         cluster.network.random, cluster.network.loss = Random(1), 0.05
         for number in range(1, 5):
-            cluster.network.cut([one.agent.address for one in members[:number]])
+            cluster.network.cut([member.agent.address for member in members[:number]])
             await members[0].agent.publish("large", bytes([number]) * 4_000)
             await trio.sleep(10 * number)
             cluster.network.heal()

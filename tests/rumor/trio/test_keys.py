@@ -90,7 +90,7 @@ async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[lis
         await trio.sleep(10 * pause)
         done.set()
         with trio.fail_after(30):  # push-pull delivers the events that gossip missed
-            while len({frozenset(each) for each in received}) > 1:  # noqa: ASYNC110
+            while len({frozenset(payloads) for payloads in received}) > 1:  # noqa: ASYNC110
                 await trio.sleep(pause)
         nursery.cancel_scope.cancel()
     return received, accusations
@@ -112,7 +112,9 @@ async def test_a_key_rotation_causes_no_disruption(clock: Clock) -> None:
         assert [(ring.primary, ring.keys) for ring in rings] == [(NEW, (NEW,))] * 5
         assert accusations == 0
         assert len(received[0]) > 20
-        assert [len(each) for each in received] == [len(set(each)) for each in received]
+        assert [len(payloads) for payloads in received] == [
+            len(set(payloads)) for payloads in received
+        ]
         for agent in agents:
             statistics = agent.statistics()
             assert statistics.datagrams_unauthentic == statistics.swim.probes_failed == 0

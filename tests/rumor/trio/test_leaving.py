@@ -28,7 +28,7 @@ async def test_a_leave_during_a_partition_becomes_known_on_the_other_side(autoju
     """The other side has already declared the member failed."""
     async with open_cluster() as cluster:
         *others, last = await cluster.boot(5)
-        cluster.network.cut([one.agent.address for one in others[:2]])
+        cluster.network.cut([member.agent.address for member in others[:2]])
         await trio.sleep(pause)
         await last.agent.leave()
         await cluster.kill(last)
@@ -37,4 +37,4 @@ async def test_a_leave_during_a_partition_becomes_known_on_the_other_side(autoju
         cluster.network.heal()
         await trio.sleep(20)
 
-        assert [one.agent.members["m4"].health for one in others] == [Health.LEFT] * 4
+        assert [member.agent.members["m4"].health for member in others] == [Health.LEFT] * 4

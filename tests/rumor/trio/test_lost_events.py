@@ -32,7 +32,7 @@ async def test_a_member_that_is_cut_off_for_two_seconds_learns_what_it_lost(auto
         cluster.network.heal()
         await trio.sleep(15)
 
-        assert [(600, 0), (600, 0), (512, 88)] == [one.account for one in (ann, bob, cem)]
+        assert [(600, 0), (600, 0), (512, 88)] == [member.account for member in (ann, bob, cem)]
         assert [] == cem.only(Failed)
 
 
@@ -103,11 +103,11 @@ async def test_a_new_member_is_not_told_of_losses_from_before_its_start(autojump
         members.append(await cluster.start(3, config=SMALL))
         await send(members[0], 1)
         await trio.sleep(15)
-        exchanges = [one.agent.statistics().swim.exchanges for one in members]
+        exchanges = [member.agent.statistics().swim.exchanges for member in members]
         await trio.sleep(60)
 
         assert (17, 0) == members[-1].account
-        assert exchanges == [one.agent.statistics().swim.exchanges for one in members]
+        assert exchanges == [member.agent.statistics().swim.exchanges for member in members]
 
 
 @pytest.mark.long
@@ -118,7 +118,7 @@ async def test_lost_datagrams_alone_lose_no_event(autojump_clock):
         cluster.network.random, cluster.network.loss = Random(2), 0.3
         async with trio.open_nursery() as nursery:
             for member in members:
-                nursery.start_soon(lambda one: send(one, 120, pause=0.5), member)
+                nursery.start_soon(lambda peer: send(peer, 120, pause=0.5), member)
         await trio.sleep(20)
 
         assert [(720, 0)] * 6 == [member.account for member in members]
@@ -179,7 +179,9 @@ async def test_a_leave_message_tells_of_events_that_have_reached_nobody(autojump
         await cluster.kill(cem)
         await trio.sleep(15)
 
-        assert [(1, 1)] * 2 == [(len(one.only(Left)), sum(one.account)) for one in (ann, bob)]
+        assert [(1, 1)] * 2 == [
+            (len(member.only(Left)), sum(member.account)) for member in (ann, bob)
+        ]
 
 
 async def test_the_events_of_one_side_of_a_partition_do_not_displace_those_of_the_other(

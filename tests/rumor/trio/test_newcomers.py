@@ -19,16 +19,18 @@ async def test_a_joining_member_does_not_regossip_its_initial_state(autojump_clo
     """The member is restarted, so without seeds the others bring it the list."""
     async with open_cluster() as cluster:
         *members, last = await cluster.boot(12, meta=META)
-        for one in members:
-            await one.agent.broadcast("deploy", bytes(400))
-            await one.agent.publish("shard", b"ready")
+        for member in members:
+            await member.agent.broadcast("deploy", bytes(400))
+            await member.agent.publish("shard", b"ready")
         await trio.sleep(15)
         await cluster.kill(last)
         await trio.sleep(5)
-        newcomer = await cluster.start(11, join=[one.agent.address for one in members[:seeds]])
+        newcomer = await cluster.start(
+            11, join=[member.agent.address for member in members[:seeds]]
+        )
         await trio.sleep(15)
 
-        assert all(len(one.agent.living()) == 12 for one in (*members, newcomer))
+        assert all(len(member.agent.living()) == 12 for member in (*members, newcomer))
         assert (newcomer.account, len(newcomer.agent.records())) == ((11, 0), 11)
         assert newcomer.agent.statistics().bytes_sent < 5_000
 
@@ -73,9 +75,9 @@ async def test_newcomers_that_met_each_other_first_do_not_gossip_the_list(autoju
         group = [await cluster.start(number, join=["10.0.0.13:7946"]) for number in (12, 13, 14)]
         await group[0].agent.join([members[0].agent.address])
         await trio.sleep(0.3)
-        assert all(len(one.agent.living()) == 15 for one in (*members, *group))
+        assert all(len(member.agent.living()) == 15 for member in (*members, *group))
         await trio.sleep(15)
-        assert all(one.agent.statistics().bytes_sent < 5_000 for one in group)
+        assert all(member.agent.statistics().bytes_sent < 5_000 for member in group)
 
 
 async def test_a_newcomer_merges_the_clusters_of_its_seeds_at_once(autojump_clock):
@@ -87,4 +89,4 @@ async def test_a_newcomer_merges_the_clusters_of_its_seeds_at_once(autojump_cloc
         await cluster.start(8, join=["10.0.0.1:7946", "10.0.0.5:7946"])
         await trio.sleep(0.3)
 
-        assert [len(one.agent.living()) for one in members] == [9] * 8
+        assert [len(member.agent.living()) for member in members] == [9] * 8

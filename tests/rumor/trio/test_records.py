@@ -28,7 +28,9 @@ async def test_records_reach_all_members_and_end_with_their_owner(autojump_clock
             assert {} == bob.records()
             bob.close()
             changes = [
-                (one.key, one.value) async for one in events if isinstance(one, RecordChanged)
+                (event.key, event.value)
+                async for event in events
+                if isinstance(event, RecordChanged)
             ]
     assert [("shard/1", b"ready"), ("large", large), ("large", None), ("shard/1", None)] == changes
 

@@ -42,7 +42,7 @@ class Names(trio.abc.HostnameResolver):
         if host.endswith(".example") and not self.names.get(host):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         kind = (socket.AF_INET, socket.SOCK_STREAM, 6, "")
-        return [(*kind, (each, port)) for each in self.names.get(host, [host])]
+        return [(*kind, (ip, port)) for ip in self.names.get(host, [host])]
 
     async def getnameinfo(self, sockaddr: Any, flags: int) -> Any:
         """See `socket.getnameinfo`; the agent has no use for it."""
@@ -114,7 +114,7 @@ async def test_members_that_share_one_dns_seed_find_each_other(
     agents: list[Agent] = []
 
     async def live(host: str) -> None:
-        names.names[NAME] = sorted(hosts, key=lambda each: each != host)
+        names.names[NAME] = sorted(hosts, key=lambda ip: ip != host)
         async with run(host, host, (NAME, PORT)) as agent:
             agents.append(agent)
             await trio.sleep_forever()
@@ -324,5 +324,5 @@ async def test_an_agent_tracks_dns_changes_of_its_advertised_name(
             await trio.sleep(10)
             assert (advertised, PORT) == a.address
 
-    events = [vars(one)["event"] for one in caplog.records if "advertises" in one.message]
+    events = [vars(record)["event"] for record in caplog.records if "advertises" in record.message]
     assert 2 * ["own_name_not_resolved", "own_name_resolved"] == events

@@ -30,10 +30,12 @@ async def test_each_kind_of_send_error_causes_one_warning(monkeypatch, caplog):
         while ann.statistics().datagrams_unsent < 10:  # noqa: ASYNC110
             await trio.sleep(0.01)
 
-    logged = [vars(one) for one in caplog.records if vars(one).get("event") == "datagram_unsent"]
-    assert sorted((one["levelname"], one["error"]) for one in logged if one["agent"] == "ann") == (
-        sorted(("WARNING", os.strerror(number)) for number in kinds)
-    )
+    logged = [
+        vars(record) for record in caplog.records if vars(record).get("event") == "datagram_unsent"
+    ]
+    assert sorted(
+        (record["levelname"], record["error"]) for record in logged if record["agent"] == "ann"
+    ) == (sorted(("WARNING", os.strerror(number)) for number in kinds))
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="it needs fork")
@@ -50,8 +52,8 @@ async def test_crash_detection_streams_have_no_keepalives_and_close_on_fork(monk
     async with open_agent("ann") as ann, open_agent("bob", join=[ann.address]):
         while len(sockets) < 4:  # noqa: ASYNC110
             await trio.sleep(0.01)
-        held = [one for one in sockets if one.fileno() >= 0]
-        assert not any(one.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for one in held)
+        held = [sock for sock in sockets if sock.fileno() >= 0]
+        assert not any(sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for sock in held)
         if (child := os.fork()) == 0:
-            os._exit(sum(one.fileno() >= 0 for one in held))
+            os._exit(sum(sock.fileno() >= 0 for sock in held))
         assert await trio.to_thread.run_sync(os.waitpid, child, 0) == (child, 0)

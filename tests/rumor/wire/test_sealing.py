@@ -59,109 +59,109 @@ def packet_reader(at: Sealer, sender: Sealer, reader: Sealer) -> Sealer:
 
 def connected_pair() -> tuple[Sealer, Sealer]:
     """Two processes that have completed the challenge."""
-    one, two = make_sealer(1), make_sealer(2)
-    deliver(one, two, b"hello", A, B)
-    deliver(two, one, b"hello", B, A)
-    return one, two
+    ann, bob = make_sealer(1), make_sealer(2)
+    deliver(ann, bob, b"hello", A, B)
+    deliver(bob, ann, b"hello", B, A)
+    return ann, bob
 
 
 def test_a_first_datagram_is_challenged_and_then_accepted_once() -> None:
     """Neither knows the other; the datagram comes through by itself."""
-    one, two = make_sealer(1), make_sealer(2)
+    ann, bob = make_sealer(1), make_sealer(2)
 
-    assert deliver(one, two, b"hello", A, B) == [b"hello"]
+    assert deliver(ann, bob, b"hello", A, B) == [b"hello"]
 
 
 def test_a_known_sender_is_answered_without_a_challenge() -> None:
     """The reader knows the sender after its first datagram."""
-    one, two = make_sealer(1), make_sealer(2)
-    deliver(one, two, b"ping", A, B)
+    ann, bob = make_sealer(1), make_sealer(2)
+    deliver(ann, bob, b"ping", A, B)
 
-    assert one.open(two.seal(b"ack", A), B).data == b"ack"
+    assert ann.open(bob.seal(b"ack", A), B).data == b"ack"
 
 
 def test_the_overhead_matches_its_constant() -> None:
     """The core leaves that much of each datagram."""
-    one, two = connected_pair()
+    ann, bob = connected_pair()
 
-    assert len(one.seal(b"x" * 100, B)) == 100 + OVERHEAD_BYTES
-    assert len(two.seal(b"", A)) == OVERHEAD_BYTES
+    assert len(ann.seal(b"x" * 100, B)) == 100 + OVERHEAD_BYTES
+    assert len(bob.seal(b"", A)) == OVERHEAD_BYTES
 
 
 def test_a_datagram_is_accepted_once() -> None:
     """A replay is rejected, immediately and after any number of other datagrams."""
-    one, two = connected_pair()
-    packets = [one.seal(bytes([i]), B) for i in range(50)]
+    ann, bob = connected_pair()
+    packets = [ann.seal(bytes([i]), B) for i in range(50)]
 
-    assert [two.open(packet, A).data for packet in packets] == [bytes([i]) for i in range(50)]
+    assert [bob.open(packet, A).data for packet in packets] == [bytes([i]) for i in range(50)]
     for packet in packets:
         with pytest.raises(Replayed):
-            two.open(packet, A)
+            bob.open(packet, A)
 
 
 def test_a_replayed_first_datagram_is_not_accepted() -> None:
     """A replay is challenged again, and the sender answers a challenge only once."""
-    one, two = make_sealer(1), make_sealer(2)
-    first = one.seal(b"hello", B)
-    challenge = two.open(first, A)
-    answer = one.open(challenge.packet, B)
-    assert two.open(answer.packet, A).data == b"hello"
+    ann, bob = make_sealer(1), make_sealer(2)
+    first = ann.seal(b"hello", B)
+    challenge = bob.open(first, A)
+    answer = ann.open(challenge.packet, B)
+    assert bob.open(answer.packet, A).data == b"hello"
 
-    again = two.open(first, A)
+    again = bob.open(first, A)
     assert (again.data, again.to) == (None, A)
-    assert one.open(again.packet, B).to is None
-    for packet, reader in ((challenge.packet, one), (answer.packet, two)):
+    assert ann.open(again.packet, B).to is None
+    for packet, reader in ((challenge.packet, ann), (answer.packet, bob)):
         with pytest.raises(Replayed):
             reader.open(packet, A)
 
 
 def test_a_datagram_for_one_member_is_not_accepted_by_another() -> None:
     """A datagram from A to B that is replayed to C is challenged, not read."""
-    one, two = connected_pair()
+    ann, bob = connected_pair()
     other = make_sealer(3)
-    deliver(one, other, b"hello", A, C)
-    opened = other.open(one.seal(b"for two", B), A)
+    deliver(ann, other, b"hello", A, C)
+    opened = other.open(ann.seal(b"for bob", B), A)
 
     assert opened.data is None
-    assert two.open(one.seal(b"x", B), A).data == b"x"
+    assert bob.open(ann.seal(b"x", B), A).data == b"x"
 
 
 def test_a_restarted_sender_is_accepted_but_its_old_datagrams_are_not() -> None:
     """The new process is a new run: its counters start again, those of the old stay used up."""
-    one, two = connected_pair()
-    old = [one.seal(b"old", B) for _ in range(5)]
+    ann, bob = connected_pair()
+    old = [ann.seal(b"old", B) for _ in range(5)]
     for packet in old[:3]:
-        two.open(packet, A)
+        bob.open(packet, A)
     restarted = make_sealer(11)
 
-    assert deliver(restarted, two, b"new", A, B) == [b"new"]
+    assert deliver(restarted, bob, b"new", A, B) == [b"new"]
     for packet in old[:3]:
         with pytest.raises(Replayed):
-            two.open(packet, A)
+            bob.open(packet, A)
 
 
 def test_a_restarted_receiver_rejects_replays() -> None:
     """It has lost its counters, but earlier datagrams carry its old run ID."""
-    one, two = connected_pair()
-    recorded = [one.seal(bytes([i]), B) for i in range(20)]
+    ann, bob = connected_pair()
+    recorded = [ann.seal(bytes([i]), B) for i in range(20)]
     for packet in recorded[::2]:
-        two.open(packet, A)
+        bob.open(packet, A)
     restarted = make_sealer(12)
 
     assert [restarted.open(packet, A).data for packet in recorded] == [None] * 20
-    assert deliver(one, restarted, b"now", A, B) == [b"now"]
+    assert deliver(ann, restarted, b"now", A, B) == [b"now"]
 
 
 def test_answers_follow_the_address_that_was_used() -> None:
     """Behind NAT a challenge comes from another port than the one we sent to."""
-    one, two = make_sealer(1), make_sealer(2)
+    ann, bob = make_sealer(1), make_sealer(2)
     translated = ("192.0.2.7", 40_000)
-    challenge = two.open(one.seal(b"hello", B), A)
-    answer = one.open(challenge.packet, translated)
+    challenge = bob.open(ann.seal(b"hello", B), A)
+    answer = ann.open(challenge.packet, translated)
 
     assert answer.to == B
-    assert two.open(answer.packet, A).data == b"hello"
-    assert two.open(one.seal(b"next", B), A).data == b"next"
+    assert bob.open(answer.packet, A).data == b"hello"
+    assert bob.open(ann.seal(b"next", B), A).data == b"next"
 
 
 @pytest.mark.parametrize(
@@ -170,15 +170,15 @@ def test_answers_follow_the_address_that_was_used() -> None:
 )
 def test_foreign_datagrams_are_refused(foreign: Sealer) -> None:
     """They have another key, or the same key in another cluster."""
-    one = make_sealer(1)
+    ann = make_sealer(1)
     with pytest.raises(NotAuthentic):
-        one.open(foreign.seal(b"hello", A), C)
+        ann.open(foreign.seal(b"hello", A), C)
 
 
 def test_truncated_corrupt_and_plaintext_datagrams_fail_authentication() -> None:
     """Every bit counts, and every byte."""
-    one, two = connected_pair()
-    packet = one.seal(b"data", B)
+    ann, bob = connected_pair()
+    packet = ann.seal(b"data", B)
     spoilt = [packet[:i] for i in range(len(packet))]
     for bit in range(8 * len(packet)):
         flipped = bytearray(packet)
@@ -186,9 +186,9 @@ def test_truncated_corrupt_and_plaintext_datagrams_fail_authentication() -> None
         spoilt.append(bytes(flipped))
     for wrong in (*spoilt, packet + b"\0", b"\1plain"):
         with pytest.raises(NotAuthentic):
-            two.open(wrong, A)
+            bob.open(wrong, A)
 
-    assert two.open(packet, A).data == b"data"
+    assert bob.open(packet, A).data == b"data"
 
 
 def test_no_packet_is_lost_while_the_key_is_changed() -> None:
@@ -204,11 +204,11 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
     for step in steps:
         for ring in rings:
             step(ring)
-            for i, one in enumerate(guards):
-                for j, two in enumerate(guards):
-                    if one is not two:
+            for i, sender in enumerate(guards):
+                for j, receiver in enumerate(guards):
+                    if sender is not receiver:
                         there = ("10.0.1.1", j + 1)
-                        assert deliver(one, two, b"x", ("10.0.1.1", i + 1), there) == [b"x"]
+                        assert deliver(sender, receiver, b"x", ("10.0.1.1", i + 1), there) == [b"x"]
 
     with pytest.raises(NotAuthentic):
         guards[0].open(make_sealer(9).seal(b"x", A), B)
@@ -219,12 +219,12 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
 @example(b"\2" + bytes(60))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
     """Random bytes are never accepted as data."""
-    one = make_sealer(1)
+    ann = make_sealer(1)
     for source in (A, B):
         with pytest.raises(NotAuthentic):
-            one.open(data, source)
+            ann.open(data, source)
     with pytest.raises(NotAuthentic):
-        one.open_frame(data, purpose=b"request", binding=b"")
+        ann.open_frame(data, purpose=b"request", binding=b"")
 
 
 @given(st.binary(max_size=80))
@@ -232,9 +232,9 @@ def test_authentic_garbage_raises_only_protocol_error(plain: bytes) -> None:
     """Invalid data from a sender that has the key does no harm."""
     ring, nonce = Keyring(KEY), bytes(12)
     sealed = ring.encrypt(nonce, plain, b"rumor 2\0datagram\0c\0")
-    one = make_sealer(1)
+    ann = make_sealer(1)
     with suppress(ProtocolError):
-        assert one.open(b"\2" + nonce + sealed, A).data is None
+        assert ann.open(b"\2" + nonce + sealed, A).data is None
 
 
 @given(st.lists(st.integers(0, 3 * WINDOW), max_size=60))
@@ -266,12 +266,12 @@ def test_all_senders_are_challenged_again_when_the_sender_table_overflows(
 
 def test_frames_are_bound_to_their_purpose_and_their_stream() -> None:
     """A recorded request fits no later stream, and a reply no other request."""
-    one, two = make_sealer(1), make_sealer(2)
-    challenge = two.new_challenge()
-    sealed = one.seal_frame(b"body", purpose=b"request", binding=challenge)
+    ann, bob = make_sealer(1), make_sealer(2)
+    challenge = bob.new_challenge()
+    sealed = ann.seal_frame(b"body", purpose=b"request", binding=challenge)
 
     assert len(sealed) == 4 + NONCE_BYTES + TAG_BYTES
-    assert two.open_frame(sealed, purpose=b"request", binding=challenge) == b"body"
-    for purpose, binding in ((b"reply", challenge), (b"request", two.new_challenge())):
+    assert bob.open_frame(sealed, purpose=b"request", binding=challenge) == b"body"
+    for purpose, binding in ((b"reply", challenge), (b"request", bob.new_challenge())):
         with pytest.raises(NotAuthentic):
-            two.open_frame(sealed, purpose=purpose, binding=binding)
+            bob.open_frame(sealed, purpose=purpose, binding=binding)

@@ -56,7 +56,9 @@ class Availability:
     def _healthy_majorities(self) -> set[tuple[object, ...]]:
         """Return the replicas of each healthy majority that reach each other and the clients."""
         healthy = {host.name: host.replica for host in self._hosts if host.is_healthy}
-        configurations = {each.server.statistics().members.voters for each in healthy.values()}
+        configurations = {
+            replica.server.statistics().members.voters for replica in healthy.values()
+        }
         return {
             tuple(healthy[name] for name in names)
             for voters in configurations

@@ -52,7 +52,7 @@ async def _follow_guide(world: World, link: SlowLink | None) -> None:
     while len({host.release for host in world.servers}) > 1:
         candidates = await _diverged_servers(world) or world.servers
         release = _leader(world).release
-        host = next(each for each in candidates if each.release is not release)
+        host = next(server for server in candidates if server.release is not release)
         await _install(world, host, release, link)
     outcome = "completed" if world.servers[0].release is FIXED else "rolled back"
     world.note(f"rollout of {len(world.servers)} servers {outcome}")
@@ -97,7 +97,7 @@ async def _check_first_comparison(world: World, host: Host) -> None:
     await world.wait_until(is_compared, f"{host.name} is compared")
     if host.is_ready and not host.replica.server.is_leader:
         ours = _fees(host)[: charged[-5]]
-        theirs = [_fees(each)[: len(ours)] for each in world.servers if each is not host]
+        theirs = [_fees(server)[: len(ours)] for server in world.servers if server is not host]
         require(ours in theirs, "Ready means compared", f"only {host.name} has the fees {ours}")
 
 

@@ -174,7 +174,7 @@ class Network:
 
     def disconnect(self, host: str, *, silently: bool = False) -> None:
         """Close all connections of a machine."""
-        for stream in [each for each in self.streams if each.host == host]:
+        for stream in [stream for stream in self.streams if stream.host == host]:
             stream.close(silently=silently)
 
     @contextmanager

@@ -223,7 +223,7 @@ async def take_item(caller: Caller) -> None:
         item = await wait_item(caller.shop.part(lambda shop: shop.queue))
         items.taken.append(item)
         if world.items is not items:  # it may be from either cluster
-            world.items.put = [each for each in world.items.put if each != item]
+            world.items.put = [other for other in world.items.put if other != item]
 
 
 async def watch_keys(world: World, shop: Any) -> None:

@@ -17,7 +17,7 @@ from tests.simulation.gossip import chaos, record_chaos
 from tests.simulation.gossip.report import Report
 from tests.simulation.gossip.runs import Kept
 from tests.simulation.gossip.scenarios import SCENARIOS
-from tests.simulation.gossip.scenarios.result import Each
+from tests.simulation.gossip.scenarios.result import Mapper
 
 GARBAGE_MIN = 50_000
 """New objects before the collector looks for cycles; a run makes many, next to none in cycles."""
@@ -49,7 +49,7 @@ def _measure(options: argparse.Namespace) -> int:
     known = signature(scenario).parameters
     given = {"seeds": options.seeds, "nodes": options.nodes, "first": options.first}
     unknown = [name for name, value in given.items() if value is not None and name not in known]
-    if "each" not in known:
+    if "mapper" not in known:
         unknown += [name for name in ("processes", "keep") if getattr(options, name)]
     if unknown:
         sys.stderr.write(f"scenario {options.scenario} takes no --{unknown[0]}\n")
@@ -58,9 +58,9 @@ def _measure(options: argparse.Namespace) -> int:
     if "clock" in known:
         chosen["clock"] = process_time
     with ProcessPoolExecutor(options.processes) as pool:
-        if "each" in known:
-            each: Each = pool.map if options.processes else map
-            chosen["each"] = Kept(options.keep, each) if options.keep else each
+        if "mapper" in known:
+            mapper: Mapper = pool.map if options.processes else map
+            chosen["mapper"] = Kept(options.keep, mapper) if options.keep else mapper
         result = scenario(**chosen)
     _print(json.dumps(result.as_dict(), indent=2) if options.json else result.as_text())
     return 0 if result.ok else 1

@@ -197,7 +197,7 @@ class Chaos:
                 names.add(random.choice(self.seeds))
                 world.after(lasts, names.clear)
             case "partition":
-                side = [each for each in self.names if random.random() < 0.5]
+                side = [member for member in self.names if random.random() < 0.5]
                 world.network.sides = dict.fromkeys(side, 1)
                 world.after(lasts, world.network.heal)
             case "cut":
@@ -210,8 +210,8 @@ class Chaos:
             case "say":
                 world.say(name, WORD, random.randbytes(random.choice((0, 20, 512))))
             case "burst":
-                for each in running:
-                    world.say(each, WORD, b"", times=random.randint(1, BURST_MAX))
+                for member in running:
+                    world.say(member, WORD, b"", times=random.randint(1, BURST_MAX))
             case "last words":
                 world.say(name, WORD, b"", times=random.randint(1, BURST_MAX))
                 world.crash(name)

@@ -58,6 +58,8 @@ class RecordChaos(Chaos):
         self._await("RecordConvergence", self._outdated, within=within)
 
     def _outdated(self) -> str:
-        models = {one.name: self.model.of(one.core._state) for one in self.world.up() if one.core}
-        truth = {name: one.history[-1] for name, one in models.items() if one.history[-1]}
-        return ", ".join(name for name, one in models.items() if one.reported != truth)
+        models = {
+            node.name: self.model.of(node.core._state) for node in self.world.up() if node.core
+        }
+        truth = {name: model.history[-1] for name, model in models.items() if model.history[-1]}
+        return ", ".join(name for name, model in models.items() if model.reported != truth)

@@ -78,7 +78,7 @@ class Report:
             "happenings": dict(sorted(self.happenings.items())),
             "settling_periods": quantiles(self.settling),
             "detecting_periods": quantiles(self.detecting),
-            "violations": [asdict(each) for each in self.violations],
+            "violations": [asdict(violation) for violation in self.violations],
         }
 
     def as_text(self, *, seconds: float) -> str:

@@ -13,7 +13,7 @@ from typing import Any
 
 from attrs import frozen
 
-from tests.simulation.gossip.scenarios.result import Each
+from tests.simulation.gossip.scenarios.result import Mapper
 
 
 @frozen
@@ -21,7 +21,7 @@ class Kept:
     """Performs the runs that the file lacks, and returns the results of all runs."""
 
     path: Path
-    each: Each = map
+    mapper: Mapper = map
 
     def __call__(self, measure: Callable[[Any], Any], runs: Iterable[Any]) -> list[Any]:
         """Work like ``map``. The results must be numbers, strings, or lists of them."""
@@ -30,9 +30,9 @@ class Kept:
         found: dict[str, Any] = dict(map(json.loads, lines))
         left = [name for name in names if name not in found]
         with self.path.open("a") as file:
-            made = self.each(measure, [names[name] for name in left])
-            for name, each in zip(left, made, strict=True):
-                file.write(json.dumps([name, each]) + "\n")
+            made = self.mapper(measure, [names[name] for name in left])
+            for name, result in zip(left, made, strict=True):
+                file.write(json.dumps([name, result]) + "\n")
                 file.flush()
-                found[name] = each
+                found[name] = result
         return [found[name] for name in names]

@@ -67,7 +67,7 @@ def make_release(
 
     async def add_first(leader: Agent) -> None:
         _, orders = await leader.read_stale(Shop.orders)
-        if all(one.id != str(FIRST_ORDER) for one in orders):
+        if all(placed.id != str(FIRST_ORDER) for placed in orders):
             await leader.do(Shop.add, make_order(FIRST_ORDER, ""))
 
     async def watch_term(leader: Any) -> None:

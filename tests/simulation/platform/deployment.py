@@ -120,7 +120,9 @@ class Deployment:
     def choose(self) -> Pod:
         """Return one of the servers, and the leader more often than the others."""
         leaders = [
-            one for one in self.servers if one.node and one.node.raft and one.node.raft.is_leader
+            server
+            for server in self.servers
+            if server.node and server.node.raft and server.node.raft.is_leader
         ]
         return self.random.choice(self.servers + 2 * leaders)
 
@@ -179,7 +181,9 @@ class Deployment:
     async def check_stop(self, victim: Pod) -> None:
         """Stop a server while a command is on its way. The others must apply it, and have all."""
         self.platform.note("a server stops on readiness")
-        pod = self.random.choice([one for one in self.servers if one.node and one is not victim])
+        pod = self.random.choice(
+            [server for server in self.servers if server.node and server is not victim]
+        )
         caller, outcomes = Caller(pod.name, self.ledger), []
 
         async def write() -> None:

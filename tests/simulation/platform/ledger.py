@@ -64,7 +64,7 @@ class Caller:
     async def read(self, registry: Any, release: Release) -> bool:
         """Check all orders; return false if there was no answer."""
         ledger, seen = self.ledger, self.recoveries
-        known = [set(each) for each in ledger.known]
+        known = [set(ids) for ids in ledger.known]
         try:
             index, orders = await registry.read(release.shop.orders)
         except Unavailable:

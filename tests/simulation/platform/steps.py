@@ -123,9 +123,11 @@ async def inherit_address(cluster: Deployment) -> None:
     """An empty server gets the address of its namesake next door, whose cluster still calls it."""
     other = await _start_neighbour(cluster)
     pod = cluster.random.choice(
-        [one for one in cluster.servers if one.config.bootstrap_expect != 1]
+        [server for server in cluster.servers if server.config.bootstrap_expect != 1]
     )
-    namesake = next((one for one in other.servers if one.name == pod.name), other.servers[0])
+    namesake = next(
+        (server for server in other.servers if server.name == pod.name), other.servers[0]
+    )
     host = namesake.host
     await cluster.stop([pod, namesake])
     pod.wipe()

@@ -130,29 +130,36 @@ class Search:
 
     def run(self, depth: int, enough: Callable[[], bool] = lambda: False) -> None:
         """Search all histories of up to `depth` events, until `enough` says so."""
-        one = self.budget
+        budget = self.budget
         self._names = tuple("abcdefg"[: self.nodes])
-        initial_voters = self._names[:-1] if one.changes else self._names
-        shared_name = self._names[-1] if one.twin or one.replaced else None
+        initial_voters = self._names[:-1] if budget.changes else self._names
+        shared_name = self._names[-1] if budget.twin or budget.replaced else None
         if shared_name:
             self._names += (twin_of(shared_name),)
         self._servers = Servers(
             initial_voters,
-            protected=one.protected or one.established,
-            rounds=bool(one.reads),
-            thrifty=one.thrifty,
+            protected=budget.protected or budget.established,
+            rounds=bool(budget.reads),
+            thrifty=budget.thrifty,
             shared_name=shared_name,
         )
-        left = (one.timeouts,) * len(self._names)
-        left += (one.requests, one.heartbeats, one.crashes, one.repeats, one.reads, one.changes)
-        left += (one.transfers,)
+        left = (budget.timeouts,) * len(self._names)
+        left += (
+            budget.requests,
+            budget.heartbeats,
+            budget.crashes,
+            budget.repeats,
+            budget.reads,
+            budget.changes,
+        )
+        left += (budget.transfers,)
         start: World = (tuple(map(self._servers.boot, self._names)), (), left, 0)
-        if one.established or shared_name:
+        if budget.established or shared_name:
             start = self._settled(start, ("times out", 0, -1), cut_off=self._names[self.nodes :])
-        for _ in range(REPLACEMENT_HEARTBEATS if one.replaced else 0):
+        for _ in range(REPLACEMENT_HEARTBEATS if budget.replaced else 0):
             start = self._settled(start, ("sends heartbeats", 0, -1), cut_off=self._names[-2:-1])
         members = start[0][0].state.log.members
-        assert not one.replaced or (shared_name, self._names[-1]) in members.server_ids
+        assert not budget.replaced or (shared_name, self._names[-1]) in members.server_ids
         visited = {self._key(start)}
         frontier: list[tuple[World, Path]] = [(start, ())]
         while frontier and self.depth < depth:
@@ -190,7 +197,7 @@ class Search:
                 _without(world[1], move[2]),
                 *world[2:],
             )
-            arrivals = (each for each in self._moves(world) if each[0] in _CALM)
+            arrivals = (option for option in self._moves(world) if option[0] in _CALM)
             move = next((due for due in arrivals if self._names[due[1]] not in cut_off), None)
         return world[0], (), start[2], world[3]
 
@@ -251,7 +258,9 @@ class Search:
             servers = (*servers[:place], after, *servers[place + 1 :])
             if after.disk.term > before.disk.term:
                 in_flight = tuple(
-                    each for each in in_flight if not self._is_obsolete(self._posts[each], after)
+                    number
+                    for number in in_flight
+                    if not self._is_obsolete(self._posts[number], after)
                 )
         if sends:
             in_flight = tuple(sorted(in_flight + sends))
@@ -409,12 +418,14 @@ def _check_acknowledged(servers: tuple[Local, ...], name: Local, term: int, matc
             raise Violation("Acknowledgement", f"{name.name} acknowledged {match}, has not")
 
 
-def _check_matching(one: Local, other: Local) -> None:
+def _check_matching(left: Local, right: Local) -> None:
     """Same index and term: same entry, and the same before it (§5.3)."""
-    for index in range(min(len(one.log), len(other.log)), 0, -1):
-        if one.log[index - 1][0] == other.log[index - 1][0]:
-            if one.log[:index] != other.log[:index]:
-                raise Violation("Log Matching", f"{one.name} and {other.name} differ below {index}")
+    for index in range(min(len(left.log), len(right.log)), 0, -1):
+        if left.log[index - 1][0] == right.log[index - 1][0]:
+            if left.log[:index] != right.log[:index]:
+                raise Violation(
+                    "Log Matching", f"{left.name} and {right.name} differ below {index}"
+                )
             return
 
 

@@ -49,7 +49,7 @@ class Row:
     @property
     def barred(self) -> list[str]:
         """Situations without progress although a server has links to a majority."""
-        stuck = [str(each.situation) for each in self.outcomes if not each.live]
+        stuck = [str(outcome.situation) for outcome in self.outcomes if not outcome.live]
         return stuck if self.topology.connected else []
 
     @property
@@ -57,7 +57,9 @@ class Row:
         """The unexpected outcomes."""
         every = [*self.outcomes, *self.plain]
         return [
-            f"{self.topology}, {each.situation}: {each.broken}" for each in every if each.broken
+            f"{self.topology}, {outcome.situation}: {outcome.broken}"
+            for outcome in every
+            if outcome.broken
         ]
 
     def rate(self, outcomes: list[Outcome], kind: str) -> float:
@@ -70,17 +72,17 @@ class Row:
         return {
             "name": self.topology.name,
             "links": str(self.topology),
-            "connected": [LETTERS[each] for each in self.topology.connected],
+            "connected": [LETTERS[server] for server in self.topology.connected],
             "situations": len(self.outcomes),
             "live": self.live,
             "barred": self.barred,
             "elections_per_100": round(self.rate(self.outcomes, "elections"), 1),
             "terms_per_100": round(self.rate(self.outcomes, "terms"), 1),
             "outage_max": round(max((o.outage for o in self.outcomes if o.live), default=0.0), 1),
-            "recovery_max": round(max(each.recovery for each in self.outcomes), 2),
+            "recovery_max": round(max(outcome.recovery for outcome in self.outcomes), 2),
             "plain": {
                 "situations": len(self.plain),
-                "live": sum(each.live for each in self.plain),
+                "live": sum(outcome.live for outcome in self.plain),
                 "elections_per_100": round(self.rate(self.plain, "elections"), 1),
                 "terms_per_100": round(self.rate(self.plain, "terms"), 1),
             },
@@ -145,9 +147,9 @@ def report(rows: list[Row], *, as_json: bool) -> Iterator[str]:
         )
     yield ""
     yield "connected servers, none electable: too many whom they reach have entries that they lack"
-    for each in rows:
-        if each.barred:
-            yield f"  {each.topology.name or each.topology}: {'; '.join(each.barred)}"
+    for row in rows:
+        if row.barred:
+            yield f"  {row.topology.name or row.topology}: {'; '.join(row.barred)}"
     total = sum(len(row.outcomes) for row in rows)
     yield ""
     yield f"{len(rows)} topologies, {total} situations, violations {len(broken) or 'none'}"

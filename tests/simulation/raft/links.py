@@ -139,7 +139,7 @@ class _Scene:
         leader = max(leaders, key=lambda name: views[name].term)
         self.names = [name for name in world.nodes if name != leader]
         self.names.insert(situation.leader, leader)
-        fresh = [self.names[each] for each in sorted(situation.fresh)]
+        fresh = [self.names[server] for server in sorted(situation.fresh)]
         world.network.isolate(fresh, list(world.nodes))
         commit = world.observer.commit
         self._write()
@@ -148,9 +148,9 @@ class _Scene:
     def cut(self) -> None:
         """Leave only the links of the topology."""
         self.world.network.heal()
-        for one, other in permutations(range(len(self.names)), 2):
-            if (one, other) not in self.situation.topology.arcs:
-                self.world.network.cut(self.names[one], self.names[other])
+        for source, target in permutations(range(len(self.names)), 2):
+            if (source, target) not in self.situation.topology.arcs:
+                self.world.network.cut(self.names[source], self.names[target])
 
     def watch(self, duration: float) -> tuple[float, int, int]:
         """Return the longest outage, and the numbers of elections and of new terms."""

@@ -119,8 +119,8 @@ def fork(value: Any) -> Any:
     if kind is bytearray:
         return bytearray(value)
     clone = object.__new__(kind)
-    for each in attrs.fields(kind):
-        setattr(clone, each.name, fork(getattr(value, each.name)))
+    for field in attrs.fields(kind):
+        setattr(clone, field.name, fork(getattr(value, field.name)))
     return clone
 
 
@@ -129,7 +129,7 @@ def digest(value: Any) -> Any:
     kind = type(value)
     if attrs.has(kind):
         fields = attrs.fields(kind)
-        values = [digest(getattr(value, each.name)) for each in fields if each.eq]
+        values = [digest(getattr(value, field.name)) for field in fields if field.eq]
         return (kind.__name__, *values)
     if kind is list or kind is deque or kind is tuple:
         return tuple(map(digest, value))
@@ -333,8 +333,10 @@ class Servers:
                     pass
         if applied != state.applied:
             more = raft.step((EntriesApplied(applied),), now=0.0)
-            assert not [each for each in more if isinstance(each, Send)]
-            answers.extend((each.tag, each.index) for each in more if isinstance(each, Answer))
+            assert not [effect for effect in more if isinstance(effect, Send)]
+            answers.extend(
+                (effect.tag, effect.index) for effect in more if isinstance(effect, Answer)
+            )
         after = self._intern(state, disk)
         _check_local(before, after)
         new_term = not before.leads or before.state.term != state.term
@@ -347,9 +349,9 @@ class Servers:
         key = (
             digest(disk),
             *(
-                digest(getattr(state, each.name))
-                for each in attrs.fields(State)
-                if each.name not in varying
+                digest(getattr(state, field.name))
+                for field in attrs.fields(State)
+                if field.name not in varying
             ),
         )
         known = self._known.get(key)

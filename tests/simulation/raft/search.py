@@ -38,13 +38,13 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         metavar="NAME=COUNT",
         default=[],
         help="maximum occurrences of each event: "
-        + ", ".join(f"{each.name}={int(each.default or 0)}" for each in attrs.fields(Budget)),
+        + ", ".join(f"{field.name}={int(field.default or 0)}" for field in attrs.fields(Budget)),
     )
 
 
 def budget_of(words: list[str]) -> Budget:
     """Read `name=count` words; raise ValueError for what is not in a `Budget`."""
-    names = {each.name for each in attrs.fields(Budget)}
+    names = {field.name for field in attrs.fields(Budget)}
     counts: dict[str, Any] = {}
     for word in words:
         name, _, count = word.partition("=")

@@ -39,14 +39,14 @@ class Topology:
 
     def __str__(self) -> str:
         words = []
-        for one, other in combinations(range(self.size), 2):
-            there, back = (one, other) in self.arcs, (other, one) in self.arcs
+        for source, target in combinations(range(self.size), 2):
+            there, back = (source, target) in self.arcs, (target, source) in self.arcs
             if there and back:
-                words.append(LETTERS[one] + LETTERS[other])
+                words.append(LETTERS[source] + LETTERS[target])
             elif there:
-                words.append(f"{LETTERS[one]}>{LETTERS[other]}")
+                words.append(f"{LETTERS[source]}>{LETTERS[target]}")
             elif back:
-                words.append(f"{LETTERS[other]}>{LETTERS[one]}")
+                words.append(f"{LETTERS[target]}>{LETTERS[source]}")
         return " ".join(words) or "none"
 
     @property
@@ -66,11 +66,13 @@ class Topology:
     def connected(self) -> tuple[int, ...]:
         """The servers with links both ways to a majority."""
         servers = range(self.size)
-        return tuple(each for each in servers if len(self.circle(each)) >= self.majority)
+        return tuple(server for server in servers if len(self.circle(server)) >= self.majority)
 
     def renamed(self, order: tuple[int, ...]) -> Topology:
         """The same links between servers with other numbers."""
-        return Topology(self.size, frozenset((order[one], order[two]) for one, two in self.arcs))
+        return Topology(
+            self.size, frozenset((order[source], order[target]) for source, target in self.arcs)
+        )
 
     def symmetries(self) -> Iterator[tuple[int, ...]]:
         """The renamings that leave the links as they are."""
@@ -90,7 +92,7 @@ class Situation:
 
     def __str__(self) -> str:
         lacking = "".join(
-            LETTERS[each] for each in range(self.topology.size) if each not in self.fresh
+            LETTERS[server] for server in range(self.topology.size) if server not in self.fresh
         )
         return f"{LETTERS[self.leader]} led" + (f", {lacking} behind" if lacking else "")
 
@@ -111,9 +113,9 @@ class Situation:
     def electable(self) -> tuple[int, ...]:
         """The servers that can win an election, given their links and their neighbours' logs."""
         return tuple(
-            each
-            for each in range(self.topology.size)
-            if sum(self.log(other) <= self.log(each) for other in self.topology.circle(each))
+            server
+            for server in range(self.topology.size)
+            if sum(self.log(other) <= self.log(server) for other in self.topology.circle(server))
             >= self.topology.majority
         )
 
@@ -125,10 +127,10 @@ def situations(topology: Topology) -> Iterator[Situation]:
     seen: set[tuple[int, frozenset[int]]] = set()
     for leader in servers:
         some = [set(rest) for rest in combinations(servers, topology.majority)]
-        for fresh in [frozenset(servers), *(frozenset(each) for each in some if leader in each)]:
+        for fresh in [frozenset(servers), *(frozenset(group) for group in some if leader in group)]:
             if (leader, fresh) not in seen:
                 for order in symmetries:
-                    seen.add((order[leader], frozenset(order[each] for each in fresh)))
+                    seen.add((order[leader], frozenset(order[server] for server in fresh)))
                 yield Situation(topology, leader, fresh)
 
 
@@ -146,9 +148,9 @@ def _kinds(size: int, links: list[tuple[Arc, ...]]) -> list[Topology]:
     seen: set[Topology] = set()
     found: list[Topology] = []
     names = {
-        image: each.name
-        for each in named(size)
-        for image in map(each.renamed, permutations(range(size)))
+        image: topology.name
+        for topology in named(size)
+        for image in map(topology.renamed, permutations(range(size)))
     }
     for count in range(len(links), -1, -1):
         for some in combinations(links, count):
@@ -163,10 +165,10 @@ def links(size: int, words: str, *, name: str = "") -> Topology:
     """A topology from its description: `ab` is a link both ways, `a>b` one way."""
     arcs: set[Arc] = set()
     for word in words.split():
-        one, other = LETTERS.index(word[0]), LETTERS.index(word[-1])
-        arcs.add((one, other))
+        source, target = LETTERS.index(word[0]), LETTERS.index(word[-1])
+        arcs.add((source, target))
         if ">" not in word:
-            arcs.add((other, one))
+            arcs.add((target, source))
     return Topology(size, frozenset(arcs), name)
 
 
@@ -182,10 +184,10 @@ def named(size: int) -> Iterator[Topology]:
         return
     yield both("whole", pairs)
     yield both("one link cut", pairs[1:])
-    yield both("chain", [(each, each + 1) for each in servers[:-1]])
+    yield both("chain", [(server, server + 1) for server in servers[:-1]])
     if size > 3:
-        yield both("star", [(0, each) for each in servers[1:]])
-        yield both("ring", [(each, (each + 1) % size) for each in servers])
+        yield both("star", [(0, server) for server in servers[1:]])
+        yield both("ring", [(server, (server + 1) % size) for server in servers])
     if size == 5:
         yield both("bridge", [(0, 1), (0, 2), (1, 2), (2, 3), (2, 4), (3, 4)])
         yield both("split", [(0, 1), (0, 2), (1, 2), (3, 4)])
@@ -206,8 +208,8 @@ def one_way_family(size: int) -> list[Topology]:
         yield "one is mute", {arc for arc in every if arc[0] != 0}
         yield "two are deaf to the rest", {arc for arc in every if arc[1] > 1 or arc[0] <= 1}
         yield "two are mute to the rest", {arc for arc in every if arc[0] > 1 or arc[1] <= 1}
-        yield "one-way ring", {(each, (each + 1) % size) for each in range(size)}
-        yield "downhill", {(one, other) for one, other in every if one < other}
+        yield "one-way ring", {(server, (server + 1) % size) for server in range(size)}
+        yield "downhill", {(source, target) for source, target in every if source < target}
         hub = {arc for arc in every if 0 in arc}
         yield "star in a one-way ring", hub | {(k, k % (size - 1) + 1) for k in range(1, size)}
         yield "star with a deaf point", hub - {(0, 1)}

@@ -89,9 +89,9 @@ def summary(reports: Sequence[Report], *, seconds: float) -> dict[str, Any]:
         "seconds": round(seconds, 1),
         "virtual_seconds": round(sum(report.seconds for report in reports), 1),
         "violations": [
-            {"seed": report.seed, "promise": one.promise, "detail": one.detail}
+            {"seed": report.seed, "promise": violation.promise, "detail": violation.detail}
             for report in reports
-            for one in report.violations
+            for violation in report.violations
         ],
         "counts": dict(sorted(counts.items())),
     }

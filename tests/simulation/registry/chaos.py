@@ -137,8 +137,10 @@ def violation_of(error: BaseException) -> Violation:
     if isinstance(error, Violation):
         return error
     if isinstance(error, BaseExceptionGroup):
-        found = [violation_of(one) for one in error.exceptions]
-        return next((one for one in found if one.promise != "Exception"), found[0])
+        found = [violation_of(inner) for inner in error.exceptions]
+        return next(
+            (violation for violation in found if violation.promise != "Exception"), found[0]
+        )
     return Violation("Exception", "".join(format_exception(error, limit=-3)))
 
 
@@ -350,11 +352,13 @@ class Trial:
     def check_copies(self) -> None:
         """All copies say what the catalog says."""
         observer = self.observer
-        for (name, what), one in self.workload.subscriptions.items():
-            if isinstance(one, Subscription):
-                equal = one.view.instances == observer.instances(what, observer.index)
+        for (name, what), subscription in self.workload.subscriptions.items():
+            if isinstance(subscription, Subscription):
+                equal = subscription.view.instances == observer.instances(what, observer.index)
             else:
-                equal = one.view == tuple(observer.truth.keys.entries.starting_with(what).values())
+                equal = subscription.view == tuple(
+                    observer.truth.keys.entries.starting_with(what).values()
+                )
             if not equal:
                 raise Violation("Convergence", f"{name} has another copy of {what}")
 

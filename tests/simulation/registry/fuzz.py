@@ -88,7 +88,7 @@ async def fuzz(directory: Path, *, requests: int, seed: int = 0) -> FuzzReport:
             methods = _methods(agents[0])
             for number in range(CALLERS):
                 extremes = Extremes(Random(random.random()))
-                share = [methods[one % len(methods)] for one in range(number, requests, CALLERS)]
+                share = [methods[turn % len(methods)] for turn in range(number, requests, CALLERS)]
                 agent = agents[number % len(agents)]
                 nursery.start_soon(_send, agent.address, extremes, share, outcomes, faults)
         async with _cluster(directory) as agents:
@@ -111,8 +111,10 @@ async def _are_equal(agents: Sequence[Any]) -> bool:
 
 def _methods(agent: catalog.Agent) -> list[Callable[..., Any]]:
     """Return the methods that an agent offers, and the public ones of the registry's parts."""
-    offered = [one.method for name, one in agent.node.offers.by_name.items() if name not in SPARED]
-    parts = [type(getattr(Registry(), one.name)) for one in fields(Registry)]
+    offered = [
+        offer.method for name, offer in agent.node.offers.by_name.items() if name not in SPARED
+    ]
+    parts = [type(getattr(Registry(), field.name)) for field in fields(Registry)]
     return offered + [
         method
         for part in parts

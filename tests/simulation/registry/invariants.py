@@ -149,7 +149,9 @@ class Invariants(Replicas):
 
     def _ended(self, now: float) -> dict[str, SessionRecord]:
         sessions = self.truth.sessions.rows.scan()
-        ended = {one.id: one for one in self._living.values() if one.id not in sessions}
+        ended = {
+            session.id: session for session in self._living.values() if session.id not in sessions
+        }
         for begun in sessions.keys() - self._living.keys():
             self._renewed.setdefault(begun, now)
         self._living = sessions
@@ -180,7 +182,7 @@ class Invariants(Replicas):
         stamp: float,
         ended: dict[str, SessionRecord],
     ) -> None:
-        holder, next_holder = (one.session if one is not None else "" for one in (old, new))
+        holder, next_holder = (entry.session if entry is not None else "" for entry in (old, new))
         if holder == next_holder:
             return
         if holder in ended:
@@ -223,7 +225,7 @@ class Invariants(Replicas):
     def acknowledged(self, node: str, service: Service, index: int, *, there: bool) -> None:
         """An agent says that the catalog has a service, or has it no more."""
         instances = self.instances(service.name, index)
-        found = [one.service for one in instances if one.key == (node, service.id)]
+        found = [instance.service for instance in instances if instance.key == (node, service.id)]
         if found != ([service] if there else []):
             raise Violation("Registration", f"{node}: {service.id} at {index}: {found}")
         self.counts["registrations" if there else "deregistrations"] += 1
@@ -239,7 +241,7 @@ class Invariants(Replicas):
         past = self.services[name]
         first = max(0, bisect_right(past.times, since - SLACK) - 1)
         return bool(past.values[first:]) and all(
-            any(one.healthy for one in self.instances(name, index))
+            any(instance.healthy for instance in self.instances(name, index))
             for index in past.indexes[first:]
         )
 
@@ -255,7 +257,9 @@ class Invariants(Replicas):
 
     def told(self, who: str, name: str, instances: Iterable[Instance], index: int) -> None:
         """Check the sum of all that a subscriber has received up to an index."""
-        if tuple(sorted(instances, key=lambda one: one.key)) != self.instances(name, index):
+        if tuple(sorted(instances, key=lambda instance: instance.key)) != self.instances(
+            name, index
+        ):
             raise Violation("Order", f"the changes that {who} got are not {name} at {index}")
 
     def aged(self, who: str, past: Past, index: int, age: float, *, at: float) -> None:
@@ -277,5 +281,5 @@ class Invariants(Replicas):
         """Check a subscriber's copy of the keys with a prefix at an index."""
         keys = sorted(key for key in self.keys if key.startswith(prefix))
         there = [self.keys[key].at(index, None) for key in keys]
-        if list(entries) != [one for one in there if one is not None]:
+        if list(entries) != [entry for entry in there if entry is not None]:
             raise Violation("Copy", f"{who} has {prefix} at {index}: {entries}")

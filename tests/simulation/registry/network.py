@@ -148,12 +148,12 @@ class Network:
     def cut(self, group: Iterable[str], others: Iterable[str], *, one_way: bool = False) -> None:
         """Lose everything between a group and others; `one_way`: only what the group says."""
         inside, outside = dict.fromkeys(group), dict.fromkeys(others)
-        for one in inside:
+        for name in inside:
             for other in outside:
                 if other not in inside:
-                    self.way(one, other).cuts[one, other] = None
+                    self.way(name, other).cuts[name, other] = None
                     if not one_way:
-                        self.way(other, one).cuts[other, one] = None
+                        self.way(other, name).cuts[other, name] = None
 
     def reaches(self, source: str, target: str) -> bool:
         """Return whether messages can arrive now."""

@@ -195,11 +195,11 @@ class Users:
             await trio.sleep(agent.random.uniform(0.5, 2.0))
 
     async def _follow(self, catalog: Catalog, name: str) -> None:
-        async with catalog.subscribe(name) as one:
+        async with catalog.subscribe(name) as subscription:
             while True:
                 await trio.sleep(0.5)
-                if one.known:
-                    found = bool(one.lookup(healthy=name in MORTAL).instances)
+                if subscription.known:
+                    found = bool(subscription.lookup(healthy=name in MORTAL).instances)
                     self._check_answer(
                         "subscription", name, found=found, was_dead=name in self.dead
                     )

@@ -118,12 +118,12 @@ class Workload:
         """Return a user that subscribes to a service and checks each update."""
 
         async def follow(agent: Agent) -> None:
-            async with agent.subscribe(name) as one:
-                self.subscriptions[agent.site.id, name] = one
-                agent.nursery.start_soon(self._watch_copy, agent, one)
+            async with agent.subscribe(name) as subscription:
+                self.subscriptions[agent.site.id, name] = subscription
+                agent.nursery.start_soon(self._watch_copy, agent, subscription)
                 copy: dict[object, Instance] = {}
                 who, before = agent.site.id, 0
-                async for news in one:
+                async for news in subscription:
                     if news.index < before:
                         raise Violation("Order", f"{who} was told of {news.index} after {before}")
                     if news.index > before:
@@ -142,24 +142,24 @@ class Workload:
 
         return follow
 
-    async def _watch_copy(self, agent: Agent, one: Subscription) -> None:
+    async def _watch_copy(self, agent: Agent, subscription: Subscription) -> None:
         """Look at a copy now and then, as those who route by it do."""
         last = 0
         while True:
             await trio.sleep(agent.random.uniform(0.05, 0.8))
-            view = one.view
+            view = subscription.view
             if view.index < last:
                 raise Violation("Order", f"{agent.site.id} went from {last} back to {view.index}")
             last = view.index
-            self.observer.viewed(agent.site.id, view, one.age)
+            self.observer.viewed(agent.site.id, view, subscription.age)
 
     async def follow_keys(self, agent: Agent) -> None:
         """Follow the keys under a prefix, and look at each step."""
-        async with agent.subscribe_keys("list/") as one:
-            self.subscriptions[agent.site.id, "list/"] = one
-            async for _ in one:
-                index = one.index
-                self.observer.held(agent.site.id, one.view, "list/", index)
+        async with agent.subscribe_keys("list/") as subscription:
+            self.subscriptions[agent.site.id, "list/"] = subscription
+            async for _ in subscription:
+                index = subscription.index
+                self.observer.held(agent.site.id, subscription.view, "list/", index)
                 self.observer.counts["keys told"] += 1
 
     # Keys.

@@ -78,7 +78,7 @@ class World:
 
     def within(self, lan: Lan) -> dict[str, Site]:
         """Return the machines of a data centre, by their names there."""
-        return {self.sites[one].name: self.sites[one] for one in lan.machines}
+        return {self.sites[machine].name: self.sites[machine] for machine in lan.machines}
 
     def start(self, site: Site) -> None:
         """Start an agent."""

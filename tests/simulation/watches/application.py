@@ -150,7 +150,7 @@ DESIGNS = st.builds(
     Design,
     st.sampled_from(list(KEYS)),
     ROWS,
-    *(st.sampled_from(list(one)) for one in (SOURCES, SHAPES, FRAMES)),
+    *(st.sampled_from(list(choices)) for choices in (SOURCES, SHAPES, FRAMES)),
 )
 
 
@@ -213,8 +213,8 @@ class Model:
         design, key = self._design, KEYS[self._design.key][0]
         numbers = list(self._rows) if design.source == "dict" else sorted(self._rows)
         if design.source == "selection":
-            numbers = [one for one in numbers if one < GROUP]
-        return describe(design.result({key.make(one): self._rows[one] for one in numbers}))
+            numbers = [number for number in numbers if number < GROUP]
+        return describe(design.result({key.make(number): self._rows[number] for number in numbers}))
 
 
 def describe(value: Any) -> str:
@@ -226,7 +226,7 @@ def describe(value: Any) -> str:
     elif isinstance(value, list | tuple):
         name, parts = "list" if isinstance(value, list) else "", list(value)
     elif is_dataclass(value):
-        name, parts = type(value).__name__, [getattr(value, one.name) for one in fields(value)]
+        name, parts = type(value).__name__, [getattr(value, field.name) for field in fields(value)]
     else:
         return repr(value)
     return f"{name}({', '.join(map(describe, parts))})"
@@ -236,7 +236,7 @@ def mutate(value: Any) -> None:
     """Remove something from each container in a value, unless the container refuses."""
     parts: list[Any] = []
     if is_dataclass(value):
-        parts = [getattr(value, one.name) for one in fields(value)]
+        parts = [getattr(value, field.name) for field in fields(value)]
     elif isinstance(value, Mapping | list | tuple):
         parts = list(value.values() if isinstance(value, Mapping) else value)
     for part in parts:

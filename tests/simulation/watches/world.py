@@ -57,7 +57,9 @@ class Reader:
         for how, found in (("read", describe(self._held["read"])), ("watch", "".join(seen[-1:]))):
             assert found == expected, f"{self._name}: {how} has {found:.300}, not {expected:.300}"
         remaining = iter(history)
-        assert all(one in remaining for one in seen), f"{self._name}: a wrong or an older result"
+        assert all(result in remaining for result in seen), (
+            f"{self._name}: a wrong or an older result"
+        )
         assert all(old != new for old, new in pairwise(seen)), f"{self._name}: a repeated result"
 
 
@@ -87,7 +89,9 @@ class World:
         self.add_reader("agent", self._cluster.nodes[HOME])
 
     def _replica(self, server: str) -> Any:
-        return next((one.replica for one in self._cluster.servers if one.raft.id == server), None)
+        return next(
+            (node.replica for node in self._cluster.servers if node.raft.id == server), None
+        )
 
     async def open_stream(self, address: str) -> trio.abc.Stream:
         """Connect a client of `quorum.connect` in memory."""

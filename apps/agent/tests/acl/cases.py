@@ -100,7 +100,9 @@ ENDPOINTS = {
     "operator:write": """PUT agent/force-leave/s9; DELETE operator/raft/peer?id=n1;
         POST operator/raft/transfer-leader; PUT operator/autopilot/configuration {}""",
     "keyring:read": "GET operator/keyring",
-    "keyring:write": ";".join(f"{one} operator/keyring {KEY}" for one in ("POST", "PUT", "DELETE")),
+    "keyring:write": ";".join(
+        f"{method} operator/keyring {KEY}" for method in ("POST", "PUT", "DELETE")
+    ),
     "acl:read": f"""GET acl/tokens; GET acl/token/{ANONYMOUS}; GET acl/policies; GET acl/roles;
         GET acl/policy/{ID}; GET acl/role/{ID}; GET acl/templated-policies; PUT snapshot;
         GET acl/templated-policy/name/builtin/node;

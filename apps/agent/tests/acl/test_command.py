@@ -150,7 +150,7 @@ async def test_a_change_by_id_keeps_the_name(run, tmp_path):
     for change, listing, rest in (("set-policy", "policies", [rules]), ("set-role", "roles", [])):
         await run("acl", change, "ops", *rest)
         ids = {
-            one["name"]: one["id"] for one in json.loads((await run("acl", listing, "--json"))[1])
+            row["name"]: row["id"] for row in json.loads((await run("acl", listing, "--json"))[1])
         }
         assert 0 == (await run("acl", change, ids["ops"], *rest))[0]
         assert "ops" in (await run("acl", listing))[1]

@@ -91,7 +91,7 @@ async def test_a_token_is_taken_from_the_parameter_or_either_header(web):
 
 async def test_at_first_there_are_two_tokens_with_their_secrets(root):
     """Reading them shows the secrets to those who may write them."""
-    found = {one["SecretID"]: one for one in (await root.get("acl/tokens")).json()}
+    found = {token["SecretID"]: token for token in (await root.get("acl/tokens")).json()}
 
     assert set(found) == {"root", "anonymous"}
     assert found["anonymous"]["AccessorID"] == ANONYMOUS
@@ -161,7 +161,7 @@ async def test_policies_keep_their_text(root):
     updated = await put(root, path, Name="ops", Rules="", Description="new")
     assert updated["CreateIndex"] == created["CreateIndex"] < updated["ModifyIndex"]
     assert "Datacenters" not in updated
-    names = [one["Name"] for one in (await root.get("acl/policies")).json()]
+    names = [policy["Name"] for policy in (await root.get("acl/policies")).json()]
     assert sorted(names) == ["builtin/global-read-only", "global-management", "ops"]
 
     assert (await root.delete(path)).json() is True
@@ -218,8 +218,8 @@ async def test_a_template_shows_what_it_grants(root):
     """Templates are another notation for identities."""
     found = (await root.get("acl/templated-policies")).json()
     assert found["builtin/service"]["TemplateName"] == "builtin/service"
-    one = (await root.get("acl/templated-policy/name/builtin/service")).json()
-    assert 'service "${name}"' in one["Template"]
+    template = (await root.get("acl/templated-policy/name/builtin/service")).json()
+    assert 'service "${name}"' in template["Template"]
 
     answer = await root.post("acl/templated-policy/preview/builtin/service", json={"Name": "web"})
     assert answer.json()["Name"].startswith("synthetic-policy-")
@@ -293,7 +293,7 @@ async def test_a_token_keeps_its_policies_for_other_data_centres(root):
     """Clients write back what they have read. Lists show the same hash as single reads."""
     policy = await put(root, "acl/policy", Name="far", Rules='acl = "read"', Datacenters=["dc2"])
     token = await put(root, "acl/token", Policies=[{"Name": "far"}])
-    assert ["far"] == [one["Name"] for one in token["Policies"]]
+    assert ["far"] == [link["Name"] for link in token["Policies"]]
     assert 403 == (await root.get("acl/tokens", params={"token": token["SecretID"]})).status_code
     assert policy["Hash"] in (await root.get("acl/policies")).text
 

@@ -29,7 +29,7 @@ from catalog_agent.registry import AgentRegistry
 from tests.catalog.node.access.test_anonymous import parts_of
 from tests.catalog.node.access.test_model import Model, World, leaks, start
 
-CALLS = [(one, needs) for needs, some in cases.CALLS.items() for one in some]
+CALLS = [(call, needs) for needs, some in cases.CALLS.items() for call in some]
 LINES = [
     (line.strip(), needs) for needs, lines in cases.ENDPOINTS.items() for line in lines.split(";")
 ]
@@ -102,18 +102,20 @@ async def test_all_requests_agree_with_the_model(agents, nursery, default):
 async def test_there_is_a_case_for_each_request_and_command(agent):
     """A new method that declares its needs, and each offered one, must be added to `cases`."""
     parts = set(dict(parts_of(AgentRegistry)).values()) - set(dict(parts_of(Registry)).values())
-    methods = {one for part in parts for _, one in inspect.getmembers(part, inspect.isfunction)}
-    declared = {one for one in methods if hasattr(one, "needs")}
+    methods = {
+        method for part in parts for _, method in inspect.getmembers(part, inspect.isfunction)
+    }
+    declared = {method for method in methods if hasattr(method, "needs")}
     declared |= {offer.method for offer in agent.node.offers.by_name.values()}
-    own = {one for one in declared if one.__module__.startswith("catalog_agent.")}
-    assert own <= {one.method for one, _ in CALLS}
+    own = {method for method in declared if method.__module__.startswith("catalog_agent.")}
+    assert own <= {call.method for call, _ in CALLS}
 
 
 def test_there_is_a_case_for_each_endpoint():
     """A new one must be added to `cases`."""
-    untried = {one for handlers in ROUTES.values() for one in handlers.values()}
+    untried = {handler for handlers in ROUTES.values() for handler in handlers.values()}
     patterns = {re.compile(pattern_of(path)): handlers for path, handlers in ROUTES.items()}
-    for method, path, *_ in (one.split() for one, _ in LINES):
-        pattern = next(one for one in patterns if one.fullmatch(path.partition("?")[0]))
+    for method, path, *_ in (line.split() for line, _ in LINES):
+        pattern = next(route for route in patterns if route.fullmatch(path.partition("?")[0]))
         untried.discard(patterns[pattern][method])
     assert {disabled.config, disabled.connect, disabled.peering} == untried

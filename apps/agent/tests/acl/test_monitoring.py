@@ -27,12 +27,12 @@ async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):
     user = agent.with_token(await make_token(agent, rules))
 
     reads = case(History.events), case(History.instances_at, 2**50), case(History.locks)
-    for one in (case(Overviews.overview), *reads):
-        assert "secret" in repr(await one.send(root))
-        assert "secret" not in repr(await one.send(user))
-        assert "open" in repr(await one.send(user))
-        assert "open" not in repr(await one.send(agent))
+    for call in (case(Overviews.overview), *reads):
+        assert "secret" in repr(await call.send(root))
+        assert "secret" not in repr(await call.send(user))
+        assert "open" in repr(await call.send(user))
+        assert "open" not in repr(await call.send(agent))
     overview = await user.call(Overviews.overview)
-    assert [1] == [one.critical for one in overview.services]
+    assert [1] == [summary.critical for summary in overview.services]
     assert not overview.operator
     assert (await user.read(History.events, search="registered", limit=1)).value

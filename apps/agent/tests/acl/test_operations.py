@@ -32,7 +32,7 @@ async def test_the_configured_management_token_survives_a_restore(autojump_clock
             application=equip,
             servers=1,
             clients=0,
-            configure=lambda one: evolve(one, acl=table),
+            configure=lambda config: evolve(config, acl=table),
         )
 
     async with cluster_with(evolve(acl, enabled=enabled, initial_management="former")) as cluster:

@@ -31,7 +31,7 @@ async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
 
     result = (await agent.call(QueryExecution.execute, "q")).value
 
-    assert [one.service.name for one in result.instances] == ["web"]
+    assert [instance.service.name for instance in result.instances] == ["web"]
     assert reader not in repr(result)
     assert () == (await agent.read(Queries.all)).value
     with pytest.raises(Denied):
@@ -57,7 +57,7 @@ async def test_a_query_fails_over_with_its_own_token(agents, acl, eventually):
     await here.with_token("root").call(Wan.join, (there.address_wan,))
 
     async def joined() -> bool:
-        return all([len(await one.call(Wan.datacenters)) == 2 for one in (here, there)])
+        return all([len(await agent.call(Wan.datacenters)) == 2 for agent in (here, there)])
 
     await eventually(joined)
 

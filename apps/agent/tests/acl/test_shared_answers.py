@@ -31,7 +31,7 @@ async def test_readers_that_share_a_blocking_query_see_intervening_changes(agent
 
     async def read(index=0):
         answer = await web.get(PATH, params={"index": index, "token": token["SecretID"]})
-        found = answer.is_success and [one["ServicePort"] for one in answer.json()]
+        found = answer.is_success and [entry["ServicePort"] for entry in answer.json()]
         seen.append(found if answer.is_success else answer.status_code)
         return answer.headers.get("X-Consul-Index")
 

@@ -64,7 +64,7 @@ async def test_anonymous_requests_that_change_nothing_keep_their_status_without_
             await web.delete(f"query/{unknown}"),
             await web.put("catalog/register", json=node),
         ]
-        assert [one.status_code for one in answers] == [404, 200, 200, 200]
+        assert [answer.status_code for answer in answers] == [404, 200, 200, 200]
 
     assert agent.node.raft.statistics().last_index - before < 10  # the agent's own work
 

@@ -128,7 +128,7 @@ async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None
     await agent.register(Service("sick", checks=(TtlCheck(60),)))
 
     words = (await run("services"))[1].split()
-    assert [one for one in words if one != SERVERS] == ["SERVICE", "TAGS", "sick", "web", "blue"]
+    assert [word for word in words if word != SERVERS] == ["SERVICE", "TAGS", "sick", "web", "blue"]
     found = json.loads((await run("services", "--json"))[1])
     found.pop(SERVERS, None)  # the leader registers it asynchronously
     assert found == {"sick": [], "web": ["blue"]}
@@ -136,7 +136,7 @@ async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None
     assert row.split() == ["web", "n1", f"{HOST}:8080", "passing", "raft", "blue"]
     assert (0, "no healthy instance of sick\n", "") == await run("lookup", "sick")
     found = json.loads((await run("lookup", "sick", "--all", "--json"))[1])
-    assert [one["status"] for one in found["instances"]] == ["critical"]
+    assert [instance["status"] for instance in found["instances"]] == ["critical"]
     await agent.heartbeat("sick", Status.CRITICAL, "the disk\nis full")
     while "the disk is full" not in (await run("lookup", "sick", "--all"))[1]:
         pass  # the agent writes it in a moment
@@ -182,7 +182,7 @@ async def test_watch_prints_the_state_and_then_changes(run: Run, agent: Agent) -
     assert (0, "") == (status, err)
     assert first["kind"] == "view"
     assert len(changes) == 2
-    assert {one["kind"] for one in changes} <= {"added", "removed"}
+    assert {change["kind"] for change in changes} <= {"added", "removed"}
     assert first["index"] < changes[0]["index"] < changes[1]["index"]
 
 

@@ -92,9 +92,9 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
     report = await run()
 
     assert ALL == report["copied"]
-    omitted = [one["kind"] for one in report["omitted"]]
+    omitted = [entry["kind"] for entry in report["omitted"]]
     assert ["intentions", "locks", "nodes", "queries", "sessions"] == omitted
-    assert ["legacy" in one["why"] for one in report["failed"]] == [True]
+    assert ["legacy" in entry["why"] for entry in report["failed"]] == [True]
     assert 1 == report["status"]
     assert b"\x00\xff\x80" == (await root.get("bin/a b?ä")).value
     app = node.with_token(SECRET)
@@ -104,7 +104,7 @@ async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, n
         await app.get("leader")
     (instance,) = (await root.call(QueryExecution.execute, "nearest-db")).value.instances
     assert ("10.0.0.7", Status.WARNING) == (instance.address, instance.status)
-    assert {"db-up", "ping"} == {one.id for one in instance.all_checks}
+    assert {"db-up", "ping"} == {check.id for check in instance.all_checks}
 
 
 async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock, run, root):
@@ -127,7 +127,7 @@ async def test_an_import_fails_if_verification_reads_other_data(
         return None
 
     monkeypatch.setattr(root, "get", forget)
-    assert 4 == [one["kind"] for one in (await run())["failed"]].count("keys")
+    assert 4 == [entry["kind"] for entry in (await run())["failed"]].count("keys")
 
 
 async def test_a_consul_without_access_control_is_copied(autojump_clock, run, answers):
@@ -143,7 +143,7 @@ async def test_keys_are_read_in_transactions_that_consul_accepts(autojump_clock,
     missing = ["deleted", "not\N{REPLACEMENT CHARACTER}text"]
 
     def transaction(operations):
-        names = [one["KV"]["Key"] for one in operations]
+        names = [operation["KV"]["Key"] for operation in operations]
         assert len(names) <= 64
         errors = [
             {"OpIndex": at, "What": f'key "{name}" doesn\'t exist'}
@@ -158,7 +158,9 @@ async def test_keys_are_read_in_transactions_that_consul_accepts(autojump_clock,
 
     assert len(keys) == report["copied"]["keys"]
     listed = report["omitted"], report["failed"]
-    assert missing == [one["name"] for some in listed for one in some if one["kind"] == "keys"]
+    assert missing == [
+        entry["name"] for some in listed for entry in some if entry["kind"] == "keys"
+    ]
 
 
 async def test_an_invalid_row_does_not_stop_the_import(autojump_clock, run, answers):
@@ -195,7 +197,9 @@ async def test_consul_is_reached_with_tls_and_a_client_certificate(nursery, tmp_
 def test_a_token_that_may_not_see_everything_is_refused(answers, holder, capsys):
     """Consul would silently leave out keys."""
     suffix = f" as {holder}"
-    answers |= {path.removesuffix(suffix): one for path, one in answers.items() if suffix in path}
+    answers |= {
+        path.removesuffix(suffix): answer for path, answer in answers.items() if suffix in path
+    }
 
     assert 1 == main(["import-consul", "--from", "consul:8500"])
     assert "global-management" in capsys.readouterr().err
@@ -209,13 +213,13 @@ async def test_a_repeated_import_names_all_that_was_deleted_in_consul(
     for path in ("acl/tokens", "acl/roles", "acl/policies", "catalog/nodes", "query", "kv/?keys"):
         answers[f"/v1/{path}"] = (
             200,
-            [one for one in answers[f"/v1/{path}"][1] if "anonymous" in str(one).lower()],
+            [entry for entry in answers[f"/v1/{path}"][1] if "anonymous" in str(entry).lower()],
         )
     await root.put("born-here", b"")
 
     last = await run()
 
-    lost = Counter(one["kind"] for one in last["only_here"])
+    lost = Counter(entry["kind"] for entry in last["only_here"])
     assert ([], 7) == (last["failed"], last["status"])
     assert ALL | {"tokens": 3, "keys": 5} == lost
     assert await root.get("leader") is not None
@@ -228,12 +232,14 @@ async def test_lost_services_and_checks_of_a_remaining_node_are_named(autojump_c
         if path.startswith("/v1/catalog/node/"):
             body["Services"] = None
     checks = answers["/v1/health/state/any"][1]
-    checks[:] = [one for one in checks if one["CheckID"] != "ping"]
+    checks[:] = [check for check in checks if check["CheckID"] != "ping"]
 
     lost = (await run())["only_here"]
 
-    assert {"services", "checks"} == {one["kind"] for one in lost}
-    assert [True] == [one["name"].endswith("/ping") for one in lost if one["kind"] == "checks"]
+    assert {"services", "checks"} == {entry["kind"] for entry in lost}
+    assert [True] == [
+        entry["name"].endswith("/ping") for entry in lost if entry["kind"] == "checks"
+    ]
 
 
 async def test_an_ephemeral_key_is_not_imported(autojump_clock, run, answers, root):
@@ -241,5 +247,5 @@ async def test_an_ephemeral_key_is_not_imported(autojump_clock, run, answers, ro
     answers["/v1/session/list"][1][0]["Behavior"] = "delete"
     report = await run()
 
-    assert ["leader"] == [one["name"] for one in report["omitted"] if one["kind"] == "keys"]
+    assert ["leader"] == [entry["name"] for entry in report["omitted"] if entry["kind"] == "keys"]
     assert await root.get("leader") is None

@@ -124,7 +124,7 @@ async def test_a_session_is_created_listed_renewed_used_and_destroyed(
         for _ in range(2)
     ]
     listed = json.loads((await run("session", "list", "--json"))[1])
-    assert {first, second} == {one["id"] for one in listed}
+    assert {first, second} == {session["id"] for session in listed}
     assert "20 s" in (await run("session", "renew", first))[1]
 
     assert 0 == (await run("kv", "put", "k", "v", "--acquire", first))[0]
@@ -168,7 +168,9 @@ async def test_a_lock_ends_with_its_node_only_if_its_delay_outlasts_the_program(
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
 
-    assert [expected] == [(one.ttl, one.lock_delay, bool(one.node_checks)) for one in sessions]
+    assert [expected] == [
+        (session.ttl, session.lock_delay, bool(session.node_checks)) for session in sessions
+    ]
 
 
 @pytest.mark.long
@@ -268,7 +270,7 @@ async def test_a_program_under_a_lock_reads_from_the_terminal(agent: Agent) -> N
 async def test_an_argument_is_stored_as_its_bytes(run: Run, agent: Agent) -> None:
     """Python passes bytes that are not UTF-8 as surrogates."""
     assert 0 == (await run("kv", "put", "k", "a\udcff"))[0]
-    assert [b"a\xff"] == [one.value for one in await agent.items("k")]
+    assert [b"a\xff"] == [entry.value for entry in await agent.items("k")]
 
 
 async def test_an_empty_data_centre_is_not_the_local_one(run: Run, agent: Agent) -> None:
@@ -298,8 +300,12 @@ async def test_services_are_registered_drained_and_removed(
     """Services can be given by flags or in a file."""
     flags = ("--port", "80", "--tag", "a", "--meta", "k=v", "--ttl", "30")
     assert 0 == (await run("services", "register", "web", *flags))[0]
-    (one,) = (await agent.lookup("web", healthy=False)).instances
-    assert (80, ("a",), {"k": "v"}) == (one.service.port, one.service.tags, dict(one.service.meta))
+    (instance,) = (await agent.lookup("web", healthy=False)).instances
+    assert (80, ("a",), {"k": "v"}) == (
+        instance.service.port,
+        instance.service.tags,
+        dict(instance.service.meta),
+    )
     assert 0 == (await run("services", "drain", "web"))[0]
     assert (await agent.lookup("web", healthy=False)).instances[0].service.terminating
     assert 0 == (await run("services", "undrain", "web"))[0]
@@ -328,7 +334,7 @@ async def test_the_output_says_why_an_instance_gets_no_clients(run: Run, agent: 
     (shown,) = json.loads((await run("lookup", "web", "--all", "--json"))[1])["instances"]
     assert (True, ["critical"]) == (
         shown["terminating"],
-        [one["status"] for one in shown["node_checks"]],
+        [check["status"] for check in shown["node_checks"]],
     )
     assert "critical" in (await run("nodes"))[1]
     assert shown["node_checks"] == json.loads((await run("nodes", "--json"))[1])[0]["checks"]
@@ -343,7 +349,7 @@ async def test_the_maintenance_of_one_service_is_shown_alone(run: Run, agent: Ag
     assert "no service with the ID web is in" in (await run("maint", "--service", "web"))[1]
     await agent.maintain()
     listed = json.loads((await run("maint", "--service", "api", "--json"))[1])
-    assert {"", "api"} == {one["service"] for one in listed}
+    assert {"", "api"} == {entry["service"] for entry in listed}
 
 
 async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) -> None:

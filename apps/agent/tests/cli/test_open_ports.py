@@ -51,4 +51,4 @@ def test_access_control_with_a_cluster_secret_has_a_warning(acl, warns):
     """Every client has the secret, and so is an administrator."""
     config = parse_settings(f'name = "a"\nsecret = "{new_secret()}"\n{acl}').config
 
-    assert ["cluster secret" in one for one in agent_warnings(config)] == [True] * warns
+    assert ["cluster secret" in warning for warning in agent_warnings(config)] == [True] * warns

@@ -127,7 +127,7 @@ async def test_events_are_fired_and_listed(run: Run, agent: Agent) -> None:
     await agent.call(UserEvents.list, after=0, wait=LIMIT_SECONDS)  # which may be over already
     found = json.loads((await run("event", "list", "--json"))[1])
     assert [(fired["id"], "deploy", "v2")] == [
-        (one["id"], one["name"], one["payload"]) for one in found
+        (event["id"], event["name"], event["payload"]) for event in found
     ]
 
 

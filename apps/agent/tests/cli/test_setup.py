@@ -25,7 +25,9 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     create = lambda line: main(["tls", "create", *line.split()])
     config = AgentConfig("c1", tls_ca="ca.pem", tls_cert="c1.pem", tls_key="c1.key")
-    assert [1, 0, 1, 0] == [create(one) for one in ("client c1", "ca", "ca", "client c1 --days 1")]
+    assert [1, 0, 1, 0] == [
+        create(arguments) for arguments in ("client c1", "ca", "ca", "client c1 --days 1")
+    ]
     key, expires = Path("c1.key").read_bytes(), config.trust().check_own()
 
     assert 0 == create("client c1")
@@ -83,7 +85,7 @@ def test_a_query_does_not_import_the_servers(unused_address):
     done = subprocess.run(
         [*line, "--agent", unused_address], capture_output=True, text=True, check=False
     )
-    modules = {one.rpartition("|")[2].strip() for one in done.stderr.splitlines()}
+    modules = {row.rpartition("|")[2].strip() for row in done.stderr.splitlines()}
     heavy = {"quorum._core.raft", "rumor._core.swim", "catalog._node.running"}
     assert {"trio"} == modules & {"trio", *heavy}
 

@@ -158,7 +158,7 @@ async def test_a_token_sees_and_counts_only_the_rows_that_it_may_read(run, monke
         rows = json.loads((await run(node, "table", "models", "--json"))[1])
         tables = json.loads((await run(node, "table", "--json"))[1])
         assert [row["name"] for row in rows] == ["ant"]
-        assert [(one["name"], one["rows"]) for one in tables] == [("models", 1)]
+        assert [(table["name"], table["rows"]) for table in tables] == [("models", 1)]
         assert "that you may read" in (await run(node, "table", "tokens.token_rows"))[2]
 
 
@@ -183,7 +183,7 @@ async def test_a_watch_shows_the_rows_and_then_each_change():
 
     _, first, *changes = (line.split() for line in out.decode().splitlines())
     assert first[0] == "ant"
-    assert [one[1:3] for one in changes] == [
+    assert [change[1:3] for change in changes] == [
         ["added", "name=cat"],
         ["updated", "name=cat"],
         ["removed", "name=ant"],

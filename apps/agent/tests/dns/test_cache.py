@@ -153,10 +153,10 @@ async def test_a_response_is_encoded_once_per_change_and_still_shuffled(
     monkeypatch.setattr("catalog_agent.dns.server.encode", counted)
     server = server_of(cluster.nodes["s1"])
     responses = [await server.respond(wire(kind="SRV", id=number)) for number in range(100)]
-    answers = [list(dns.message.from_wire(one or b"").answer[0]) for one in responses]
+    answers = [list(dns.message.from_wire(response or b"").answer[0]) for response in responses]
 
     assert 1 == counted.call_count
-    assert {one[0] for one in answers} == set(answers[0])
+    assert {answer[0] for answer in answers} == set(answers[0])
     await cluster.nodes["s1"].do(Services.deregister_service, "db", "web0")
     await server.respond(wire(kind="SRV"))
     assert 2 == counted.call_count

@@ -38,8 +38,8 @@ def test_each_answer_comes_with_the_addresses_of_its_target(size_max):
     )
     found = read(data)
 
-    targets = {one.target for one in found.answer[0]}
-    assert targets == {one.name for one in found.additional}
+    targets = {record.target for record in found.answer[0]}
+    assert targets == {rrset.name for rrset in found.additional}
     assert 0.8 * size_max < len(data) <= size_max
     assert found.flags & dns.flags.TC
 
@@ -78,16 +78,16 @@ def test_shuffling_does_not_change_the_selection():
     message = Message(0x8000, QUESTION, [srv(number) for number in range(100)])
     found = [
         [
-            str(one)
-            for one in read(
+            str(record)
+            for record in read(
                 encode(message, size_max=512, shuffle=Random(seed)).to_wire(b"\0\1")
             ).answer[0]
         ]
         for seed in range(5)
     ]
 
-    assert 1 == len({frozenset(one) for one in found})
-    assert len({tuple(one) for one in found}) > 1
+    assert 1 == len({frozenset(addresses) for addresses in found})
+    assert len({tuple(addresses) for addresses in found}) > 1
 
 
 @given(

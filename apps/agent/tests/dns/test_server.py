@@ -74,7 +74,7 @@ async def ask(address, name: str, kind: str, *, tcp: bool = False, **more) -> dn
 
 def texts(reply: dns.message.Message) -> list[str]:
     """Return the answers, sorted."""
-    return sorted(str(one) for each in reply.answer for one in each)
+    return sorted(str(record) for rrset in reply.answer for record in rrset)
 
 
 def instance(number: int, status: Status = Status.PASSING, **more) -> Service:
@@ -153,8 +153,8 @@ async def test_srv_has_weights_and_addresses(agent, serve):
         "1 2 80 0a000002.addr.dc1.consul.",
         "1 7 80 0a000001.addr.dc1.consul.",
     ] == texts(reply)
-    assert {5} == {one.ttl for one in reply.answer}
-    assert {"10.0.0.1", "10.0.0.2"} == {str(one[0]) for one in reply.additional}
+    assert {5} == {rrset.ttl for rrset in reply.answer}
+    assert {"10.0.0.1", "10.0.0.2"} == {str(rrset[0]) for rrset in reply.additional}
     assert ["1 1 90 n1.node.dc1.consul."] == texts(await ask(address, "api.service.consul", "SRV"))
     assert ["10.0.0.1"] == texts(await ask(address, "0a000001.addr.dc1.consul", "A"))
 
@@ -305,7 +305,9 @@ async def test_a_client_always_gets_the_same_selection_of_a_large_service(agent,
     for _ in range(5):
         again = await ask(address, "_web._tcp.service.consul", "SRV")
         assert texts(first) == texts(again)
-    assert {one.target for one in first.answer[0]} == {one.name for one in first.additional}
+    assert {record.target for record in first.answer[0]} == {
+        rrset.name for rrset in first.additional
+    }
 
     await agent.deregister("web1")
     await agent.register(evolve(instance(61)))
@@ -344,7 +346,7 @@ async def test_without_servers_the_error_comes_at_once(agents, nursery, eventual
 
 async def has_failed(agent, name: str) -> bool:
     """Return whether an agent knows that another one has failed."""
-    return any(one.name == name and not one.health.alive for one in await agent.members())
+    return any(member.name == name and not member.health.alive for member in await agent.members())
 
 
 async def test_a_prepared_query_returns_a_stable_subset_too(agent, serve):

@@ -30,7 +30,7 @@ def parsed(records: Iterable[Record]) -> dns.message.Message:
 
 def texts(records: Iterable[Record]) -> list[str]:
     """Return the records of the answer, in their order."""
-    return [line for one in parsed(records).answer for line in one.to_text().splitlines()]
+    return [line for rrset in parsed(records).answer for line in rrset.to_text().splitlines()]
 
 
 def test_addresses_have_the_requested_type(zone):
@@ -70,9 +70,11 @@ def test_srv_records_name_the_node_and_have_its_address(zone):
     found = parsed(zone.service(RdataType.SRV, (Endpoint("n1", "10.0.0.1", 80, 7),), ttl=0))
 
     assert ["web.service.consul. 0 IN SRV 1 7 80 n1.node.dc1.consul."] == [
-        one.to_text() for one in found.answer
+        rrset.to_text() for rrset in found.answer
     ]
-    assert ["n1.node.dc1.consul. 0 IN A 10.0.0.1"] == [one.to_text() for one in found.additional]
+    assert ["n1.node.dc1.consul. 0 IN A 10.0.0.1"] == [
+        rrset.to_text() for rrset in found.additional
+    ]
 
 
 @pytest.mark.parametrize(
@@ -99,7 +101,7 @@ def test_metadata_of_a_node_are_txt_records(zone):
 
     found = parsed(zone.node(RdataType.TXT, end))
 
-    assert {b'a=q"', b"v=spf1"} == {text for one in found.answer[0] for text in one.strings}
+    assert {b'a=q"', b"v=spf1"} == {text for record in found.answer[0] for text in record.strings}
 
 
 def test_ptr_records_lead_to_names_that_resolvers_can_look_up(zone):

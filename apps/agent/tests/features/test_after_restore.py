@@ -112,8 +112,8 @@ async def test_an_abandoned_restore_leaves_nothing_behind(autojump_clock):
 
         async def chunks() -> list[int]:
             return [
-                await one.replica.read_stale(lambda it: len(it.restores.chunks))
-                for one in cluster.servers
+                await server.replica.read_stale(lambda it: len(it.restores.chunks))
+                for server in cluster.servers
             ]
 
         await (await cluster.leader()).do(Restores.add, "a", 0, b"first", is_last=False)

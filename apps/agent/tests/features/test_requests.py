@@ -25,7 +25,7 @@ async def test_requests_and_answers_round_trip(autojump_clock):
         fired = await client.call(UserEvents.fire, "deploy", b"v2")
         await trio.sleep(1)
 
-        assert [fired.id] == [one.id for one in (await client.call(UserEvents.list)).events]
+        assert [fired.id] == [event.id for event in (await client.call(UserEvents.list)).events]
         assert (query,) == (await client.read(Queries.all)).value
         result = (await client.call(QueryExecution.execute, "w")).value
         assert (1, "<hidden>") == (len(result.instances), result.query.token)
@@ -35,17 +35,17 @@ async def test_requests_and_answers_round_trip(autojump_clock):
         with pytest.raises(ValueError, match="choose a later time"):
             await client.read(History.instances_at, 0)
         async with client.lock("job"):
-            assert ["job"] == [one.key for one in await client.read(History.locks)]
+            assert ["job"] == [lock.key for lock in await client.read(History.locks)]
         assert "s1" == (await client.call(Overviews.overview)).leader
 
 
 def test_only_the_firing_of_an_event_may_not_be_repeated():
     """The other methods change nothing. Any server of a data centre can answer all of them."""
     methods = UserEvents.fire, UserEvents.list, QueryExecution.execute, Overviews.overview
-    offers = [vars(one)["offer"] for one in methods]
+    offers = [vars(method)["offer"] for method in methods]
 
-    assert [False, True, True, True] == [one.repeatable for one in offers]
-    assert all(one.any_datacenter for one in offers)
+    assert [False, True, True, True] == [offer.repeatable for offer in offers]
+    assert all(offer.any_datacenter for offer in offers)
 
 
 async def test_a_blocking_query_for_events_gets_its_full_wait(autojump_clock):

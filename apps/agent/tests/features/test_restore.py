@@ -76,7 +76,7 @@ def test_a_restore_brings_back_all_values_with_new_indexes(old, new):
     assert get(new, "c") is None
     (web,) = instances(new, "web")
     indexed: tuple[Any, ...] = web, web.node, web.service, *web.checks
-    assert {(at, at)} == {(one.create_index, one.modify_index) for one in indexed}
+    assert {(at, at)} == {(row.create_index, row.modify_index) for row in indexed}
     assert ("s", 1) == (get(new, "lock").session, get(new, "lock").lock_index)
     reads: list[Any] = [(Keys.get, key) for key in ("a", "c", "deleted")]
     reads += [(Services.lookup, "web"), (Services.lookup, "db"), (Sessions.get, "s")]
@@ -307,7 +307,7 @@ def test_a_restore_that_fails_at_its_end_changes_nothing(new):
 async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
     """It has an instance that has ended and a node that has failed, and lacks a new instance."""
     async with open_cluster(AgentRegistry, application=equip, servers=1, clients=2) as cluster:
-        server, first, second = (cluster.nodes[one] for one in ("s1", "c1", "c2"))
+        server, first, second = (cluster.nodes[name] for name in ("s1", "c1", "c2"))
         await first.register(Service("web", "ended"))
         await second.register(Service("web", "failed"))
         _, backup = await snapshots.save(server)
@@ -317,4 +317,6 @@ async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
         await trio.sleep(20)
         await snapshots.restore(server, backup)
         await trio.sleep(5)
-        assert ["new"] == [one.service.id for one in (await server.lookup("web")).instances]
+        assert ["new"] == [
+            instance.service.id for instance in (await server.lookup("web")).instances
+        ]

@@ -91,7 +91,7 @@ async def test_a_hash_based_blocking_query_waits_for_a_change_of_the_service(web
             await trio.sleep(0.01)
         again = await web.get(f"agent/service/web?hash={before['ContentHash']}")
 
-    assert (1, [2]) == (before["Port"], [one["Port"] for one in answers])
+    assert (1, [2]) == (before["Port"], [entry["Port"] for entry in answers])
     assert answers == [again.json()]
     assert again.json()["ContentHash"] == again.headers["X-Consul-ContentHash"]
     assert before["ContentHash"] != again.json()["ContentHash"]
@@ -125,7 +125,7 @@ async def test_a_registration_is_visible_at_once(web):
 
     (found,) = (await web.get("health/service/web?passing")).json()
 
-    assert ["serfHealth", "service:web"] == [one["CheckID"] for one in found["Checks"]]
+    assert ["serfHealth", "service:web"] == [check["CheckID"] for check in found["Checks"]]
 
 
 async def test_checks_of_a_service_are_numbered(web):
@@ -177,7 +177,9 @@ async def test_a_check_can_be_registered_without_a_service(web):
         found["deep"]["Type"],
     )
     assert {"disk", "x", "serfHealth"} == {
-        one["CheckID"] for one in (await web.get("health/node/n1")).json() if not one["ServiceID"]
+        check["CheckID"]
+        for check in (await web.get("health/node/n1")).json()
+        if not check["ServiceID"]
     }
     assert 200 == (await web.put("agent/check/deregister/deep")).status_code
     assert [] == (await web.get("health/checks/web")).json()

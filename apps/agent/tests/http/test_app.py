@@ -74,7 +74,9 @@ async def test_the_agent_describes_itself(web):
 
 async def test_members_of_the_wan_pool_are_servers(web):
     """Their names contain the data centre."""
-    assert ["n1.dc1"] == [one["Name"] for one in (await web.get("agent/members?wan=1")).json()]
+    assert ["n1.dc1"] == [
+        member["Name"] for member in (await web.get("agent/members?wan=1")).json()
+    ]
 
 
 async def test_the_configuration_of_autopilot_can_be_changed(web):
@@ -149,7 +151,7 @@ async def test_leave_responds_after_the_agent_has_left(agents, nursery, agent):
     async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as client:
         assert 200 == (await client.put("agent/leave")).status_code
 
-    found = {one.name: one.health for one in await agent.members()}
+    found = {member.name: member.health for member in await agent.members()}
 
     assert MemberHealth.LEFT is found["c1"]
     with trio.fail_after(60):

@@ -116,7 +116,7 @@ async def test_an_oversized_transaction_gets_consuls_error_text(web):
     """OpenTofu splits its state only after these words."""
     for sizes in ([530_000], [270_000, 270_000]):
         values = [base64.b64encode(bytes(size)).decode() for size in sizes]
-        steps = [{"KV": {"Verb": "set", "Key": "k", "Value": one}} for one in values]
+        steps = [{"KV": {"Verb": "set", "Key": "k", "Value": value}} for value in values]
         answer = await web.put("txn", json=steps)
 
         assert (413, True) == (answer.status_code, "too large" in answer.text)
@@ -138,7 +138,7 @@ async def test_something_absent_cannot_be_deleted_by_its_index(web):
     ]
     answer = await web.put("txn", json=steps)
 
-    assert [0, 1, 2] == [one["OpIndex"] for one in answer.json()["Errors"]]
+    assert [0, 1, 2] == [error["OpIndex"] for error in answer.json()["Errors"]]
 
 
 async def test_replacing_the_checks_of_a_service_ends_its_maintenance(web):
@@ -155,7 +155,7 @@ async def test_a_snapshot_is_an_archive_with_checksums(web):
     await web.put("kv/a", content=b"1")
     answer = await web.get("snapshot")
     with tarfile.open(fileobj=BytesIO(answer.content)) as archive:
-        files = {one.name: archive.extractfile(one).read() for one in archive}
+        files = {member.name: archive.extractfile(member).read() for member in archive}
     await web.delete("kv/a")
 
     assert ["meta.json", "state.bin", "SHA256SUMS"] == list(files)
@@ -217,8 +217,8 @@ async def test_a_lock_delay_takes_precedence_over_other_errors(web):
     assert 500 == (await web.put(f"kv/b?acquire={session}")).status_code
     other = (await put(web, "session/create")).json()["ID"]
     steps = [{"Verb": "get", "Key": "b"}, {"Verb": "lock", "Key": "a", "Session": other}]
-    answer = await web.put("txn", json=[{"KV": one} for one in steps])
-    assert [1] == [one["OpIndex"] for one in answer.json()["Errors"]]
+    answer = await web.put("txn", json=[{"KV": step} for step in steps])
+    assert [1] == [error["OpIndex"] for error in answer.json()["Errors"]]
 
 
 async def test_a_node_is_known_by_its_id(web):
@@ -226,4 +226,4 @@ async def test_a_node_is_known_by_its_id(web):
     node = {"ID": "11111111-2222-4333-8444-555555555555", "Address": "127.0.0.2"}
     for name in ("before", "before", "after"):
         await web.put("catalog/register", json={**node, "Node": name, "Service": {"Service": "lp"}})
-        assert [name] == [one["Node"] for one in (await web.get("catalog/service/lp")).json()]
+        assert [name] == [entry["Node"] for entry in (await web.get("catalog/service/lp")).json()]

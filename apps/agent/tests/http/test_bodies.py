@@ -64,7 +64,7 @@ def test_each_json_type_has_an_accessor():
     assert {"K": "v"} == fields.pairs("P")
     assert 10.0 == fields.duration("D")
     assert 1.0 == fields.duration("E")
-    assert [1] == [one.number("n") for one in fields.objects("O")]
+    assert [1] == [item.number("n") for item in fields.objects("O")]
 
 
 @pytest.mark.parametrize(

@@ -79,7 +79,7 @@ async def test_nodes_are_sorted_by_name_and_selected_by_metadata(web):
 
     found = (await web.get("catalog/nodes")).json()
 
-    assert ["ext", "n1"] == [one["Node"] for one in found]
+    assert ["ext", "n1"] == [entry["Node"] for entry in found]
     assert {
         "ID",
         "Node",
@@ -91,7 +91,7 @@ async def test_nodes_are_sorted_by_name_and_selected_by_metadata(web):
         "ModifyIndex",
     } == set(found[0])
     some = (await web.get("catalog/nodes?node-meta=rack:r1")).json()
-    assert ["ext"] == [one["Node"] for one in some]
+    assert ["ext"] == [entry["Node"] for entry in some]
 
 
 async def test_services_are_listed_with_their_tags(web):
@@ -124,7 +124,7 @@ async def test_a_node_has_its_services_by_id(web):
     nothing = await web.get("catalog/node/ext", params={"filter": "Port == 1"})
     assert {} == nothing.json()["Services"]
     listed = (await web.get("catalog/node-services/ext")).json()
-    assert ["db1"] == [one["ID"] for one in listed["Services"]]
+    assert ["db1"] == [entry["ID"] for entry in listed["Services"]]
     unknown = await web.get("catalog/node/none")
     assert (200, None) == (unknown.status_code, unknown.json())
 
@@ -137,7 +137,7 @@ async def test_deregistration_removes_a_check_a_service_or_the_node(web):
         answer = await web.put("catalog/deregister", json={"Node": "ext", **body})
         assert (200, True) == (answer.status_code, answer.json())
 
-    assert ["n1"] == [one["Node"] for one in (await web.get("catalog/nodes")).json()]
+    assert ["n1"] == [entry["Node"] for entry in (await web.get("catalog/nodes")).json()]
 
 
 async def test_an_agents_node_keeps_its_role(agent, web):
@@ -147,7 +147,7 @@ async def test_an_agents_node_keeps_its_role(agent, web):
 
     found = (await web.get("catalog/nodes?filter=Meta.k==v")).json()
 
-    assert ["n1"] == [one["Node"] for one in found]
+    assert ["n1"] == [entry["Node"] for entry in found]
     node = (await agent.call(Lookups.node, "n1")).value.node
     assert (before.value.node.role, before.value.node.id) == (node.role, node.id)
 
@@ -227,7 +227,7 @@ async def test_a_new_description_of_a_service_keeps_its_checks(web):
 
     (found,) = (await web.get("health/service/db")).json()
     assert ["replica"] == found["Service"]["Tags"]
-    assert "critical" in [one["Status"] for one in found["Checks"]]
+    assert "critical" in [state["Status"] for state in found["Checks"]]
 
 
 async def test_settings_of_external_programs_are_returned(web):

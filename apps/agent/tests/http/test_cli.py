@@ -59,7 +59,7 @@ async def test_one_command_starts_both_interfaces(child, ports):
     reply = await trio.to_thread.run_sync(
         lambda: dns.query.udp(query, "127.0.0.1", port=dns_port, timeout=30)
     )
-    assert ["10.0.0.1"] == [str(one) for one in reply.answer[0]]
+    assert ["10.0.0.1"] == [str(record) for record in reply.answer[0]]
 
     child.send_signal(signal.SIGTERM)
     with trio.fail_after(60):

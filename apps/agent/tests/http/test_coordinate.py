@@ -24,7 +24,7 @@ async def test_servers_always_have_a_coordinate(web):
     assert ("dc1", "wan", ["n1"]) == (
         area["Datacenter"],
         area["AreaID"],
-        [one["Node"] for one in area["Coordinates"]],
+        [entry["Node"] for entry in area["Coordinates"]],
     )
 
 

@@ -85,8 +85,8 @@ async def test_prometheus_finds_its_targets(agent, web):
     assert set(answer.headers) >= QUERY_META
     assert_types(NODE, entry["Node"])
     assert_types(SERVICE, entry["Service"])
-    for one in entry["Checks"]:
-        assert_types(CHECK, one)
+    for state in entry["Checks"]:
+        assert_types(CHECK, state)
     assert {"lan_ipv4": {"Address": "198.51.100.1", "Port": 80}} == {
         name: value
         for name, value in entry["Service"]["TaggedAddresses"].items()

@@ -51,9 +51,9 @@ async def register(web, number: int, tag: str = "a", status: str = "passing") ->
 async def test_a_change_encodes_only_the_changed_instance(agent, monkeypatch):
     encoded, bodies = [], set()
 
-    def health_entry(one):
-        encoded.append(one.node.name)
-        return to_json.health_entry(one)
+    def health_entry(instance):
+        encoded.append(instance.node.name)
+        return to_json.health_entry(instance)
 
     async def ask(index):
         bodies.add((await web.get(f"health/service/web?index={index}")).content)

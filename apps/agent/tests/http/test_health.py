@@ -42,10 +42,10 @@ async def test_an_instance_has_its_node_and_its_checks(web):
 
     found = (await web.get("health/service/web")).json()
 
-    assert ["web1", "web2"] == [one["Service"]["ID"] for one in found]
+    assert ["web1", "web2"] == [entry["Service"]["ID"] for entry in found]
     assert {"Node", "Service", "Checks"} == set(found[0])
     assert set(found[0]["Checks"][0]) == HEALTH_CHECK
-    assert ["serfHealth", "service:web1"] == [one["CheckID"] for one in found[0]["Checks"]]
+    assert ["serfHealth", "service:web1"] == [check["CheckID"] for check in found[0]["Checks"]]
 
 
 async def test_passing_returns_healthy_instances(web):
@@ -67,7 +67,7 @@ async def test_tags_and_filters_select_instances(web):
         {"filter": "t2 in Service.Tags"},
     ):
         found = (await web.get("health/service/web", params=params)).json()
-        assert ["web2"] == [one["Service"]["ID"] for one in found]
+        assert ["web2"] == [entry["Service"]["ID"] for entry in found]
 
 
 async def test_checks_are_listed_by_service_node_and_status(web):
@@ -75,11 +75,11 @@ async def test_checks_are_listed_by_service_node_and_status(web):
     await two(web)
 
     by_service = (await web.get("health/checks/web")).json()
-    assert ["service:web1", "service:web2"] == [one["CheckID"] for one in by_service]
+    assert ["service:web1", "service:web2"] == [check["CheckID"] for check in by_service]
     by_node = (await web.get("health/node/n1")).json()
-    assert {"", "web1", "web2"} == {one["ServiceID"] for one in by_node}
+    assert {"", "web1", "web2"} == {check["ServiceID"] for check in by_node}
     critical = (await web.get("health/state/critical")).json()
-    assert ["service:web2"] == [one["CheckID"] for one in critical]
+    assert ["service:web2"] == [check["CheckID"] for check in critical]
     assert 3 == len((await web.get("health/state/any")).json())
     assert 400 == (await web.get("health/state/fine")).status_code
     assert [] == (await web.get("health/node/none")).json()

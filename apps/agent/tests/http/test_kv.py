@@ -78,7 +78,7 @@ async def test_keys_are_listed_up_to_a_separator(web):
     assert ["a/b", "a/c/"] == (await web.get("kv/a/?keys&separator=/")).json()
     assert ["a/", "z"] == (await web.get("kv/?keys&seperator=/")).json()
     assert ["a/b", "a/c/d", "a/c/e"] == [
-        one["Key"] for one in (await web.get("kv/a?recurse")).json()
+        entry["Key"] for entry in (await web.get("kv/a?recurse")).json()
     ]
 
 
@@ -112,16 +112,16 @@ async def test_a_prefix_is_deleted_with_all_its_keys(web):
 
 async def test_a_lock_has_one_holder(web):
     """Only the holder can release it."""
-    one, two = [(await put(web, "session/create"))["ID"] for _ in range(2)]
+    first, second = [(await put(web, "session/create"))["ID"] for _ in range(2)]
 
-    assert await put(web, "kv/lock", b"x", acquire=one) is True
-    assert await put(web, "kv/lock", b"y", acquire=two) is False
+    assert await put(web, "kv/lock", b"x", acquire=first) is True
+    assert await put(web, "kv/lock", b"y", acquire=second) is False
     held = (await web.get("kv/lock")).json()[0]
-    assert (one, 1) == (held["Session"], held["LockIndex"])
-    assert await put(web, "kv/lock", b"y", release=two) is False
-    assert await put(web, "kv/lock", b"x", release=one) is True
+    assert (first, 1) == (held["Session"], held["LockIndex"])
+    assert await put(web, "kv/lock", b"y", release=second) is False
+    assert await put(web, "kv/lock", b"x", release=first) is True
     assert "Session" not in (await web.get("kv/lock")).json()[0]
-    assert await put(web, "kv/none", release=one) is False
+    assert await put(web, "kv/none", release=first) is False
 
 
 async def test_an_unknown_session_is_an_error(web):
@@ -188,8 +188,8 @@ async def test_a_blocking_query_on_an_empty_prefix_wakes_on_neighbouring_writes(
             await trio.sleep(0.05)
             await put(web, "kv/config/app/a", b"2")
 
-    assert [404, 404] == [one.status_code for one in responses]
-    assert all(int(one.headers["X-Consul-Index"]) > int(index) for one in responses)
+    assert [404, 404] == [response.status_code for response in responses]
+    assert all(int(response.headers["X-Consul-Index"]) > int(index) for response in responses)
 
 
 async def test_an_empty_condition_is_refused(web):

@@ -35,7 +35,7 @@ async def test_the_command_and_the_endpoint_return_the_same_history(agent, web, 
     events = (await web.get("history?service=web")).json()
 
     assert events == json.loads(capsys.readouterr().out)
-    assert ["web-2 registered", "web-1 registered"] == [one["text"] for one in events]
+    assert ["web-2 registered", "web-1 registered"] == [event["text"] for event in events]
 
 
 async def test_the_overview_finds_a_flapping_check(agent, web):
@@ -73,7 +73,7 @@ async def test_a_search_returns_failing_instances_first(agent, web):
     await set_status(agent, Status.WARNING)
     found = await web.get("instances?search=WEB&limit=1")
 
-    assert ["web-2"] == [one["Service"]["ID"] for one in found.json()]
+    assert ["web-2"] == [entry["Service"]["ID"] for entry in found.json()]
     assert "2" == found.headers["X-Total-Count"]
 
 

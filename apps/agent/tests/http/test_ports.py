@@ -165,11 +165,13 @@ async def test_reads_and_writes_have_separate_limits(nursery):
     """Clients are distinguished by address, and heartbeats pass the common limit."""
     port = await start(nursery, "127.0.0.1:0", read_rate_per_client=0.001, write_rate=0.001)
     url = f"http://127.0.0.1:{port}"
-    async with client(url) as one, client(url, local_address="127.0.0.2") as other:
-        responses = [await ask("/") for ask in (one.get, one.get, other.get, one.put, other.put)]
-        responses.append(await other.put("/v1/session/renew/s"))
+    async with client(url) as first, client(url, local_address="127.0.0.2") as second:
+        responses = [
+            await ask("/") for ask in (first.get, first.get, second.get, first.put, second.put)
+        ]
+        responses.append(await second.put("/v1/session/renew/s"))
 
-    assert [200, 429, 200, 200, 503, 200] == [one.status_code for one in responses]
+    assert [200, 429, 200, 200, 503, 200] == [response.status_code for response in responses]
     assert "read_rate_per_client" in responses[1].text
     assert 0 < int(responses[1].headers["Retry-After"]) <= 1000
 

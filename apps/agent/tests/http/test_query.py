@@ -28,7 +28,7 @@ async def test_a_query_is_created_changed_and_deleted(web):
         found["Service"]["Tags"],
         found["DNS"]["TTL"],
     )
-    assert [query] == [one["ID"] for one in (await web.get("query")).json()]
+    assert [query] == [prepared["ID"] for prepared in (await web.get("query")).json()]
     changed = await web.put(f"query/{query}", json={"Name": "far", "Service": {"Service": "web"}})
     assert (200, b"") == (changed.status_code, changed.content)
     assert "far" == (await web.get(f"query/{query}")).json()[0]["Name"]

@@ -64,8 +64,8 @@ async def test_a_request_flood_does_not_make_a_holder_lose_its_lock(mock_clock, 
             await web.put("kv/jobs/lock?release=s"),
         ]
 
-    assert not any(one.is_success for one in (flood[-1], *others))
-    assert all(one.is_success for one in holder)
+    assert not any(response.is_success for response in (flood[-1], *others))
+    assert all(response.is_success for response in holder)
 
 
 class Backend:

@@ -199,7 +199,9 @@ async def test_requests_are_answered_in_order_until_one_is_invalid(agent, addres
     """A value is written completely or not at all, however its body is sent."""
     answer = await exchange(address, data)
 
-    assert statuses == [int(one[:3]) for one in answer.split(b"HTTP/1.1 ")[1:] if one[:3].isdigit()]
+    assert statuses == [
+        int(response[:3]) for response in answer.split(b"HTTP/1.1 ")[1:] if response[:3].isdigit()
+    ]
     if statuses[-1] == 200:
         assert answer.endswith(b"\r\n\r\nab")
     else:

@@ -85,7 +85,7 @@ async def test_sessions_are_listed_for_all_nodes_or_one(web):
     session = await create(web)
 
     for path in ("session/list", "session/node/n1"):
-        assert [session] == [one["ID"] for one in (await web.get(path)).json()]
+        assert [session] == [record["ID"] for record in (await web.get(path)).json()]
     assert [] == (await web.get("session/node/other")).json()
 
 

@@ -18,7 +18,7 @@ async def test_the_rows_of_an_application_are_listed_and_watched(autojump_clock)
         transport = httpx.ASGITransport(build_app(Site(agent, "s1", "dc1")))
         web = httpx.AsyncClient(transport=transport, base_url="http://agent/v1/")
         async with agent.keep(Gpus.offer, Worker("w1", "h100")), trio.open_nursery() as nursery:
-            assert ["workers"] == [one["name"] for one in (await web.get("tables")).json()]
+            assert ["workers"] == [table["name"] for table in (await web.get("tables")).json()]
             assert 0 == (await web.get("tables/workers?where=model=a100")).json()["count"]
             assert 400 == (await web.get("tables/workers?where=colour=red")).status_code
             assert 404 == (await web.get("tables/tokens.token_rows")).status_code

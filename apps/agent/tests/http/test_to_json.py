@@ -119,7 +119,7 @@ def test_a_key_is_encoded_as_in_consul():
 
 def test_a_session_is_encoded_as_in_consul():
     """The lock delay is in nanoseconds, the TTL a text; no service checks are null."""
-    one = SessionRecord("s", "n1", ttl=90.0, lock_delay=1.5, service_checks=("c",))
+    session = SessionRecord("s", "n1", ttl=90.0, lock_delay=1.5, service_checks=("c",))
 
     assert {
         "ID": "s",
@@ -132,7 +132,7 @@ def test_a_session_is_encoded_as_in_consul():
         "ServiceChecks": [{"ID": "c", "Namespace": ""}],
         "CreateIndex": 0,
         "ModifyIndex": 0,
-    } == to_json.session(one)
+    } == to_json.session(session)
     assert to_json.session(SessionRecord("s", "n1"))["ServiceChecks"] is None
 
 
@@ -141,7 +141,7 @@ def test_a_health_entry_is_encoded_as_in_consul():
     found = to_json.health_entry(INSTANCE)
 
     assert (NODE_JSON, SERVICE_JSON) == (found["Node"], found["Service"])
-    assert ["serfHealth", "service:web1"] == [one["CheckID"] for one in found["Checks"]]
+    assert ["serfHealth", "service:web1"] == [check["CheckID"] for check in found["Checks"]]
     assert CHECK_JSON == found["Checks"][1]
     assert ("", []) == (found["Checks"][0]["ServiceID"], found["Checks"][0]["ServiceTags"])
 
@@ -199,11 +199,11 @@ def test_a_service_of_the_catalog_is_flat():
 def test_extensions_are_returned_as_they_were_sent():
     """This holds for all forms of a service, and for checks."""
     service = evolve(SERVICE, extensions={"Ports": '[{"Name":"http"}]', "Proxy": '{"Mode":"x"}'})
-    one = evolve(INSTANCE, service=service)
+    instance = evolve(INSTANCE, service=service)
 
     assert [{"Name": "http"}] == to_json.service(service)["Ports"]
-    assert {"Mode": "x"} == to_json.node_service(one)["Proxy"]
-    assert [{"Name": "http"}] == to_json.catalog_service(one)["ServicePorts"]
+    assert {"Mode": "x"} == to_json.node_service(instance)["Proxy"]
+    assert [{"Name": "http"}] == to_json.catalog_service(instance)["ServicePorts"]
     check = evolve(CHECK, extensions={"Definition": '{"TCP":"h:1"}'})
     assert {"TCP": "h:1"} == to_json.check(check, "n1", None)["Definition"]
 
@@ -214,7 +214,7 @@ def test_node_checks_are_listed_before_service_checks():
     view = NodeView(NODE, GOSSIP, 4, 5, (INSTANCE,), (disk,))
 
     assert ["serfHealth", "disk", "service:web1"] == [
-        one["CheckID"] for one in to_json.node_checks(view)
+        check["CheckID"] for check in to_json.node_checks(view)
     ]
 
 
@@ -239,13 +239,13 @@ def test_filters_know_the_fields_of_each_object(value, fields):
 def assert_described(value, fields):
     """Compare a JSON value with the description of its fields."""
     if isinstance(fields, list):
-        for one in value:
-            assert_described(one, fields[0])
+        for item in value:
+            assert_described(item, fields[0])
     elif not isinstance(fields, dict):
         assert isinstance(value, fields)
     elif ANY_KEY in fields:
-        for one in value.values():
-            assert_described(one, fields[ANY_KEY])
+        for item in value.values():
+            assert_described(item, fields[ANY_KEY])
     else:
         for name in value.keys() - UNFILTERED:
             assert_described(value[name], fields[name])

@@ -34,7 +34,7 @@ async def test_a_failed_operation_undoes_the_others(web):
     found = await commit(web, kv("set", "a", b"1"), kv("cas", "a", b"2", Index=999), status=409)
 
     assert found["Results"] is None
-    assert [1] == [one["OpIndex"] for one in found["Errors"]]
+    assert [1] == [error["OpIndex"] for error in found["Errors"]]
     assert 404 == (await web.get("kv/a")).status_code
 
 
@@ -57,9 +57,9 @@ async def test_a_transaction_supports_all_kv_verbs(web):
         kv("delete-cas", "c", Index=index),
     )
 
-    results = [one["KV"] for one in found["Results"]]
-    assert ["c", "l", "l", "l", "t/a", "t/b", "none"] == [one["Key"] for one in results]
-    assert {None} == {one["Value"] for one in results}
+    results = [result["KV"] for result in found["Results"]]
+    assert ["c", "l", "l", "l", "t/a", "t/b", "none"] == [result["Key"] for result in results]
+    assert {None} == {result["Value"] for result in results}
     assert ["l"] == (await web.get("kv/?keys")).json()
 
 
@@ -77,7 +77,9 @@ async def test_a_transaction_supports_nodes_services_and_checks(web):
         {"Check": {"Verb": "get", "Check": {"Node": "x", "CheckID": "c"}}},
     )
 
-    assert ["Node", "Service", "Check", "Check"] == [next(iter(one)) for one in found["Results"]]
+    assert ["Node", "Service", "Check", "Check"] == [
+        next(iter(result)) for result in found["Results"]
+    ]
     assert 1 == len((await web.get("health/service/web?passing")).json())
     by_id = await commit(web, {"Node": {"Verb": "get", "Node": {"ID": node["ID"]}}})
     assert found["Results"][0] == by_id["Results"][0]
@@ -127,7 +129,7 @@ async def test_an_invalid_operation_is_an_error_of_its_own(web):
     for operation, text in INVALID_OPERATIONS:
         found = await commit(web, kv("set", "a"), operation, kv("get", "none"), status=409)
 
-        assert [1, 2] == [one["OpIndex"] for one in found["Errors"]]
+        assert [1, 2] == [error["OpIndex"] for error in found["Errors"]]
         assert text in found["Errors"][0]["What"]
         assert "doesn't exist" in found["Errors"][1]["What"]
     assert 404 == (await web.get("kv/a")).status_code
@@ -154,7 +156,7 @@ async def test_the_size_of_what_a_transaction_reads_is_limited(web):
 
     found = await commit(web, *[kv("get-tree", "t/")] * 60, status=409)
 
-    assert list(range(1, 60)) == [one["OpIndex"] for one in found["Errors"]]
+    assert list(range(1, 60)) == [error["OpIndex"] for error in found["Errors"]]
     assert "at most" in found["Errors"][0]["What"]
 
 

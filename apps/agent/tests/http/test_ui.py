@@ -50,7 +50,10 @@ def visit(browser):
         pages.append(page)
         page.set_default_timeout(TIMEOUT_SECONDS * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
-        page.on("console", lambda one: errors.append(one.text) if "Policy" in one.text else None)
+        page.on(
+            "console",
+            lambda message: errors.append(message.text) if "Policy" in message.text else None,
+        )
         if token:
             page.add_init_script(f"sessionStorage.setItem('token', '{token}')")
         response = page.goto(f"{agent.page}#/{view}")
@@ -71,7 +74,7 @@ def test_the_page_follows_an_election_an_outage_and_a_restart(visit, tmp_path):
     """It is never reloaded, and says when its data is outdated."""
     with open_servers(tmp_path, 3) as servers:
         name = servers[0].wait_leader()
-        leader, agent, other = sorted(servers, key=lambda one: one.name != name)
+        leader, agent, other = sorted(servers, key=lambda server: server.name != name)
         page = visit(agent, "cluster", token="")
         leading = panel(page, "Servers").get_by_role("row").filter(has_text="leader")
         expect(leading).to_be_visible()

@@ -15,8 +15,10 @@ pytestmark = pytest.mark.long
 def test_events_and_queries_keep_to_their_data_centres(datacenters: int, seed: int) -> None:
     """All other invariants hold as well, among them the equality of the servers' histories."""
     missing = ["events heard", "found elsewhere", "found here"]
-    for each in range(seed, seed + 5):  # one is usually enough
-        report = federation.run(each, datacenters=datacenters, seconds=15.0, users=AgentWorkload)
+    for next_seed in range(seed, seed + 5):  # one is usually enough
+        report = federation.run(
+            next_seed, datacenters=datacenters, seconds=15.0, users=AgentWorkload
+        )
         assert [] == report.violations
         missing = [name for name in missing if not report.counts[name]]
         if not missing:

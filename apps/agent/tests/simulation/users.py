@@ -83,7 +83,7 @@ class AgentWorkload(WanWorkload):
     def found(self, site: Site, result: QueryResult, since: float, *, must: bool) -> None:
         """Check the result of a failover query; with `must` all data centres were reachable."""
         there = result.datacenter
-        if any(one.node.datacenter != there for one in result.instances):
+        if any(instance.node.datacenter != there for instance in result.instances):
             raise Violation("Crosstalk", f"{site.id} found in {there}: {result.instances}")
         self.borders.counts["found here" if there == site.datacenter else "found elsewhere"] += 1
         if result.instances or not must:

@@ -96,7 +96,7 @@ def test_a_server_with_data_needs_no_bootstrap_setting():
 
 def test_no_two_pools_of_gossip_have_the_same_label():
     """This holds for any names of clusters and data centres, even the WAN pool's name."""
-    names = [(one, two) for one in ("a", "a/b", "a/*") for two in ("b", "c")]
+    names = [(first, second) for first in ("a", "a/b", "a/*") for second in ("b", "c")]
     configs = [AgentConfig("s", cluster=cluster, datacenter=dc) for cluster, dc in names]
     pools = {config.pool for config in configs}
 

@@ -52,7 +52,7 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue):
     client = await agents.start("c1", join=[servers["s2"].address], **issue("c1", CLIENT))
     await client.register(Service("web"))
     async with connect(client.address, trust=trust_of(issue(USER))) as user:
-        assert ["web"] == [one.service.id for one in (await user.lookup("web")).instances]
+        assert ["web"] == [instance.service.id for instance in (await user.lookup("web")).instances]
         await user.put("large", value := bytes(range(256)) * 2000)
         assert value == (await user.get("large")).value
 

@@ -37,7 +37,9 @@ async def received(data: bytes, size: int, limit: int) -> list[Frame]:
 @given(st.lists(FRAMES, max_size=4), st.integers(1, 40))
 def test_frames_round_trip(frames, size):
     """The stream may be split anywhere."""
-    assert frames == trio.run(received, b"".join(one.to_bytes() for one in frames), size, 1 << 20)
+    assert frames == trio.run(
+        received, b"".join(frame.to_bytes() for frame in frames), size, 1 << 20
+    )
 
 
 @given(st.binary())

@@ -120,7 +120,9 @@ async def test_only_the_listed_agent_requests_can_be_forwarded(offers, autojump_
 def test_equal_values_have_equal_bytes():
     """The order in which metadata was given leaves no trace."""
     services = (Service("web", meta=dict.fromkeys(keys, "")) for keys in ("ab", "ba"))
-    assert 1 == len({codec.encode_call(call_of(Desk.echo, (b"", one), {})) for one in services})
+    assert 1 == len(
+        {codec.encode_call(call_of(Desk.echo, (b"", service), {})) for service in services}
+    )
 
 
 @given(st.data())

@@ -214,7 +214,7 @@ async def test_malicious_handshakes_close_only_their_own_connection(
 
     assert found("k") == await connections.call(address, Desk.get, "k")
     assert [] == [frame for frame in frames if frame.kind != FAILURE]
-    assert 1 == len([one for one in caplog.records if "was closed" in one.message])
+    assert 1 == len([record for record in caplog.records if "was closed" in record.message])
 
 
 @pytest.mark.parametrize(
@@ -231,15 +231,15 @@ async def test_malicious_calls_close_only_their_own_connection(
     await read_all(raw_peer)
 
     assert found("k") == await connections.call(address, Desk.get, "k")
-    assert 1 == len([one for one in caplog.records if "was closed" in one.message])
+    assert 1 == len([record for record in caplog.records if "was closed" in record.message])
 
 
 async def test_invalid_requests_get_an_error_response(raw_peer):
     """An invalid call fails alone, and the connection continues."""
     await send_hello(raw_peer)
     bad = Frame(CALL, 1, "Desk.get", b"\xff"), Frame(CALL, 2, "nonsense"), Frame(CANCEL, 77)
-    await raw_peer.stream.send_all(b"".join(one.to_bytes() for one in bad) + get(3, "k"))
-    answers = {one.number: one for one in [await raw_peer.receive() for _ in range(3)]}
+    await raw_peer.stream.send_all(b"".join(frame.to_bytes() for frame in bad) + get(3, "k"))
+    answers = {frame.number: frame for frame in [await raw_peer.receive() for _ in range(3)]}
 
     assert ("bad-request", "bad-request") == (answers[1].label, answers[2].label)
     assert found("k") == decode_result(call_of(Desk.get, ("k",), {}).offer, answers[3].body)

@@ -19,4 +19,4 @@ async def test_tokens_that_are_set_together_are_all_saved(tmp_path):
                 nursery.start_soon(tokens.set, UNRESTRICTED, purpose, secret)
 
         restarted = AgentTokens(config, tmp_path, server=False)
-        assert [restarted.get(one) for one in PURPOSES] == [secret] * 3
+        assert [restarted.get(purpose) for purpose in PURPOSES] == [secret] * 3

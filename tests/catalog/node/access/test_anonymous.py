@@ -49,7 +49,7 @@ def made_up(hint: Any, variables: Mapping[Any, Any]) -> Any:
     if NoneType in inner:
         return None
     if kind is tuple and Ellipsis not in inner:
-        return tuple(made_up(one, variables) for one in inner)
+        return tuple(made_up(argument, variables) for argument in inner)
     if kind in (tuple, frozenset, Mapping):
         return {} if kind is Mapping else kind()
     if isinstance(kind, enum.EnumMeta):
@@ -57,8 +57,8 @@ def made_up(hint: Any, variables: Mapping[Any, Any]) -> Any:
     if not attrs.has(kind):
         return made_up(inner[0], variables)  # a union
     value = object.__new__(kind)
-    for one in attrs.fields(kind):
-        object.__setattr__(value, one.name, made_up(get_type_hints(kind)[one.name], variables))
+    for field in attrs.fields(kind):
+        object.__setattr__(value, field.name, made_up(get_type_hints(kind)[field.name], variables))
     return value
 
 
@@ -69,14 +69,14 @@ def calls_of(part: Any, listed: list[Case]) -> Iterator[Case]:
     for name, method in inspect.getmembers(kind, inspect.isfunction):
         if name.startswith("_") and name not in CONTAINER_QUERIES:
             continue
-        found = [one for one in listed if one.method is method]
+        found = [call for call in listed if call.method is method]
         assert found or not hasattr(method, "needs"), f"{method.__qualname__} needs a case"
         hints, parameters = get_type_hints(method), inspect.signature(method).parameters.values()
         # A client cannot send a default that is only a marker, as `Table.select` has one.
         required = [
-            one.name
-            for one in parameters
-            if one.default is one.empty or type(one.default) is object
+            param.name
+            for param in parameters
+            if param.default is param.empty or type(param.default) is object
         ][1:]
         yield from found or [Case(method, (), {x: made_up(hints[x], variables) for x in required})]
 
@@ -86,17 +86,17 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     agent = await start(agents, "deny", **issue("n1", "server.dc1.catalog"))
     files, model = issue("user.dc1.catalog"), Model([], "deny")
     trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
-    listed = [one for one, _ in World.CASES] + cases.FOR_SERVERS
-    permitted = [one for one, needs in World.CASES if model.permits(needs)]
-    permitted = [one for one in permitted if one.method not in NO_OPS]
+    listed = [call for call, _ in World.CASES] + cases.FOR_SERVERS
+    permitted = [call for call, needs in World.CASES if model.permits(needs)]
+    permitted = [call for call in permitted if call.method not in NO_OPS]
     problems, logged = [], []
 
-    async def attempt(one: Case, way: Any) -> None:
-        denied, text = await outcome_of(one, way)
-        if denied == (one in permitted) and "certificate" not in text:
-            problems.append(f"{one}: {text[:200]}")
-        needs = " ".join(needs for other, needs in World.CASES if other is one)
-        problems.extend(leaks(cases.MARKS, model, str(one) + needs * denied, text))
+    async def attempt(call: Case, way: Any) -> None:
+        denied, text = await outcome_of(call, way)
+        if denied == (call in permitted) and "certificate" not in text:
+            problems.append(f"{call}: {text[:200]}")
+        needs = " ".join(needs for other, needs in World.CASES if other is call)
+        problems.extend(leaks(cases.MARKS, model, str(call) + needs * denied, text))
 
     async with connect(agent.address, trust=trust) as port:
         world, client = World(agent, port), await port._servers.routes("").handle()
@@ -114,13 +114,13 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
         machine._run = note  # type: ignore[method-assign]
         for path, part in parts_of(Registry):
             way = reduce(lambda whole, name: whole.part(attrgetter(name)), path, client)
-            for one in calls_of(part, listed):
-                await attempt(one, way)
+            for call in calls_of(part, listed):
+                await attempt(call, way)
         for offer in agent.node.offers.by_name.values():
-            found = [one for one in listed if one.method is offer.method]
+            found = [call for call in listed if call.method is offer.method]
             assert found, f"{offer.name} needs a case"
-            for one in found:
-                await attempt(one, port)
+            for call in found:
+                await attempt(call, port)
 
         assert not problems, "\n".join(problems)
         assert not logged

@@ -103,7 +103,7 @@ async def test_lists_are_filtered_and_report_it(agent, root):
 
     keys = await user.read(Keys.names)
     assert (keys.value, keys.filtered) == (("a/1",), True)
-    assert [one.key for one in (await user.read(Keys.items)).value] == ["a/1"]
+    assert [entry.key for entry in (await user.read(Keys.items)).value] == ["a/1"]
     assert {} == (await user.call(Lookups.services)).value
     assert () == (await user.call(Lookups.nodes)).value
     assert () == (await user.call(Lookups.lookup, "web")).value.instances
@@ -147,7 +147,7 @@ async def test_a_transaction_with_a_forbidden_step_does_nothing(agent, root):
     with pytest.raises(Aborted) as refused:
         await user.transact([PutKey("a/1", b""), PutKey("b", b"")])
 
-    assert [one.code for one in refused.value.outcome.parts] == ["", Refusal.DENIED]
+    assert [part.code for part in refused.value.outcome.parts] == ["", Refusal.DENIED]
     assert () == await root.keys()
 
 
@@ -158,7 +158,7 @@ async def test_a_transaction_returns_only_the_values_that_the_caller_may_read(ag
 
     outcome = await user.transact([ReadKey("a/1"), ReadKey("b")])
 
-    assert [[one.value for one in part.values] for part in outcome.parts] == [[b"1"], []]
+    assert [[entry.value for entry in part.values] for part in outcome.parts] == [[b"1"], []]
 
 
 async def test_a_prefix_is_deleted_only_with_permission_for_everything_below(agent):
@@ -243,9 +243,9 @@ async def test_secrets_are_shown_only_to_those_who_may_write_them(agent, root, m
     """Callers can always see their own secret."""
     reader = await make_token(agent, {"acl": "read"})
 
-    secrets = {one.secret for one in (await agent.with_token(reader).read(Tokens.tokens)).value}
+    secrets = {token.secret for token in (await agent.with_token(reader).read(Tokens.tokens)).value}
     assert secrets == {"<hidden>", reader}
-    assert ROOT in {one.secret for one in (await root.read(Tokens.tokens)).value}
+    assert ROOT in {token.secret for token in (await root.read(Tokens.tokens)).value}
 
 
 async def test_snapshots_and_keys_of_gossip_have_permissions_of_their_own(agent, tmp_path):
@@ -266,7 +266,7 @@ async def test_the_first_token_cannot_be_created_twice(agent):
 async def test_an_explanation_names_rule_and_policy(agent):
     """A caller may explain its own token; any other token needs a permission."""
     bearer = await (await user_with(agent, READ_A)).read(Tokens.resolve)
-    allowed, denied = (str(permissions_of(bearer).decide("key", READ, one)) for one in ("a/b", "b"))
+    allowed, denied = (str(permissions_of(bearer).decide("key", READ, key)) for key in ("a/b", "b"))
 
     assert allowed.startswith('allowed by key_prefix "a/" { policy = "read" } of policy')
     assert denied == "denied by the default policy"

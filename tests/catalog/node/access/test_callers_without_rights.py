@@ -52,7 +52,7 @@ async def test_commands_that_change_nothing_are_answered_without_an_entry(
         assert await reader.do(Services.register_node, NODE) >= before
         assert (await reader.transact([DestroySession(UNKNOWN)])).ok
         outcome = await reader.transact([DestroySession(UNKNOWN), RegisterNode(NODE)])
-        assert [[one.node for one in part.values] for part in outcome.parts] == [[], [NODE]]
+        assert [[row.node for row in part.values] for part in outcome.parts] == [[], [NODE]]
         assert not (await reader.do(Transactions.apply, (ExpectAbsent("taken"),))).ok
         with pytest.raises(Denied):
             await reader.do(Coordinates.update, ())

@@ -85,7 +85,7 @@ def protected(acl=DENY, servers=1, **options):
 
 async def grant(agent, rules, policy_id=None):
     """Store a policy with rules about features; return the registry for a new token with it."""
-    text = json.dumps({"feature": {name: {"policy": one} for name, one in rules.items()}})
+    text = json.dumps({"feature": {name: {"policy": access} for name, access in rules.items()}})
     policy_id = policy_id or str(uuid4())
     token = Token(str(uuid4()), str(uuid4()), policies=[policy_id])
     await agent.with_token(ROOT).do(Tokens.set_policy, Policy(policy_id, f"p-{policy_id}", text))
@@ -95,8 +95,8 @@ async def grant(agent, rules, policy_id=None):
 
 async def permitted(registry) -> set[str]:
     """Call the methods of `Notes` and of `AgentPart`; return the names of those not denied."""
-    calls = [partial(registry.do, one, Note("a")) for one in (Notes.add, Notes.add_for_team)]
-    calls += [partial(registry.read, one) for one in (Notes.exists, Notes.all)]
+    calls = [partial(registry.do, method, Note("a")) for method in (Notes.add, Notes.add_for_team)]
+    calls += [partial(registry.read, method) for method in (Notes.exists, Notes.all)]
     found = set()
     for call in (*calls, partial(registry.call, AgentPart.ask)):
         with suppress(Denied):

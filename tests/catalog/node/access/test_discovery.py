@@ -31,7 +31,7 @@ WRITES_WEB = {"service": {"web": {"policy": "write"}}}
 
 def open_site(**of_clients):
     """Run one server with `[acl]`. Client agents that are started later have other settings."""
-    configure = lambda one: evolve(one, **({"acl": ACL} if one.server else of_clients))
+    configure = lambda config: evolve(config, **({"acl": ACL} if config.server else of_clients))
     return open_cluster(servers=1, clients=0, configure=configure)
 
 
@@ -40,7 +40,9 @@ def web(service_id: str) -> Service:
 
 
 async def found_at(agent, name: str = "web") -> list[str]:
-    return [one.service.id for one in (await agent.with_token(ROOT).lookup(name)).instances]
+    return [
+        instance.service.id for instance in (await agent.with_token(ROOT).lookup(name)).instances
+    ]
 
 
 async def test_a_subscription_outlasts_its_last_visible_instance(autojump_clock, make_token):

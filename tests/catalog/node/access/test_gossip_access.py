@@ -30,8 +30,8 @@ async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, mak
     """A client agent checks the tokens itself."""
     client = await agents.start("c", join=[agent.address], acl=acl)
     writer, reader, unauthorized = [
-        client.with_token(await make_token(agent, NODES | {"service": {"web": {"policy": one}}}))
-        for one in ("write", "read", "deny")
+        client.with_token(await make_token(agent, NODES | {"service": {"web": {"policy": access}}}))
+        for access in ("write", "read", "deny")
     ]
     with pytest.raises(Denied):
         await reader.register(WEB)
@@ -77,4 +77,6 @@ async def test_the_audit_log_has_the_address_of_a_gossip_read(agent, agents, acl
     await agents.crash("c")
 
     lines = map(json.loads, path.read_text().splitlines())
-    assert [["127.0.0.1"]] == [one["from"] for one in lines if one["request"] == "Lookups.lookup"]
+    assert [["127.0.0.1"]] == [
+        line["from"] for line in lines if line["request"] == "Lookups.lookup"
+    ]

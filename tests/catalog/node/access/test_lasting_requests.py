@@ -148,7 +148,7 @@ async def test_a_subscription_drops_its_last_visible_instance(autojump_clock, ro
         await root.transact([RegisterNode(Node(node, "")), RegisterService(node, Service("db"))])
 
     async with root.with_token(TOKEN.secret).subscribe("db") as db:
-        assert [one.node.name for one in (await anext(db)).instances] == ["shown"]
+        assert [instance.node.name for instance in (await anext(db)).instances] == ["shown"]
         await root.do(Services.deregister_node, "shown")
 
         assert (await anext(db)).kind is ChangeKind.REMOVED

@@ -55,12 +55,14 @@ class Model:
         """See `cases` for the notation."""
         if needs in (cases.OPEN, cases.NOBODY) or not self.exists:
             return needs == cases.OPEN
-        return all(any(self.has(*x.split(":")) for x in one.split("|")) for one in needs.split())
+        return all(any(self.has(*x.split(":")) for x in need.split("|")) for need in needs.split())
 
     def has(self, resource: str, access: str, name: str = "") -> bool:
         if name.endswith("*"):  # try one name for each rule that can apply, and one for none
-            below = [name[:-1], *(one[1] for one in self.rules if one[1].startswith(name[:-1]))]
-            return all(self.has(resource, access, one + end) for one in below for end in ("", "~"))
+            below = [name[:-1], *(rule[1] for rule in self.rules if rule[1].startswith(name[:-1]))]
+            return all(
+                self.has(resource, access, prefix + end) for prefix in below for end in ("", "~")
+            )
         matching = [
             (prefix, -len(label), LEVELS.index(level))
             for kind, label, prefix, level in self.rules
@@ -97,7 +99,9 @@ async def random_token(root: Catalog, model: Model, random: Random) -> str:
                 (kind, name, False, "write"),
                 *((x, "", True, "read") for x in readable),
             ]
-    role = AccessRole(str(uuid4()), uuid4().hex, "", [one.id for one in policies[1:]], identities)
+    role = AccessRole(
+        str(uuid4()), uuid4().hex, "", [policy.id for policy in policies[1:]], identities
+    )
     token = Token(str(uuid4()), str(uuid4()), policies=[policies[0].id], roles=[role.id])
     for policy in policies:
         await root.do(Tokens.set_policy, policy)
@@ -113,13 +117,13 @@ def cases_of(table: Any) -> Iterator[tuple[Case, str]]:
             yield case(Transactions.read if step.reads_only else Transactions.apply, (step,)), needs
             if not step.reads_only:
                 yield cases.command_of(step), needs
-    yield from ((one, needs) for needs, some in table.CALLS.items() for one in some)
+    yield from ((call, needs) for needs, some in table.CALLS.items() for call in some)
 
 
-async def outcome_of(one: Case, catalog: Any) -> tuple[bool, str]:
+async def outcome_of(call: Case, catalog: Any) -> tuple[bool, str]:
     """Return whether a call was denied, and the response."""
     try:
-        found = await one.send(catalog)
+        found = await call.send(catalog)
     except (QuorumError, Refused, ValueError) as error:
         return isinstance(error, Denied), str(error)
     return False, repr(asdict(Reply(found, 0)))  # `repr` alone leaves out secrets
@@ -152,22 +156,22 @@ class World:
         reads += [case(Tokens.tokens), case(Tokens.policies), case(Tokens.roles)]
         reads += [case(Settings.autopilot), case(Registrar.checks), case(Registrar.services)]
         root = self.agent.with_token("root")
-        return [getattr(found := await one.send(root), "value", found) for one in reads]
+        return [getattr(found := await call.send(root), "value", found) for call in reads]
 
-    async def send(self, one: Any, secret: str) -> tuple[bool, str]:
+    async def send(self, call: Any, secret: str) -> tuple[bool, str]:
         """Return whether a call was denied, and the response."""
-        return await outcome_of(one, self.port.with_token(secret))
+        return await outcome_of(call, self.port.with_token(secret))
 
     async def judge(self, model: Model, secret: str) -> list[str]:
         """Return the differences from the model."""
         await self.fill()
         found, before = [], await self.state()
         for permitted in (False, True):
-            for one, needs in self.CASES:
-                name, expected = str(one), model.permits(needs)
+            for call, needs in self.CASES:
+                name, expected = str(call), model.permits(needs)
                 if expected != permitted or (permitted and name.startswith(self.DISRUPTIVE)):
                     continue
-                denied, text = await self.send(one, secret)
+                denied, text = await self.send(call, secret)
                 if denied == permitted:
                     found.append(f"{name} needs {needs!r}, permitted: {permitted}: {text[:200]}")
                 # As in Consul, a denial names the missing permission.
@@ -230,4 +234,4 @@ async def test_all_requests_agree_with_the_model(agents, default):
 
 def test_there_is_a_case_for_each_request_and_command():
     """A new step must be added to `cases`; test_anonymous.py demands the same of new methods."""
-    assert set(get_args(Step)) == {type(one) for some in cases.STEPS.values() for one in some}
+    assert set(get_args(Step)) == {type(step) for some in cases.STEPS.values() for step in some}

@@ -273,7 +273,7 @@ async def test_an_owner_with_an_invalid_token_gets_its_service_back(autojump_clo
             )
         await trio.sleep(5)
         found = await user(cluster, "s1", ROOT).lookup("web")
-        assert [1] == [one.service.port for one in found.instances]
+        assert [1] == [instance.service.port for instance in found.instances]
 
 
 async def test_permissions_survive_a_restart_without_servers(

@@ -71,7 +71,7 @@ async def test_an_audited_lookup_is_logged_and_resolves_its_token_once(
         resolved.append(args)
         return resolve(*args)
 
-    async with open_cluster(servers=1, configure=lambda one: evolve(one, acl=acl)) as cluster:
+    async with open_cluster(servers=1, configure=lambda config: evolve(config, acl=acl)) as cluster:
         await wait_reused(server := cluster.nodes["s1"], ROOT)
         monkeypatch.setattr(server.node.access._authorizer, "_audit", Audit(lines))
         monkeypatch.setattr(Tokens, "_bearer", counting)

@@ -61,4 +61,4 @@ async def test_removing_a_name_gives_no_access_to_a_case_variant(
             await sender.transact(some)
 
     view = (await root.read(Services.node, "Vault")).value
-    assert [Status.PASSING] == [one.status for one in view.instances[0].checks]
+    assert [Status.PASSING] == [check.status for check in view.instances[0].checks]

@@ -22,7 +22,7 @@ def web(id: str, **fields) -> Service:
 
 def ids(view) -> list[str]:
     """Return the IDs of the instances in a view."""
-    return sorted(one.service.id for one in view.instances)
+    return sorted(instance.service.id for instance in view.instances)
 
 
 async def finds(catalog, *wanted: str) -> None:
@@ -62,7 +62,7 @@ async def test_health_follows_checks_maintenance_and_the_agent(pair):
         assert [] == ids(await anext(changes))
         await ann.register(Service("web", checks=[TtlCheck(600.0)]))
         assert ("added", "web") == await next_change(changes)
-        assert ["gossip"] == [one.service.replication for one in changes.view.instances]
+        assert ["gossip"] == [instance.service.replication for instance in changes.view.instances]
     await finds(bob)
     await ann.heartbeat("web")
     await finds(bob, "web")
@@ -86,7 +86,7 @@ async def test_keys_sessions_and_locks_say_that_they_need_servers(pair):
         with pytest.raises(ServersNeeded):
             async with ann.subscribe_keys() as keys:
                 await anext(keys)
-        assert ["dc1"] == [one.name for one in await ann.call(Wan.datacenters)]
+        assert ["dc1"] == [datacenter.name for datacenter in await ann.call(Wan.datacenters)]
 
 
 async def test_a_service_that_does_not_fit_is_refused(agents):
@@ -138,7 +138,9 @@ async def test_results_merge_raft_and_gossip_instances_but_only_raft_ones_are_lo
         await finds(agent, "stored", "spread", "second")
         assert ("a", "b") == (await agent.services())["web"]
         assert ["second", "spread"] == ids((await agent.call(Lookups.node, "x")).value)
-        assert 1 == [one.node.name for one in (await agent.call(Lookups.checks)).value].count("x")
+        assert 1 == [check.node.name for check in (await agent.call(Lookups.checks)).value].count(
+            "x"
+        )
     assert ["second", "stored"] == ids((await server.read(Services.lookup, "web")).value)
 
 

@@ -133,7 +133,9 @@ async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
     for number in range(5):
         await provider.register_check(evolve(check, id=f"disk-{number}"))
     await trio.sleep(10)
-    assert [5] * 100 == [len(one.node_checks) for one in (await consumer.lookup("web")).instances]
+    assert [5] * 100 == [
+        len(instance.node_checks) for instance in (await consumer.lookup("web")).instances
+    ]
     await provider.maintain()
     await trio.sleep(2)
     assert () == (await consumer.lookup("web")).instances
@@ -149,7 +151,7 @@ async def test_an_agent_persists_its_peers_and_reports_when_it_reaches_none(
     agent = await agents.start("c", **settings)
 
     async def is_saved() -> bool:
-        return any(other.address in one.read_text() for one in tmp_path.glob("members.json"))
+        return any(other.address in path.read_text() for path in tmp_path.glob("members.json"))
 
     await eventually(is_saved)
     for name in "abc":

@@ -44,7 +44,7 @@ async def registrar(catalog, agents, nursery) -> Registrar:
 async def test_registering_returns_when_the_catalog_has_it(catalog, registrar, autojump_clock):
     """Registration and deregistration return the index of their write."""
     index = await registrar.register(ANYONE, Service("web"))
-    assert [index] == [one.modify_index for one in catalog.instances()]
+    assert [index] == [instance.modify_index for instance in catalog.instances()]
     assert {"web": Status.PASSING} == catalog.statuses()
 
     await registrar.deregister(ANYONE, "web")
@@ -216,9 +216,9 @@ async def test_registrations_survive_their_agent(catalog, nursery, tmp_path, aut
     assert "moving house" == again.local.states["_node_maintenance"].notes
     nursery.start_soon(again.run)
     await trio.sleep(9)  # its own process may register the third one again
-    assert ["own", "web"] == [one.service.id for one in catalog.node("n").instances]
+    assert ["own", "web"] == [instance.service.id for instance in catalog.node("n").instances]
     await trio.sleep(2)
-    assert ["web"] == [one.service.id for one in catalog.node("n").instances]
+    assert ["web"] == [instance.service.id for instance in catalog.node("n").instances]
 
 
 async def test_a_crash_between_disk_and_catalog_leaves_no_zombie(
@@ -261,8 +261,10 @@ async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_cl
     (tmp_path / "d").unlink()
     await registrar.register(ANYONE, Service("db"))
     assert ["db", "web"] == [
-        one.id
-        for one in open_registration_files(AgentConfig("n", data_dir=tmp_path / "d")).saved.services
+        service.id
+        for service in open_registration_files(
+            AgentConfig("n", data_dir=tmp_path / "d")
+        ).saved.services
     ]
 
 
@@ -368,7 +370,7 @@ async def test_a_restart_changes_no_check(catalog, tmp_path, autojump_clock):
     writes = catalog.writes
     await run_for(registrar, 1)
     assert writes == catalog.writes
-    assert ["busy", "connected"] == [one.output for one in registrar.local.states.values()]
+    assert ["busy", "connected"] == [state.output for state in registrar.local.states.values()]
 
     await run_for(registrar, 600)
     assert {"web": Status.CRITICAL} == catalog.statuses()
@@ -401,14 +403,16 @@ async def test_an_outdated_check_result_is_not_restored(
     monkeypatch.setattr("catalog._node.local.persistence.time", lambda: now + 700)
 
     assert [Status.CRITICAL] == [
-        one.status for one in registrar_for(catalog, tmp_path).local.states.values()
+        state.status for state in registrar_for(catalog, tmp_path).local.states.values()
     ]
 
 
 async def test_a_refused_registration_leaves_no_trace(catalog, registrar, tmp_path, autojump_clock):
     """Later ones succeed, and the service that it should replace stays."""
     large = Service("web", port=1, extensions={"x": "y" * 65_000})
-    catalog.too_large = lambda *arguments: any(getattr(one, "extensions", "") for one in arguments)
+    catalog.too_large = lambda *arguments: any(
+        getattr(argument, "extensions", "") for argument in arguments
+    )
     await registrar.register(ANYONE, Service("web"), owner="1")
     for name in ("web", "db"):
         with pytest.raises(ValueError, match="bytes"):
@@ -474,7 +478,7 @@ async def test_a_change_of_status_is_logged_with_its_output(registrar, caplog, a
     assert [
         "web is passing: check 'c': fine",
         "web is critical: check 'c': 503 Service Unavailable",
-    ] == [one.getMessage() for one in caplog.records if "check" in one.getMessage()]
+    ] == [record.getMessage() for record in caplog.records if "check" in record.getMessage()]
 
 
 async def test_registrations_in_an_outage_fail_together(catalog, autojump_clock):

@@ -26,10 +26,12 @@ def test_the_next_deadline_is_the_soonest(changes: list[tuple[str, float]]) -> N
         assert deadlines.next == min(current.values())
 
     expected = [
-        key for key, _ in sorted(current.items(), key=lambda one: one[1]) if current[key] < 5
+        key for key, _ in sorted(current.items(), key=lambda item: item[1]) if current[key] < 5
     ]
     assert sorted(expected) == sorted(deadlines.due(now=4))
-    assert deadlines.next == min((one for one in current.values() if one >= 5), default=inf)
+    assert deadlines.next == min(
+        (deadline for deadline in current.values() if deadline >= 5), default=inf
+    )
 
 
 def test_postponed_deadlines_take_no_memory() -> None:

@@ -26,7 +26,7 @@ async def agent(agents):
 
 async def ports(agent) -> list[int]:
     """Return the ports of the instances of `web`."""
-    return [one.service.port for one in (await agent.lookup("web")).instances]
+    return [instance.service.port for instance in (await agent.lookup("web")).instances]
 
 
 def has(agent, *wanted: int):
@@ -164,7 +164,9 @@ async def test_an_owner_that_registers_again_does_not_end_the_draining(agent):
 
 async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventually, nursery):
     """It needs no check for that. The next registration brings it back."""
-    first, last = [await nursery.start(own_until_killed, agent.address, OLD, one) for one in "12"]
+    first, last = [
+        await nursery.start(own_until_killed, agent.address, OLD, owner) for owner in "12"
+    ]
     first.cancel()
     await trio.sleep(2 * owners.ORPHAN_SECONDS)
     assert [OLD.port] == await ports(agent)
@@ -172,7 +174,7 @@ async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventua
     last.cancel()
     await eventually(has(agent))
     (found,) = (await agent.lookup("web", healthy=False)).instances
-    assert ["the process that registered it has ended"] == [one.output for one in found.checks]
+    assert ["the process that registered it has ended"] == [check.output for check in found.checks]
     async with agent.registered(OLD):
         assert [OLD.port] == await ports(agent)
 

@@ -43,7 +43,7 @@ def test_an_unknown_node_is_registered_with_all_its_services_and_checks(synced: 
     (web,) = synced.instances()
 
     assert (NODE, ALIVE, WEB) == (web.node, web.node_health, web.service)
-    assert [(Status.PASSING, "fine")] == [(one.status, one.output) for one in web.checks]
+    assert [(Status.PASSING, "fine")] == [(check.status, check.output) for check in web.checks]
 
 
 def test_nothing_is_written_when_the_catalog_is_in_sync(local: LocalState, synced: Catalog) -> None:
@@ -96,7 +96,7 @@ def test_services_may_swap_their_checks(local: LocalState, synced: Catalog) -> N
 def test_a_service_is_registered_and_deregistered(local: LocalState) -> None:
     """The agent keeps a service and its checks until it is deregistered."""
     assert local.services == {"web": WEB}
-    assert {one.id: (one.status, one.output) for one in local.states.values()} == {
+    assert {state.id: (state.status, state.output) for state in local.states.values()} == {
         "c": (Status.PASSING, "fine")
     }
     local.deregister("web")
@@ -152,7 +152,7 @@ services = st.builds(
     id=st.sampled_from(["a", "b", "c"]),
     port=st.integers(0, 1),
     checks=st.lists(st.sampled_from(["c1", "c2", "c3"]), unique=True, max_size=2).map(
-        lambda ids: [TtlCheck(5, id=one) for one in ids]
+        lambda ids: [TtlCheck(5, id=check_id) for check_id in ids]
     ),
 )
 
@@ -184,8 +184,10 @@ def test_one_pass_brings_the_catalog_in_sync(
 
     view = catalog.node("n1")
     assert [] == catalog.difference(local)
-    assert local.services == {one.service.id: one.service for one in view.instances}
-    assert local.states == {state.id: state for one in view.instances for state in one.checks}
+    assert local.services == {instance.service.id: instance.service for instance in view.instances}
+    assert local.states == {
+        state.id: state for instance in view.instances for state in instance.checks
+    }
 
 
 def test_a_separate_check_is_removed_with_its_service(local: LocalState) -> None:

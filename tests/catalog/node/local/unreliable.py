@@ -65,7 +65,7 @@ class Catalog:
         return self.store.read(Services.node, name).value
 
     def statuses(self):
-        return {one.service.id: one.status for one in self.instances()}
+        return {instance.service.id: instance.status for instance in self.instances()}
 
     def difference(self, local: LocalState, *, outputs: bool = True) -> list[str]:
         """Return the keys of the registrations that the agent would write."""

@@ -124,7 +124,7 @@ async def test_unused_cache_entries_are_limited(autojump_clock, monkeypatch):
     cached = ReadOptions(max_age=60)
     async with one_server() as cluster:
         node = await cluster.leader()
-        replies = [await node.with_token(one).query(cached, Jobs.names) for one in "abacab"]
+        replies = [await node.with_token(token).query(cached, Jobs.names) for token in "abacab"]
 
     assert [False, False, True, False, True, False] == [reply.cached for reply in replies]
 

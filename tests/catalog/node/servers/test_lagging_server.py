@@ -27,7 +27,9 @@ class Scene:
         self._cluster, self._waited_at = cluster, ""
         raft, wait = cluster._network.raft, Watches.wait
         reach = raft.reach
-        raft.reach = lambda one, other: None if self.cut_off & {one, other} else reach(one, other)
+        raft.reach = lambda source, target: (
+            None if self.cut_off & {source, target} else reach(source, target)
+        )
 
         def note(watches, key, query, *rest):
             if query.path in (("keys",), ("services",)):

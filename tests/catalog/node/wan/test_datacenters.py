@@ -41,7 +41,7 @@ def settings(datacenter: str, *others: Agent, **more: Any) -> dict[str, Any]:
 async def healths(agent: Agent) -> dict[str, MemberHealth]:
     """The servers of all data centres, as an agent sees them."""
     found = await agent.call(Wan.datacenters)
-    return {one.member.name: one.member.health for there in found for one in there.servers}
+    return {server.member.name: server.member.health for there in found for server in there.servers}
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def until(eventually) -> Callable[..., Awaitable[None]]:
     async def until(agent: Agent, **expected: MemberHealth) -> None:
         async def holds() -> bool:
             seen = await healths(agent)
-            return seen == {name.replace("_", "."): one for name, one in expected.items()}
+            return seen == {name.replace("_", "."): health for name, health in expected.items()}
 
         await eventually(holds)
 
@@ -75,48 +75,50 @@ def crash(agents, eventually) -> Callable[[str], Awaitable[None]]:
 @pytest.fixture
 async def pair(agents, until) -> tuple[Agent, Agent]:
     """One server each in data centres a and b, joined over the WAN."""
-    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
-    two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one))
-    for agent in (one, two):
+    home = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
+    away = await agents.start_server("s2", bootstrap_expect=1, **settings("b", home))
+    for agent in (home, away):
         await until(agent, s1_a=ALIVE, s2_b=ALIVE)
         with trio.fail_after(40):
             await agent.wait_leader()
-    return one, two
+    return home, away
 
 
 async def test_each_data_centre_has_its_own_catalog_and_is_reachable(agents, pair):
     """Writes, reads and members work from a client agent and from its users."""
-    one, two = pair
-    client = await agents.start("c1", datacenter="a", join=[one.address])
-    await two.register(Service("web", port=80))
+    home, away = pair
+    client = await agents.start("c1", datacenter="a", join=[home.address])
+    await away.register(Service("web", port=80))
     async with connect(client.address) as user:
-        for number, catalog in enumerate((one, client, user)):
+        for number, catalog in enumerate((home, client, user)):
             there = catalog.at("b")
             await there.put("where", b"%d" % number)
             found = await there.get("where")
             assert found is not None
             assert b"%d" % number == found.value
-            assert [80] == [one.service.port for one in (await there.lookup("web")).instances]
+            assert [80] == [
+                instance.service.port for instance in (await there.lookup("web")).instances
+            ]
             assert ["s2"] == [member.name for member in await there.members()]
 
-    assert await two.get("where") is not None
-    assert await one.get("where") is None
-    assert {SERVERS} == set(await one.services())
-    assert ["c1", "s1"] == [member.name for member in await one.members()]
+    assert await away.get("where") is not None
+    assert await home.get("where") is None
+    assert {SERVERS} == set(await home.services())
+    assert ["c1", "s1"] == [member.name for member in await home.members()]
 
 
 @pytest.mark.long
 async def test_a_data_centre_is_used_although_its_leader_has_no_wan_port(agents, until):
     """Each hop has TLS. After ten writes a client tries to move to the leader."""
     secret = {"secret": new_secret()}
-    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", **secret))
+    home = await agents.start_server("s1", bootstrap_expect=1, **settings("a", **secret))
     leader = await agents.start_server("t1", bootstrap_expect=1, datacenter="b", **secret)
-    door = await agents.start_server("t2", join=[leader.address], **settings("b", one, **secret))
-    await until(one, s1_a=ALIVE, t2_b=ALIVE)
+    door = await agents.start_server("t2", join=[leader.address], **settings("b", home, **secret))
+    await until(home, s1_a=ALIVE, t2_b=ALIVE)
     await door.wait_leader()
 
-    async with connect(one.address, secret=secret["secret"]) as user:
-        for catalog in (one, user):
+    async with connect(home.address, secret=secret["secret"]) as user:
+        for catalog in (home, user):
             there, keys = catalog.at("b"), catalog.at("b").watch(Keys.get, "k")
             await anext(keys)
             for number in range(15):
@@ -130,14 +132,14 @@ async def test_a_data_centre_is_used_although_its_leader_has_no_wan_port(agents,
 @pytest.mark.long
 async def test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down(pair, until, crash):
     """Only the first one finds that out by its timeout."""
-    one, _ = pair
-    await one.at("b").put("k", b"v")
+    home, _ = pair
+    await home.at("b").put("k", b"v")
     await crash("s2")
-    await until(one, s1_a=ALIVE, s2_b=FAILED)
+    await until(home, s1_a=ALIVE, s2_b=FAILED)
     with pytest.raises(NoPath, match="all of them have failed"):
-        await one.at("b").get("k")
+        await home.at("b").get("k")
     with pytest.raises(NoPath, match="all of them have failed"):
-        await one.node.servers.routes("b").handle()
+        await home.node.servers.routes("b").handle()
 
 
 @pytest.mark.long
@@ -159,17 +161,17 @@ async def test_one_address_joins_all_servers_of_both(agents, until):
 @pytest.mark.long
 async def test_a_restarted_server_rejoins_without_seeds(agents, pair, until, crash):
     """It has a new address. Until it returns it counts as failed, and the error says so."""
-    one, two = pair
-    await two.put("k", b"v")
+    home, away = pair
+    await away.put("k", b"v")
     await crash("s2")
-    await until(one, s1_a=ALIVE, s2_b=FAILED)
+    await until(home, s1_a=ALIVE, s2_b=FAILED)
     with pytest.raises(NoPath, match="all of them have failed, as seen from here"):
-        await one.at("b").get("k")
+        await home.at("b").get("k")
     again = await agents.start_server("s2", **settings("b"))
-    for agent in (one, again):
+    for agent in (home, again):
         await until(agent, s1_a=ALIVE, s2_b=ALIVE)
 
-    found = await one.at("b").get("k")
+    found = await home.at("b").get("k")
     assert found is not None
     assert b"v" == found.value
 
@@ -188,23 +190,23 @@ async def test_a_data_centre_that_is_down_still_exists_after_a_restart(agents):
 @pytest.mark.long
 async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair):
     """It has a new cluster ID. The first call succeeds, and readers resume by themselves."""
-    one, two = pair
-    agent = await agents.start("c1", datacenter="a", join=[one.address])
+    home, away = pair
+    agent = await agents.start("c1", datacenter="a", join=[home.address])
     async with (
         connect(agent.address) as program,
         connect(agent.address) as watcher,
-        one.at("b").subscribe_keys("") as keys,
+        home.at("b").subscribe_keys("") as keys,
     ):
-        callers = [catalog.at("b") for catalog in (one, agent, program)]
+        callers = [catalog.at("b") for catalog in (home, agent, program)]
         for there in callers:
             await there.put("colour", b"red")
         watch = watcher.at("b").watch(Keys.get, "colour")
         assert b"red" == (await anext(watch)).value.value
 
-        addresses = {"bind": two.address, "bind_wan": two.address_wan}
+        addresses = {"bind": away.address, "bind_wan": away.address_wan}
         await agents.crash("s2")
         rebuilt = await agents.start(
-            "s2", server=True, bootstrap_expect=1, **settings("b", one, **addresses)
+            "s2", server=True, bootstrap_expect=1, **settings("b", home, **addresses)
         )
         with trio.fail_after(40):
             await rebuilt.wait_leader()
@@ -222,36 +224,36 @@ async def test_a_data_centre_is_reached_again_after_it_was_rebuilt(agents, pair)
 @pytest.mark.long
 async def test_a_subscription_resumes_after_the_other_data_centre_was_down(agents, pair, crash):
     """It answers meanwhile, says how old that is, and misses nothing."""
-    one, two = pair
-    await two.register(Service("web", "web-1"))
-    async with one.at("b").subscribe("web") as web:
+    home, away = pair
+    await away.register(Service("web", "web-1"))
+    async with home.at("b").subscribe("web") as web:
         first = await anext(web)
         assert isinstance(first, View)
         await crash("s2")
         await trio.sleep(0.5)
-        assert ["web-1"] == [one.service.id for one in web.view.instances]
+        assert ["web-1"] == [instance.service.id for instance in web.view.instances]
         assert web.age >= 0.5
-        again = await agents.start_server("s2", **settings("b", one))
+        again = await agents.start_server("s2", **settings("b", home))
         await again.register(Service("web", "web-2"))
         with trio.fail_after(40):
             async for _ in web:
-                if "web-2" in [one.service.id for one in web.view.instances]:
+                if "web-2" in [instance.service.id for instance in web.view.instances]:
                     break
 
 
 @pytest.mark.long
 async def test_force_leave_removes_a_failed_wan_server(pair, until, crash):
     """A failed server then counts as having left; a live one does not."""
-    one, _ = pair
+    home, _ = pair
     with pytest.raises(ValueError, match=r"failed member 's2\.b'"):
-        await one.call(Wan.force_leave, "s2.b")
+        await home.call(Wan.force_leave, "s2.b")
     await crash("s2")
-    await until(one, s1_a=ALIVE, s2_b=FAILED)
-    await one.call(Wan.force_leave, "s2.b")
+    await until(home, s1_a=ALIVE, s2_b=FAILED)
+    await home.call(Wan.force_leave, "s2.b")
 
-    assert {"s1.a": ALIVE, "s2.b": LEFT} == await healths(one)
+    assert {"s1.a": ALIVE, "s2.b": LEFT} == await healths(home)
     with pytest.raises(NoPath, match="no data centre 'b' is known, only a"):
-        await one.at("b").get("k")
+        await home.at("b").get("k")
 
 
 @pytest.mark.long
@@ -279,26 +281,26 @@ async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
 @pytest.mark.long
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     """Joining another data centre by its LAN address gives an explanatory error."""
-    one, two = pair
+    home, away = pair
     says = "belongs to data centre 'a', this one to 'b'.* join by retry_join_wan"
     with pytest.raises(StartError, match=says):
-        async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
+        async with agents.open("c1", datacenter="b", join=[home.address], retry_join=30.0):
             pass
     with pytest.raises(Unavailable, match=r"cluster with ID .* join by retry_join_wan"):
-        await two.call(Membership.join_gossip, (one.address,))
+        await away.call(Membership.join_gossip, (home.address,))
 
-    assert ["s2"] == [member.name for member in await two.members()]
+    assert ["s2"] == [member.name for member in await away.members()]
 
 
 @pytest.mark.long
 async def test_the_wan_port_serves_servers_only(pair, caplog):
     """It refuses users, agents that mistake it for the LAN port, and invalid data."""
-    one, _ = pair
-    assert one.address_wan is not None
+    home, _ = pair
+    assert home.address_wan is not None
     with pytest.raises(NoServers, match="is not a WAN server name"):
-        async with connect(one.address_wan):
+        async with connect(home.address_wan):
             pass
-    host, port = one.address_wan.split(":")
+    host, port = home.address_wan.split(":")
     for data in (
         b"QRM1 let me in",
         b"CAT1" + bytes(100),
@@ -312,25 +314,27 @@ async def test_the_wan_port_serves_servers_only(pair, caplog):
                 await stream.send_eof()
                 assert b"" == await stream.receive_some()
 
-    assert await one.at("b").get("k") is None
+    assert await home.at("b").get("k") is None
 
 
 @pytest.mark.long
 async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     """One request in any data centre changes them, and they survive a restart."""
     old, new = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2))
-    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", encrypt_wan=old))
-    two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one, encrypt_wan=old))
-    await until(one, s1_a=ALIVE, s2_b=ALIVE)
-    report = await two.call(Wan.change_keys, KeyAction.ROTATE, base64.b64decode(new))
+    home = await agents.start_server("s1", bootstrap_expect=1, **settings("a", encrypt_wan=old))
+    away = await agents.start_server(
+        "s2", bootstrap_expect=1, **settings("b", home, encrypt_wan=old)
+    )
+    await until(home, s1_a=ALIVE, s2_b=ALIVE)
+    report = await away.call(Wan.change_keys, KeyAction.ROTATE, base64.b64decode(new))
     assert (2, 1) == (report.members, len(report.keys))
     await crash("s2")
-    await until(one, s1_a=ALIVE, s2_b=FAILED)
+    await until(home, s1_a=ALIVE, s2_b=FAILED)
     await agents.start_server("s2", **settings("b", encrypt_wan=old))
-    await until(one, s1_a=ALIVE, s2_b=ALIVE)
+    await until(home, s1_a=ALIVE, s2_b=ALIVE)
 
     with pytest.raises(ValueError, match="no keyring"):
-        await one.call(Membership.change_keys)
+        await home.call(Membership.change_keys)
 
 
 @pytest.mark.usefixtures("loopback_addresses")
@@ -357,13 +361,13 @@ async def test_wan_traffic_leaves_from_the_wan_address(agents):
 @pytest.mark.long
 async def test_each_data_centre_has_its_own_cache_entries(agents, until):
     """A service of the same name elsewhere is another one."""
-    one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
-    other = await agents.start_server("t1", bootstrap_expect=1, **settings("b", one))
-    await until(one, s1_a=ALIVE, t1_b=ALIVE)
-    for agent in (one, other):
+    home = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
+    away = await agents.start_server("t1", bootstrap_expect=1, **settings("b", home))
+    await until(home, s1_a=ALIVE, t1_b=ALIVE)
+    for agent in (home, away):
         await agent.register(Service("web", agent.name))
 
     for _ in range(2):
-        for catalog, expected in ((one, "s1"), (one.at("b"), "t1")):
+        for catalog, expected in ((home, "s1"), (home.at("b"), "t1")):
             found = await catalog.lookup("web", max_age=60.0)
             assert [expected] == [instance.service.id for instance in found.instances]

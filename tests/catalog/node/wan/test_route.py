@@ -189,7 +189,7 @@ def agent(name, *, role=Role.SERVER, wan="10.0.0.1:8302") -> KnownAgent:
 
 def neighbours(script, *known) -> Wan:
     """Return the WAN route of a client agent in data centre a."""
-    agents: Any = SimpleNamespace(present={one.name: one for one in known})
+    agents: Any = SimpleNamespace(present={datacenter.name: datacenter for datacenter in known})
     return Wan(CONFIG, agents, script, None, Random(1))
 
 
@@ -221,7 +221,7 @@ async def test_a_data_centre_without_a_wan_pool_says_so(autojump_clock):
     (only,) = await way.datacenters(UNRESTRICTED)
 
     assert [] == script.asked
-    assert ("a", ["s1.a"]) == (only.name, [one.member.name for one in only.servers])
+    assert ("a", ["s1.a"]) == (only.name, [server.member.name for server in only.servers])
 
 
 async def test_a_client_agent_that_knows_no_server_waits_for_one(autojump_clock):

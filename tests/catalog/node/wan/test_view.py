@@ -17,7 +17,7 @@ def seen(name, health=ALIVE, distance=None) -> WanMember:
 
 def names(servers) -> list[str]:
     """Return the servers' names."""
-    return [one.name for one in servers]
+    return [server.name for server in servers]
 
 
 def test_healthy_and_near_servers_are_asked_first():
@@ -63,9 +63,9 @@ def test_data_centres_are_sorted_by_their_median_distance():
     found = view.datacenters()
 
     assert [("m", 0.0), ("near", 0.2), ("far", 0.3), ("new", None)] == [
-        (one.name, one.distance) for one in found
+        (datacenter.name, datacenter.distance) for datacenter in found
     ]
-    assert ["dead.near", "s.near"] == [one.member.name for one in found[1].servers]
+    assert ["dead.near", "s.near"] == [server.member.name for server in found[1].servers]
 
 
 def test_a_server_is_shown_with_its_coordinate():

@@ -69,11 +69,11 @@ RULES = builds(Rule, just("key"), sampled_from(Access), NAMES, booleans())
 def test_decisions_agree_with_a_plain_search(policies, name, wanted):
     """The tables that make it fast change nothing."""
     rules = [rule for _, some in policies for rule in some]
-    matching = [one for one in rules if not one.prefix and one.name == name] or [
-        one for one in rules if one.prefix and name.startswith(one.name)
+    matching = [rule for rule in rules if not rule.prefix and rule.name == name] or [
+        rule for rule in rules if rule.prefix and name.startswith(rule.name)
     ]
-    longest = max((len(one.name) for one in matching), default=0)
-    best = [one.access for one in matching if len(one.name) == longest]
+    longest = max((len(rule.name) for rule in matching), default=0)
+    best = [rule.access for rule in matching if len(rule.name) == longest]
     access = min(best, key=PRECEDENCE.index, default=Access.DENY)
 
     decision = Permissions(policies, Access.DENY).decide("key", wanted, name)

@@ -36,7 +36,7 @@ def entry(store: Store, *steps: Step) -> list[str]:
     """Apply steps that must succeed as one entry; return the keys that it changed, sorted."""
     before = set(store.read(Keys.items).value)
     assert store.do(Transactions.apply, steps).ok
-    return sorted({one.key for one in before ^ set(store.read(Keys.items).value)})
+    return sorted({entry.key for entry in before ^ set(store.read(Keys.items).value)})
 
 
 def with_session() -> Store:
@@ -101,7 +101,7 @@ def test_a_prefix_query_returns_a_key_range(store: Store) -> None:
     assert names(store, "a/") == ("a/b",)
     assert names(store, "c") == ()
     assert store.read(Keys.names, "a", "/").value == ("a", "a/", "ab")
-    assert tuple(one.value for one in store.read(Keys.items, "a/").value) == (b"2",)
+    assert tuple(entry.value for entry in store.read(Keys.items, "a/").value) == (b"2",)
 
 
 def test_a_recursive_deletion_removes_all_keys_under_the_prefix(store: Store) -> None:
@@ -201,7 +201,7 @@ def test_lock_indexes_are_never_reused() -> None:
     """A key that was deleted goes on counting, even when its tombstone has been swept."""
     store = with_session()
     outcome = store.do(Transactions.apply, (Acquire("k", b"", "s"), DeleteKey("k")) * 2)
-    assert [1, 2] == [one.values[0].lock_index for one in outcome.parts[::2]]
+    assert [1, 2] == [part.values[0].lock_index for part in outcome.parts[::2]]
     assert store.copy().do(Keys.acquire, "k", b"", "s").lock_index == 3
     come_and_go(store, 4)
     assert "k" not in store.state.keys.tombstones

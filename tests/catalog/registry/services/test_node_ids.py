@@ -83,7 +83,7 @@ def test_a_rename_needs_the_permission_for_both_names(before):
 def test_the_name_of_a_living_agent_is_reserved_for_its_id(before):
     """An external registration can have it with the same ID or none, or after a failure."""
     before.do(Services.set_node_health, "before", Status.PASSING)
-    codes = [register(before, "before", one, keep_identity=True) for one in (OTHER, "", ID)]
+    codes = [register(before, "before", node_id, keep_identity=True) for node_id in (OTHER, "", ID)]
     assert [Refusal.ID_TAKEN, None, None] == codes
 
     before.do(Services.set_node_health, "before", Status.CRITICAL)

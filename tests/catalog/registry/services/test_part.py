@@ -61,7 +61,11 @@ def changed_nodes(store: Store) -> list[str]:
 
 def changed_statuses(store: Store) -> set[Status]:
     """Return the statuses whose readers the last command has woken."""
-    return {one for one in Status if store.read(Services.checks, status=one).index == store.index}
+    return {
+        status
+        for status in Status
+        if store.read(Services.checks, status=status).index == store.index
+    }
 
 
 def test_an_instance_joins_node_service_and_checks(store: Store) -> None:
@@ -269,7 +273,9 @@ def test_a_check_of_the_node_reaches_every_instance(store: Store) -> None:
     assert Status.CRITICAL is only(store).status
     assert (full,) == only(store).node_checks == store.read(Services.node, "n1").value.checks
     critical = store.read(Services.checks, status=Status.CRITICAL).value
-    assert [("c", 3), ("disk", 4)] == [(one.state.id, one.state.modify_index) for one in critical]
+    assert [("c", 3), ("disk", 4)] == [
+        (check.state.id, check.state.modify_index) for check in critical
+    ]
 
 
 def test_a_check_needs_its_service_and_an_id_of_its_own(store: Store) -> None:
@@ -298,7 +304,7 @@ def test_each_state_of_checks_has_its_index(store: Store) -> None:
     store.do(Services.set_check, "n1", "c", Status.WARNING)
 
     statuses = (Status.CRITICAL, Status.PASSING, Status.WARNING, None)
-    assert [4, 5, 5, 5] == [store.read(Services.checks, status=one).index for one in statuses]
+    assert [4, 5, 5, 5] == [store.read(Services.checks, status=status).index for status in statuses]
     assert 3 == store.read(Services.names).index
 
 
@@ -336,7 +342,7 @@ def test_a_rollback_restores_the_table(store: Store) -> None:
 
     def everything():
         reads = (Services.node, "n1"), (Services.lookup, "web"), (Services.lookup, "db")
-        return [store.read(Services.nodes), *(store.read(*one) for one in reads)]
+        return [store.read(Services.nodes), *(store.read(*read) for read in reads)]
 
     def steps(registry) -> None:
         registry.services.register_service("n2", Service("db"))
@@ -370,7 +376,7 @@ def test_a_node_is_shown_with_its_health_and_instances(store: Store) -> None:
 
     expected = NodeView(N1, FINE, 1, 4, (*instances(store, "db"), only(store)))
     assert expected == store.read(Services.node, "n1").value
-    assert [4, 5] == [store.read(Services.nodes, instances=one).index for one in (False, True)]
+    assert [4, 5] == [store.read(Services.nodes, instances=flag).index for flag in (False, True)]
 
 
 def test_the_table_round_trips_through_a_snapshot(store: Store) -> None:
@@ -380,8 +386,8 @@ def test_the_table_round_trips_through_a_snapshot(store: Store) -> None:
     copy = store.copy()
 
     assert before == (copy.read(Services.lookup, "web"), copy.read(Services.node, "n1"))
-    for one in (store, copy):
-        one.do(Services.set_check, "n1", "c", Status.WARNING)
+    for replica in (store, copy):
+        replica.do(Services.set_check, "n1", "c", Status.WARNING)
     assert store.snapshot() == copy.snapshot()
 
 

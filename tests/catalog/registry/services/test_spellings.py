@@ -22,7 +22,7 @@ def test_agents_and_their_services_may_differ_in_case_alone() -> None:
         store.do(Services.register_service, "A", Service(name))
     store.do(Services.deregister_node, "a")
 
-    assert [("A", "Web"), ("A", "web")] == [one.key for one in instances(store, "WEB")]
+    assert [("A", "Web"), ("A", "web")] == [instance.key for instance in instances(store, "WEB")]
 
 
 def test_case_variants_are_found_after_a_rollback_and_in_a_snapshot() -> None:
@@ -32,10 +32,10 @@ def test_case_variants_are_found_after_a_rollback_and_in_a_snapshot() -> None:
     store.do(Services.register_service, "host", Service("Web"))
     undone(store, lambda it: it.services.deregister_node("HOST"))
     copy = store.copy()
-    for one in (store, copy):
-        one.do(Services.register_service, "HOST", Service("WEB", port=80))
+    for replica in (store, copy):
+        replica.do(Services.register_service, "HOST", Service("WEB", port=80))
 
-    assert [("Host", "Web")] == [one.key for one in instances(copy, "web")]
+    assert [("Host", "Web")] == [instance.key for instance in instances(copy, "web")]
     assert store.snapshot() == copy.snapshot()
 
 
@@ -48,7 +48,7 @@ def test_a_repeated_removal_spares_the_other_service_of_an_agent() -> None:
     for _ in range(2):
         store.do(Services.deregister_service, "n", "web")
 
-    assert [("n", "Web")] == [one.key for one in instances(store, "web")]
+    assert [("n", "Web")] == [instance.key for instance in instances(store, "web")]
 
 
 @pytest.mark.parametrize("was_agent", [True, False])
@@ -62,7 +62,7 @@ def test_the_node_of_an_agent_keeps_the_case_of_its_name(was_agent: bool) -> Non
         members["Host"] = MemberView(old, MemberHealth.FAILED)
 
     def operations():
-        nodes = {one.node.name: one for one in store.read(Services.nodes).value}
+        nodes = {view.node.name: view for view in store.read(Services.nodes).value}
         gone, living = reconcile(nodes, members, leader="s")
         return gone + living
 

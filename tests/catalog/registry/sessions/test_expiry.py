@@ -63,5 +63,5 @@ def test_a_failing_trigger_for_one_session_does_not_block_the_expiry_of_others(c
     for _ in range(2):
         store.pass_time(10)
 
-    assert ["bad"] == [one.name for one in store.read(Sessions.all).value]
+    assert ["bad"] == [session.name for session in store.read(Sessions.all).value]
     assert "a session on 'n' cannot expire" in caplog.text

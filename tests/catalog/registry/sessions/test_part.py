@@ -42,7 +42,7 @@ def full() -> Store:
 
 def ids(registry: Store, node: str = "") -> list[str]:
     """Return the IDs of all sessions, or of those of a node."""
-    return [one.id for one in registry.read(Sessions.all, node).value]
+    return [session.id for session in registry.read(Sessions.all, node).value]
 
 
 def indexes(registry: Store) -> list[int]:

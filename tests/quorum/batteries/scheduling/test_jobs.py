@@ -159,10 +159,14 @@ async def test_a_failure_is_logged_recorded_and_exported(autojump_clock, schedul
         assert metric("last_success_timestamp_seconds") is None
         await trio.sleep_until(69)
         assert runs[2].timestamp() == pytest.approx(metric("last_success_timestamp_seconds"), abs=1)
-        assert [1, 1] == [metric("runs_total", outcome=each) for each in ("succeeded", "failed")]
+        assert [1, 1] == [
+            metric("runs_total", outcome=outcome) for outcome in ("succeeded", "failed")
+        ]
 
     assert [START + timedelta(seconds=30)] * 2 + [status.next_due] == runs
-    assert [KeyError] == [one.exc_info[0] for one in caplog.records if one.event == "run_failed"]
+    assert [KeyError] == [
+        record.exc_info[0] for record in caplog.records if record.event == "run_failed"
+    ]
 
 
 async def test_a_changed_schedule_begins_now_and_a_removed_job_is_not_due(
@@ -174,7 +178,7 @@ async def test_a_changed_schedule_begins_now_and_a_removed_job_is_not_due(
     await run_until(25, schedules, 4, job)
 
     assert [10, 20, 24] == job.due
-    assert [None] == [each.next_due for each in (await schedules.read(Schedules.jobs)).values()]
+    assert [None] == [status.next_due for status in (await schedules.read(Schedules.jobs)).values()]
 
 
 async def test_a_function_that_is_scheduled_twice_gets_a_warning(autojump_clock, schedules, caplog):
@@ -183,7 +187,7 @@ async def test_a_function_that_is_scheduled_twice_gets_a_warning(autojump_clock,
         await run_until(10, schedules, 10, Job())
     await run_until(20, schedules, 7, Job())
 
-    assert 1 == [one.event for one in caplog.records].count("scheduled_twice")
+    assert 1 == [record.event for record in caplog.records].count("scheduled_twice")
 
 
 def claim(state, worker, second, due):
@@ -213,7 +217,7 @@ def test_a_run_is_claimed_when_it_is_due_by_one_worker_and_only_once():
 
 
 def events(caplog):
-    return [one.event for one in caplog.records]
+    return [record.event for record in caplog.records]
 
 
 async def status_of(schedules):
@@ -308,7 +312,7 @@ async def test_all_runs_of_a_stopping_worker_share_one_grace_period(autojump_clo
         await trio.sleep_until(41)
 
     statuses = await schedules.read(Schedules.jobs)
-    assert [0, 1, 0, 0] == [each.successes for each in statuses.values()]
+    assert [0, 1, 0, 0] == [status.successes for status in statuses.values()]
 
 
 async def test_a_run_that_finishes_after_its_grace_period_is_not_repeated(
@@ -570,7 +574,7 @@ def test_asyncio_runs_a_plain_job_in_a_thread_and_a_coroutine_that_it_returns_in
             return await schedules.read(Schedules.jobs)
 
     statuses = asyncio.run(main()).values()
-    assert ["succeeded"] * 2 == [each.last_run.outcome for each in statuses]
+    assert ["succeeded"] * 2 == [status.last_run.outcome for status in statuses]
 
 
 def test_an_asyncio_run_whose_task_is_cancelled_is_repeated(no_retry_pause):

@@ -35,7 +35,7 @@ def test_a_daily_job_runs_on_a_day_that_has_no_midnight():
     timetable = timetable_of("@daily", "America/Santiago")
     first = timetable.first_after(datetime(2022, 9, 10, 12, tzinfo=UTC))
     both = first, timetable.first_after(first)
-    assert ["11 01:00", "12 00:00"] == [f"{timetable.local(each):%d %H:%M}" for each in both]
+    assert ["11 01:00", "12 00:00"] == [f"{timetable.local(due):%d %H:%M}" for due in both]
 
 
 def test_a_worker_that_starts_in_the_repeated_hour_waits_for_the_next_night():

@@ -26,7 +26,9 @@ def step(raft, event, now=0.0):
         follow_up = raft.step(events, now=now)
         effects += follow_up
         if not (
-            events := [Persisted(each.ticket) for each in follow_up if hasattr(each, "ticket")]
+            events := [
+                Persisted(effect.ticket) for effect in follow_up if hasattr(effect, "ticket")
+            ]
         ):
             return effects
 
@@ -38,7 +40,7 @@ def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
 
     def is_refused():
         effects = step(raft, Proposed(1, (bytes(1000),)), 10.0)
-        return Refusal.OVERLOADED in [each.reason for each in effects if type(each) is Refuse]
+        return Refusal.OVERLOADED in [effect.reason for effect in effects if type(effect) is Refuse]
 
     assert [False, False, False, True] == [is_refused() for _ in range(4)]
     step(raft, EntriesApplied(raft.statistics().commit - 2), 10.0)

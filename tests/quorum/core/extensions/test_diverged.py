@@ -14,7 +14,7 @@ def test_a_diverged_server_refuses_commands_and_reads_without_asking_the_leader(
     group.propose("c", b"x")
     group.step("c", ReadRequested(99))
 
-    assert [Refusal.DIFFERS] * 2 == [each.reason for each in group.effects("c", Refuse)]
+    assert [Refusal.DIFFERS] * 2 == [refusal.reason for refusal in group.effects("c", Refuse)]
     assert [] == group.in_flight
 
 
@@ -22,7 +22,7 @@ def test_a_pending_read_is_refused_when_divergence_is_detected(make_group):
     """The leader has confirmed the read, but the state that would answer it is wrong."""
     group = elected(make_group, "abc")
     group.step("c", ReadRequested(99))
-    (request,) = [each.message for each in group.effects("c", Send)][-1:]
+    (request,) = [send.message for send in group.effects("c", Send)][-1:]
     group.in_flight.clear()
     group.nodes["c"]._state.diverged = True
     assert isinstance(request, ReadIndex)
@@ -30,4 +30,4 @@ def test_a_pending_read_is_refused_when_divergence_is_detected(make_group):
     group.settle()
 
     assert [] == group.effects("c", Answer)
-    assert [Refusal.DIFFERS] == [each.reason for each in group.effects("c", Refuse)]
+    assert [Refusal.DIFFERS] == [refusal.reason for refusal in group.effects("c", Refuse)]

@@ -41,8 +41,8 @@ def circle(i: int, j: int) -> float:
     """A circle with a radius of 100 ms, around a hub that is 200 ms from every member."""
     if 0 in (i, j):
         return 0.200
-    one, two = 2 * pi * i / 25, 2 * pi * j / 25
-    return 0.100 * dist((cos(one), sin(one)), (cos(two), sin(two)))
+    start, end = 2 * pi * i / 25, 2 * pi * j / 25
+    return 0.100 * dist((cos(start), sin(start)), (cos(end), sin(end)))
 
 
 def noise(i: int, j: int) -> float:

@@ -12,7 +12,7 @@ from math import ceil, exp, log
 from random import Random
 
 from tests.simulation.gossip.report import quantile
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 SIZES = (100, 1_000, 10_000)
@@ -25,14 +25,16 @@ FANOUT, ROUND = 3, 0.2
 """The LAN settings of Serf's model."""
 
 
-def events(*, nodes: int | None = None, seeds: int = 2, first: int = 0, each: Each = map) -> Result:
+def events(
+    *, nodes: int | None = None, seeds: int = 2, first: int = 0, mapper: Mapper = map
+) -> Result:
     """Let members send events, at three sizes or one; ten thousand members take some 6 GB."""
     result = Result(
         "events",
         f"{EVENTS} events a run, {seeds} seeds; in brackets Serf's model of itself",
     )
     cells = product(SIZES if nodes is None else (nodes,), LOSSES)
-    for (size, loss), found in run_cells(measure, cells, range(first, first + seeds), each):
+    for (size, loss), found in run_cells(measure, cells, range(first, first + seeds), mapper):
         notification = [event for run in found for event in run]
         halves, times = ([event[part] for event in notification] for part in (0, 1))
         bound = serf_model(size, loss, PART)
@@ -67,7 +69,9 @@ def measure(run: tuple[int, float, int]) -> list[tuple[float, float]]:
         world.run(0.5)
     enough = ceil(PART * size)
     heard = world.deliveries.times
-    world.run_until(lambda: all(len(each) >= enough for each in heard.values()), within=WITHIN)
+    world.run_until(
+        lambda: all(len(heard_by) >= enough for heard_by in heard.values()), within=WITHIN
+    )
     return [
         (
             times[ceil(size / 2) - 1] - times[0],

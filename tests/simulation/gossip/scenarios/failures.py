@@ -16,7 +16,7 @@ from rumor._core.effects import Failed, Notification
 from rumor._core.messages import Name
 from rumor._core.suspicion import suspicion_time
 from tests.simulation.gossip.host import Host
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 CELLS = ((51, 50), (30, 3), (30, 1), (200, 20))
@@ -31,13 +31,13 @@ THREE_OF_THIRTY = 66.0
 
 
 def failures(
-    *, nodes: int | None = None, seeds: int = 10, first: int = 0, each: Each = map
+    *, nodes: int | None = None, seeds: int = 10, first: int = 0, mapper: Mapper = map
 ) -> Result:
     """Crash one member or most of them; `nodes` leaves out larger clusters."""
     result = Result("failures", f"{seeds} seeds a cell; LAN settings, no loss")
     cells = [cell for cell in CELLS if nodes is None or cell[0] <= nodes]
-    crashes = dict(run_cells(measure_crash, cells, range(first, first + seeds), each))
-    for (size, survivors), runs in run_cells(measure, cells, range(first, first + seeds), each):
+    crashes = dict(run_cells(measure_crash, cells, range(first, first + seeds), mapper))
+    for (size, survivors), runs in run_cells(measure, cells, range(first, first + seeds), mapper):
         lasts = [last for _, last in runs]
         result.rows.append(
             {

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from rumor._core.effects import Failed, Notification, Suspected
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.report import quantile
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 SIZES = (50, 200)
@@ -37,7 +37,9 @@ Found: TypeAlias = tuple[int, int, list[float]]
 member's detection time for the crash in seconds."""
 
 
-def grid(*, nodes: int | None = None, seeds: int = 20, first: int = 0, each: Each = map) -> Result:
+def grid(
+    *, nodes: int | None = None, seeds: int = 20, first: int = 0, mapper: Mapper = map
+) -> Result:
     """Run all cells, or those of one size."""
     sizes = SIZES if nodes is None else (nodes,)
     result = Result(
@@ -45,7 +47,7 @@ def grid(*, nodes: int | None = None, seeds: int = 20, first: int = 0, each: Eac
     )
     at_ease = 0
     cells = product(sizes, STARVED, LOSSES)
-    for cell, found in run_cells(measure, cells, range(first, first + seeds), each):
+    for cell, found in run_cells(measure, cells, range(first, first + seeds), mapper):
         _add_row(result, cell, found)
         at_ease += 0 if cell[1] else sum(deaths for deaths, _, _ in found)
     result.gates.append(Gate("false deaths with nobody starved", float(at_ease), 0.0, 0.0))

@@ -19,7 +19,7 @@ from rumor._core.messages import Name
 from tests.simulation.gossip.host import Host, Mode
 from tests.simulation.gossip.report import quantile
 from tests.simulation.gossip.scenarios.partition import is_whole
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 
@@ -62,14 +62,14 @@ have ended just before its refutation arrived."""
 
 
 def isolation(
-    *, nodes: int | None = None, seeds: int = 20, first: int = 0, each: Each = map
+    *, nodes: int | None = None, seeds: int = 20, first: int = 0, mapper: Mapper = map
 ) -> Result:
     """Isolate or suspend members of small and large clusters, and let them return."""
     sizes = (5, 20) if nodes is None else (nodes,)
     result = Result("isolation", f"{seeds} seeds a cell, {SECONDS[0]:g} to {SECONDS[-1]:g} s long")
     total = 0
     cells = product(KINDS, sizes)
-    for (kind, size), runs in run_cells(measure, cells, range(first, first + seeds), each):
+    for (kind, size), runs in run_cells(measure, cells, range(first, first + seeds), mapper):
         failed = [false for false, _, _ in runs]
         times = [seconds for _, _, seconds in runs]
         total += sum(failed)

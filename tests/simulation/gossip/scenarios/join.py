@@ -13,7 +13,7 @@ from random import Random
 
 from rumor._core.messages import Health, Name
 from tests.simulation.gossip.report import quantile
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 JOINS = 10
@@ -23,7 +23,7 @@ WITHIN = 60.0
 BOUND = 5.0
 
 
-def join(*, nodes: int = 100, seeds: int = 10, first: int = 0, each: Each = map) -> Result:
+def join(*, nodes: int = 100, seeds: int = 10, first: int = 0, mapper: Mapper = map) -> Result:
     """Let newcomers join one after the other, a few members and many, at several rates of loss."""
     result = Result(
         "join",
@@ -32,7 +32,7 @@ def join(*, nodes: int = 100, seeds: int = 10, first: int = 0, each: Each = map)
         "memberlist 54 and 101 s in two",
     )
     cells = product(sorted({FEW, nodes}), LOSSES)
-    for (size, loss), found in run_cells(measure, cells, range(first, first + seeds), each):
+    for (size, loss), found in run_cells(measure, cells, range(first, first + seeds), mapper):
         times = [time for run in found for time in run]
         result.rows.append(
             {

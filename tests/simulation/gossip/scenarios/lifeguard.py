@@ -34,7 +34,7 @@ from rumor._core.messages import Name
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.scenarios.blocking import Blocked
 from tests.simulation.gossip.scenarios.papers import rules_of_the_papers
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result
 from tests.simulation.gossip.world import World
 
 LIFEGUARD = Config(
@@ -129,7 +129,7 @@ def cells(seed: int) -> list[tuple[int, float, float]]:
     ]
 
 
-def lifeguard(*, nodes: int = 128, seeds: int = 3, first: int = 0, each: Each = map) -> Result:
+def lifeguard(*, nodes: int = 128, seeds: int = 3, first: int = 0, mapper: Mapper = map) -> Result:
     """Run a balanced part of the grid for each seed, in all arms: 90 runs."""
     runs = [
         Run(arm, *cell, seed, nodes)
@@ -137,7 +137,7 @@ def lifeguard(*, nodes: int = 128, seeds: int = 3, first: int = 0, each: Each = 
         for cell in cells(seed)
         for arm in ARMS
     ]
-    tallies = {run: Tally(*found) for run, found in zip(runs, each(measure, runs), strict=True)}
+    tallies = {run: Tally(*found) for run, found in zip(runs, mapper(measure, runs), strict=True)}
     result = Result(
         "lifeguard",
         f"{nodes} members, {len(runs)} runs of {LENGTH:g} s; "
@@ -150,7 +150,7 @@ def lifeguard(*, nodes: int = 128, seeds: int = 3, first: int = 0, each: Each = 
         row |= {f"C={count}": total(tallies, arm=arm, blocked=count).fp for count in BLOCKED}
         row |= {f"D={d:g}": total(tallies, arm=arm, duration=d).fp for d in DURATIONS}
         for seed in range(first, first + seeds):
-            mine, swim = (total(tallies, arm=each, seed=seed).fp for each in (arm, "SWIM"))
+            mine, swim = (total(tallies, arm=variant, seed=seed).fp for variant in (arm, "SWIM"))
             row[f"FP %, seed {seed}"] = percent(mine, swim)
         result.rows.append(row)
     result.gates = _gates(arms)

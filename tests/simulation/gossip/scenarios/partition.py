@@ -15,7 +15,7 @@ from attrs import evolve
 from rumor._config import Config
 from rumor._core.messages import Health
 from tests.simulation.gossip.report import quantile
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 SPLIT = 180.0
@@ -23,13 +23,13 @@ WITHIN = 120.0
 TOMBSTONES = {"buried": 86_400.0, "forgotten": 60.0}
 
 
-def partition(*, nodes: int = 50, seeds: int = 5, first: int = 0, each: Each = map) -> Result:
+def partition(*, nodes: int = 50, seeds: int = 5, first: int = 0, mapper: Mapper = map) -> Result:
     """Split off two fifths of the members, wait, heal."""
     result = Result("partition", f"two sides for {SPLIT:g} s, {seeds} seeds, LAN settings, no loss")
     sizes = sorted({max(5, nodes // 4), nodes})
     costs: list[float] = []
     cells = product(TOMBSTONES, sizes)
-    for (kind, size), runs in run_cells(measure, cells, range(first, first + seeds), each):
+    for (kind, size), runs in run_cells(measure, cells, range(first, first + seeds), mapper):
         times = [time for time, _ in runs]
         costs.append(max(cost for _, cost in runs))
         result.rows.append(

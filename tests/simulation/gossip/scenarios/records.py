@@ -84,10 +84,12 @@ def _fill(states: Sequence[State]) -> None:
     entries = {f"s/web-{number}": (number + 1, _value(80)) for number in range(INSTANCES)}
     size = sum(record_size(key, value) for key, (_, value) in entries.items())
     owners = [state.members.myself for state in states]
-    total = sum(rules._version_hash(RecordSet(one.name, one.run_id), INSTANCES) for one in owners)
+    total = sum(
+        rules._version_hash(RecordSet(owner.name, owner.run_id), INSTANCES) for owner in owners
+    )
     for state in states:
         state.records.hash_sum = total
         state.records.sets.update(
-            (one.name, RecordSet(one.name, one.run_id, INSTANCES, dict(entries), size))
-            for one in owners
+            (owner.name, RecordSet(owner.name, owner.run_id, INSTANCES, dict(entries), size))
+            for owner in owners
         )

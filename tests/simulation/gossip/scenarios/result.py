@@ -8,7 +8,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from attrs import define, field, frozen
 
-Each: TypeAlias = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+Mapper: TypeAlias = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 """A function like ``map`` that performs a scenario's independent runs, possibly in parallel."""
 
 Cell = TypeVar("Cell", bound=tuple[Any, ...])
@@ -16,14 +16,14 @@ Found = TypeVar("Found")
 
 
 def run_cells(
-    measure: Callable[[Any], Found], cells: Iterable[Cell], seeds: range, each: Each
+    measure: Callable[[Any], Found], cells: Iterable[Cell], seeds: range, mapper: Mapper
 ) -> Iterator[tuple[Cell, list[Found]]]:
     """Run every seed of every cell; give what was found, cell by cell.
 
     `measure` takes a cell followed by a seed.
     """
     cells = list(cells)
-    found = iter(each(measure, [(*cell, seed) for cell in cells for seed in seeds]))
+    found = iter(mapper(measure, [(*cell, seed) for cell in cells for seed in seeds]))
     for cell in cells:
         yield cell, list(islice(found, len(seeds)))
 

@@ -14,7 +14,7 @@ from statistics import mean
 from rumor._core.effects import Notification, Suspected
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.report import quantile
-from tests.simulation.gossip.scenarios.result import Each, Gate, Result, run_cells
+from tests.simulation.gossip.scenarios.result import Gate, Mapper, Result, run_cells
 from tests.simulation.gossip.world import World
 
 SIZES = (16, 64, 256, 1_000)
@@ -22,13 +22,15 @@ IDLE_SECONDS = 30.0
 CRASHES = 10
 
 
-def swim(*, nodes: int | None = None, seeds: int = 1, first: int = 0, each: Each = map) -> Result:
+def swim(
+    *, nodes: int | None = None, seeds: int = 1, first: int = 0, mapper: Mapper = map
+) -> Result:
     """Measure the load at rest, then crash some members, one at a time."""
     result = Result("swim", f"{seeds} seeds, {CRASHES} crashes each; LAN settings, no loss")
     loads: list[float] = []
     all_found: list[float] = []
     cells = [(size,) for size in (SIZES if nodes is None else (SIZES[0], nodes))]
-    for (size,), runs in run_cells(measure, cells, range(first, first + seeds), each):
+    for (size,), runs in run_cells(measure, cells, range(first, first + seeds), mapper):
         found = [time for _, times in runs for time in times]
         loads.append(mean(load for load, _ in runs))
         all_found.extend(found)

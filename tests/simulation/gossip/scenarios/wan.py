@@ -53,5 +53,5 @@ def measure(nodes: int, cuts: tuple[tuple[str, str], ...], seed: int) -> tuple[i
     world.network.latency, world.network.loss = LATENCY, LOSS
     world.network.cuts = {(a, b) for a in names for b in names if (a[0], b[0]) in cuts}
     world.run(HOURS * 3600)
-    counts = [sum(isinstance(one, kind) for one in told) for kind in (Suspected, Failed)]
+    counts = [sum(isinstance(event, kind) for event in told) for kind in (Suspected, Failed)]
     return counts[0], counts[1]

@@ -46,7 +46,12 @@ def linearizable(history: Iterable[Operation]) -> bool:
     """Return True if the operations on one list are linearizable."""
     everything = list(history)
     # An append of unknown outcome that no client saw need not have happened.
-    visible = {value for each in everything for value in each.seen or ()}
+    visible = {value for operation in everything for value in operation.seen or ()}
     return is_linearizable(
-        [each for each in everything if each.seen is not None or each.value in visible], ()
+        [
+            operation
+            for operation in everything
+            if operation.seen is not None or operation.value in visible
+        ],
+        (),
     )

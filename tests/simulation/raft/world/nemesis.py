@@ -197,7 +197,9 @@ class Nemesis:
 
     def _is_majority(self, names: set[NodeId]) -> bool:
         """Return whether the disks of these servers are a majority in every configuration."""
-        return all(is_quorum(each, self._counting(each, names)) for each in self._configurations())
+        return all(
+            is_quorum(members, self._counting(members, names)) for members in self._configurations()
+        )
 
     def _counting(self, members: Members, names: set[NodeId]) -> set[NodeId]:
         nodes = self.world.nodes
@@ -212,9 +214,9 @@ class Nemesis:
         lost = {(name, disk.server_id) for name, disk in world.observer.lost_disks}
         running = {name for name, node in world.nodes.items() if not node.frozen}
         return any(
-            not is_quorum(each, self._counting(each, running))
-            for each in self._configurations()
-            if lost.intersection(each.server_ids)
+            not is_quorum(members, self._counting(members, running))
+            for members in self._configurations()
+            if lost.intersection(members.server_ids)
         )
 
     def _heal(self, partition: int) -> None:
@@ -262,7 +264,7 @@ class Nemesis:
         nodes = list(world.nodes.values())
         world.random.shuffle(nodes)
         for node in nodes:
-            node.inbox = [each for each in node.inbox if not _changes_members(each)]
+            node.inbox = [event for event in node.inbox if not _changes_members(event)]
         for node in nodes:
             rest = {other.id for other in nodes if not other.frozen and other is not node}
             node.frozen = (
@@ -322,10 +324,10 @@ class Nemesis:
             newest = max(k for k, (at, _) in enumerate(chain) if k == 0 or at <= view.commit)
             found.extend(members for _, members in chain[newest:] if members.voters)
         return [
-            evolve(each, voters=(*each.voters, *promoted))
-            for each in found
-            for count in range(len(each.joining) + 1)
-            for promoted in combinations(each.joining, count)
+            evolve(members, voters=(*members.voters, *promoted))
+            for members in found
+            for count in range(len(members.joining) + 1)
+            for promoted in combinations(members.joining, count)
         ]
 
 

@@ -71,10 +71,10 @@ class Network:
         """Make some links slow, each direction by itself: by up to `seconds`, often by far less."""
         share = self.random.random()
         self.extra = {
-            (one, other): seconds * 10 ** self.random.uniform(-2, 0)
-            for one in names
-            for other in names
-            if one != other and self.random.random() < share
+            (source, target): seconds * 10 ** self.random.uniform(-2, 0)
+            for source in names
+            for target in names
+            if source != target and self.random.random() < share
         }
 
     def heal(self) -> None:
@@ -87,11 +87,11 @@ class Network:
 
     def isolate(self, names: Sequence[NodeId], everyone: Sequence[NodeId]) -> None:
         """Cut these servers off from all that are not among them, in both directions."""
-        for one in names:
+        for name in names:
             for other in everyone:
                 if other not in names:
-                    self.cut(one, other)
-                    self.cut(other, one)
+                    self.cut(name, other)
+                    self.cut(other, name)
 
     def partition(self, everyone: Sequence[NodeId]) -> str:
         """Cut the network in one of the shapes that have stopped real clusters; say which."""
@@ -117,8 +117,8 @@ class Network:
                 self.isolate(names[:1], names[:2])
             case _:
                 # Each sees its two neighbours only.
-                for place, one in enumerate(names):
-                    self.isolate([one], names[place + 2 : place + len(names) - 1])
+                for place, name in enumerate(names):
+                    self.isolate([name], names[place + 2 : place + len(names) - 1])
         self.counts[f"partition: {shape}"] += 1
         return shape
 

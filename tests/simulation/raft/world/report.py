@@ -101,14 +101,14 @@ class Report:
             "events": dict(sorted(self.events.items())),
             "violations": [
                 {
-                    "seed": each.seed,
-                    "step": each.step,
-                    "time": each.time,
-                    "promise": each.promise,
-                    "detail": each.detail,
-                    "replay": each.replay,
+                    "seed": violation.seed,
+                    "step": violation.step,
+                    "time": violation.time,
+                    "promise": violation.promise,
+                    "detail": violation.detail,
+                    "replay": violation.replay,
                 }
-                for each in self.violations
+                for violation in self.violations
             ],
         }
 

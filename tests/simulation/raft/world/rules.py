@@ -62,7 +62,9 @@ class Rules:
     def _check_round(self, name: NodeId, asked: int, configurations: list[Members]) -> None:
         """Thesis 6.4, step 3: a majority has taken part since the read began."""
         since = {name_of(label) for label, step in self._last_step.items() if step >= asked}
-        if not any(is_quorum(one, since) for one in configurations + self._configurations()):
+        if not any(
+            is_quorum(members, since) for members in configurations + self._configurations()
+        ):
             raise Violation("Read linearizability", f"only {sorted(since)} confirmed {name}'s read")
 
     def _check_read_index(self, name: NodeId, term: Term, index: Index) -> None:
@@ -81,7 +83,9 @@ class Rules:
     def _check_candidate(self, name: NodeId) -> None:
         """Thesis 4.2.1 and 4.2.2: a learner never campaigns. A voter does until it is removed."""
         configurations = self._observer.views[name].log.configurations[-2:]
-        if not any(name_of(name) in (*one.voters, *one.outgoing) for _, one in configurations):
+        if not any(
+            name_of(name) in (*members.voters, *members.outgoing) for _, members in configurations
+        ):
             raise Violation("Election", f"{name} asks for votes, but is no voter")
 
     def _check_disk(self, name: NodeId) -> None:

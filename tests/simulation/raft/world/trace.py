@@ -159,9 +159,9 @@ def brief(value: object) -> str:
         case Enum():
             return str(value.value)
         case _ if has(kind := type(value)):
-            pairs = [(each.name, getattr(value, each.name)) for each in fields(kind)]
+            pairs = [(field.name, getattr(value, field.name)) for field in fields(kind)]
             inner = ", ".join(
-                f"{name}={brief(each)}" for name, each in pairs if each not in (None, "", False)
+                f"{name}={brief(item)}" for name, item in pairs if item not in (None, "", False)
             )
             return f"{kind.__name__}({inner})"
         case _:

@@ -111,26 +111,26 @@ class Borders:
         """Note who could not exchange messages until now: the links are about to change."""
         self.changed = self.world.now
         servers = [site for site in self.world.sites.values() if site.joined]
-        for one, other in permutations(servers, 2):
-            if not self._exchange(one, other):
-                self._apart[one.id, other.id] = self.world.now
+        for source, target in permutations(servers, 2):
+            if not self._exchange(source, target):
+                self._apart[source.id, target.id] = self.world.now
 
-    def _exchange(self, one: Site, other: Site) -> bool:
+    def _exchange(self, site: Site, other: Site) -> bool:
         """Return whether two servers can exchange messages, directly or through a third one."""
         relays = [site for site in self.world.sites.values() if site.joined and site.process]
-        return self._connected(one, other) or any(
-            self._connected(one, relay) and self._connected(relay, other) for relay in relays
+        return self._connected(site, other) or any(
+            self._connected(site, relay) and self._connected(relay, other) for relay in relays
         )
 
-    def _connected(self, one: Site, other: Site) -> bool:
+    def _connected(self, site: Site, other: Site) -> bool:
         network = self.world.network
-        return network.reaches(one.id, other.id) and network.reaches(other.id, one.id)
+        return network.reaches(site.id, other.id) and network.reaches(other.id, site.id)
 
     def unknown_peers(self) -> dict[str, list[str]]:
         """Return the servers with incomplete member lists, and those lists."""
         servers = [site for site in self.world.sites.values() if site.joined]
         known = {
-            site.id: [name for name, one in site.peers.items() if one.health is Health.ALIVE]
+            site.id: [name for name, peer in site.peers.items() if peer.health is Health.ALIVE]
             for site in servers
         }
         return {name: others for name, others in known.items() if len(others) < len(servers)}

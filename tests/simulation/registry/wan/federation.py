@@ -92,9 +92,9 @@ def joined(config: AgentConfig, datacenters: int) -> AgentConfig:
 
 def connect(world: World, datacenters: Sequence[str]) -> None:
     """Create the links between the data centres."""
-    for one, other in combinations(datacenters, 2):
+    for source, target in combinations(datacenters, 2):
         delay = world.random.uniform(*DELAYS)
-        for way in ((one, other), (other, one)):
+        for way in ((source, target), (target, source)):
             world.network.ways[way] = Way(delay, (1.0, 1.5), 4.0, LOSS)
 
 
@@ -111,7 +111,7 @@ class Federation:
     @classmethod
     def of(cls, random: Random, datacenters: int, users: type[WanWorkload] = WanWorkload) -> Self:
         """Create this many data centres, with running users."""
-        lans = [Lan(f"dc{one}", clients=("c1", "c2")) for one in range(1, datacenters + 1)]
+        lans = [Lan(f"dc{number}", clients=("c1", "c2")) for number in range(1, datacenters + 1)]
         observers = {lan.datacenter: Invariants(lambda: world.now, users.REGISTRY) for lan in lans}
         world = World(
             random,
@@ -126,8 +126,8 @@ class Federation:
         borders = Borders(world, observers, well=dict.fromkeys(observers, 0.0))
         workload = users(borders)
         workload.install()
-        for one, other in permutations(observers, 2):
-            trials[other].workload.install_guests(trials[one].sites["c1"], other)
+        for home, away in permutations(observers, 2):
+            trials[away].workload.install_guests(trials[home].sites["c1"], away)
         return cls(world, trials, borders, workload)
 
     def play(self, seconds: float) -> None:
@@ -188,16 +188,16 @@ class Federation:
         """Let everything pass between data centres."""
         self.borders.change_links()
         self.borders.whole = True
-        for one, other in permutations(self.trials, 2):
-            self.world.network.ways[one, other].heal()
+        for source, target in permutations(self.trials, 2):
+            self.world.network.ways[source, target].heal()
 
     def slow_down(self) -> None:
         """Have the links of one data centre as slow as links may be."""
-        one = self.draw()
+        slow = self.draw()
         for other in self.trials:
-            if other != one:
-                self.world.network.ways[one, other].delay = SLOW
-                self.world.network.ways[other, one].delay = SLOW
+            if other != slow:
+                self.world.network.ways[slow, other].delay = SLOW
+                self.world.network.ways[other, slow].delay = SLOW
 
     def sever(self) -> None:
         """Cut off one data centre."""
@@ -205,22 +205,22 @@ class Federation:
 
     def part(self) -> None:
         """Cut the link between two of them; others may still reach both."""
-        one, other = self.world.random.sample(list(self.trials), 2)
-        self.world.network.cut(self.machines(one), self.machines(other))
+        source, target = self.world.random.sample(list(self.trials), 2)
+        self.world.network.cut(self.machines(source), self.machines(target))
 
     def mute(self) -> None:
         """Drop the messages from one data centre to another, or to all others."""
-        one, other = self.world.random.sample(list(self.trials), 2)
-        others = self.world.random.choice((self.machines(other), tuple(self.world.sites)))
-        self.world.network.cut(self.machines(one), others, one_way=True)
+        source, target = self.world.random.sample(list(self.trials), 2)
+        others = self.world.random.choice((self.machines(target), tuple(self.world.sites)))
+        self.world.network.cut(self.machines(source), others, one_way=True)
 
     def thin_out(self) -> None:
         """Cut links between single servers, in one direction or both."""
         random, network = self.world.random, self.world.network
         servers = [site for site in self.world.sites.values() if site.joined]
-        for one, other in permutations(servers, 2):
-            if one.datacenter != other.datacenter and random.random() < 0.2:
-                network.cut([one.id], [other.id], one_way=random.random() < 0.5)
+        for source, target in permutations(servers, 2):
+            if source.datacenter != target.datacenter and random.random() < 0.2:
+                network.cut([source.id], [target.id], one_way=random.random() < 0.5)
 
     def draw(self) -> str:
         """Draw a data centre."""
@@ -232,10 +232,10 @@ class Federation:
 
     def mistake(self) -> None:
         """Let an agent try to join the wrong gossip pools."""
-        one, other = self.world.random.sample(list(self.trials), 2)
-        site = self.trials[one].sites[self.world.random.choice(("s1", "s2", "s3"))]
+        source, target = self.world.random.sample(list(self.trials), 2)
+        site = self.trials[source].sites[self.world.random.choice(("s1", "s2", "s3"))]
         if site.process is not None and site.agent is not None:
-            site.process.post(partial(site.agent.nursery.start_soon, join_wrongly, site, other))
+            site.process.post(partial(site.agent.nursery.start_soon, join_wrongly, site, target))
 
     # The quiet phase.
 

@@ -58,7 +58,7 @@ def measure(
 ) -> Traffic:
     """Let this many agents be at rest for a while, and count."""
     with open_world(datacenters, servers, clients, seed) as world:
-        remote = [way for (one, other), way in world.network.ways.items() if one != other]
+        remote = [way for (source, target), way in world.network.ways.items() if source != target]
         before = [(way.bytes, way.packets) for way in remote]
         world.run(seconds)
     total = seconds * datacenters * servers
@@ -75,8 +75,8 @@ def open_world(datacenters: int, servers: int, clients: int, seed: int = 0) -> I
     lans = [
         Lan(
             f"dc{number}",
-            tuple(f"s{one}" for one in range(1, servers + 1)),
-            tuple(f"c{one}" for one in range(1, clients + 1)),
+            tuple(f"s{number}" for number in range(1, servers + 1)),
+            tuple(f"c{number}" for number in range(1, clients + 1)),
         )
         for number in range(1, datacenters + 1)
     ]

@@ -118,7 +118,11 @@ class WanWorkload:
 
     def elsewhere(self, agent: Agent) -> str:
         """Draw another data centre."""
-        others = [one for one in self.borders.observers if one != agent.site.datacenter]
+        others = [
+            datacenter
+            for datacenter in self.borders.observers
+            if datacenter != agent.site.datacenter
+        ]
         return agent.random.choice(others)
 
     # Gossip.

@@ -24,4 +24,4 @@ async def test_events_need_no_other_feature(autojump_clock):
         await trio.sleep(5)
         received = await (await cluster.leader()).call(UserEvents.list)
 
-    assert ["deploy"] == [one.name for one in received.events]
+    assert ["deploy"] == [event.name for event in received.events]

@@ -21,7 +21,7 @@ async def test_a_gossip_instance_wakes_the_overview_and_counts_once(agents, nurs
 
     nursery.start_soon(first.register, Service("web", checks=[TtlCheck(9)], replication="gossip"))
     with trio.fail_after(60):
-        while not any(one.service for one in report.problems):
+        while not any(problem.service for problem in report.problems):
             report = await second.call(Overviews.overview, report.version, 600)
 
     web = report.services[0]

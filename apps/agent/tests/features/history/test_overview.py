@@ -63,5 +63,7 @@ async def test_a_client_agent_shows_a_flapping_check(autojump_clock):
             await trio.sleep(2)
         report, polled = await agent.call(Overviews.overview), await poll_overview(agent)
 
-    assert ["web on c1 is flapping (3 outages in 5 min)"] == [one.text for one in report.problems]
+    assert ["web on c1 is flapping (3 outages in 5 min)"] == [
+        problem.text for problem in report.problems
+    ]
     assert (report.services, "s1") == (polled.services, polled.leader)

@@ -16,7 +16,7 @@ def reporter(lost, directory=None):
     sent = []
 
     async def do(_command, _node, _started_ms, problems):
-        sent.append([one.text for one in problems])
+        sent.append([problem.text for problem in problems])
         return True
 
     gossip: Any = SimpleNamespace(name="a", lost_probes=lambda: lost)

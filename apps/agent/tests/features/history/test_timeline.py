@@ -28,7 +28,9 @@ def _cluster(store):
 
 
 def events_of(store, kind):
-    return [(one.text, one.cause, one.origin) for one in latest(store.state.history, kind)][::-1]
+    return [(event.text, event.cause, event.origin) for event in latest(store.state.history, kind)][
+        ::-1
+    ]
 
 
 def test_a_deregistration_names_the_failed_check(store):
@@ -63,7 +65,7 @@ def test_a_failed_node_explains_its_services_and_locks(store):
     store.do(Sessions.create, SessionRecord("a", "n1"))
     for store.time, value in ((0.01, b"1"), (0.02, b"2")):
         store.do(Keys.acquire, "job", value, "a")
-    assert [NOON + 10] == [one.since_ms for one in store.read(History.locks)]
+    assert [NOON + 10] == [lock.since_ms for lock in store.read(History.locks)]
 
     store.do(Services.set_node_health, "n1", Status.CRITICAL)
 
@@ -78,7 +80,7 @@ def test_the_expiry_of_a_lock_is_predicted_and_explained(store):
     """A session ends after twice its TTL."""
     store.do(Sessions.create, SessionRecord("a", "n1", ttl=10))
     store.do(Keys.acquire, "job", b"", "a")
-    assert [NOON + 20_000] == [one.ends_ms for one in store.read(History.locks)]
+    assert [NOON + 20_000] == [lock.ends_ms for lock in store.read(History.locks)]
 
     store.pass_time(10)
     store.pass_time(10)
@@ -101,7 +103,7 @@ def test_a_new_leader_dates_the_events_of_its_term(store):
         (later - 2, "web registered"),
         (NOON, "s1 was elected leader of term 1"),
         (NOON, "n1 joined as a client"),
-    ] == [(one.time_ms, one.text) for one in store.read(History.events).value]
+    ] == [(event.time_ms, event.text) for event in store.read(History.events).value]
 
 
 def test_the_history_of_instances_begins_again_after_a_recovery(store):

@@ -25,8 +25,8 @@ def query(name: str, id: str = "", template: Template | None = None, **service) 
 
 def write(store: Store, *queries: PreparedQuery) -> None:
     """Store queries."""
-    for one in queries:
-        store.do(Queries.set, one)
+    for prepared in queries:
+        store.do(Queries.set, prepared)
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def full(store: Store) -> Store:
 def nodes(store: Store, name: str, **asked: Any) -> list[str] | None:
     """Return the nodes that a query gives."""
     result = store.read(Queries.select, name, **asked).value
-    return None if result is None else [one.node.name for one in result.instances]
+    return None if result is None else [instance.node.name for instance in result.instances]
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_query_runs_without_being_stored(full: Store) -> None:
     found = full.read(Queries.run, QueryService("web", tags=["green"], near="n0"))
     topics = full.depends
 
-    assert ["n1"] == [one.node.name for one in found.value]
+    assert ["n1"] == [row.node.name for row in found.value]
     assert full.read(Services.lookup, "web").index == found.index
     assert topics >= full.depends
 
