@@ -29,7 +29,6 @@ from catalog._cluster.callers import needs as needs
 from catalog._cluster.config.access import AccessConfig as AccessConfig
 from catalog._cluster.config.agent import AgentConfig as AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig as AutopilotConfig
-from catalog._cluster.config.tls import Trust as Trust
 from catalog._cluster.open_replica import open_replica as open_replica
 from catalog._cluster.rpc.offers import offered as offered
 from catalog._node.servers.options import Consistency as Consistency

@@ -13,7 +13,6 @@ from catalog import (
     AccessConfig,
     AgentConfig,
     Denied,
-    Trust,
     Unavailable,
     connect,
     open_catalog,
@@ -22,6 +21,7 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog.operator import Wan
 from examples.gpus import Gpus, Worker
+from quorum import Tls
 
 ACCESS = AccessConfig(
     enabled=True, default_policy="deny", initial_management="root", primary_datacenter="dc1"
@@ -52,8 +52,8 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         await root.do(Tokens.set_policy, policy)
         await root.do(Tokens.set_token, Token(str(uuid4()), "ml", policies=["gpus"]))
         files = issue("user.dc1.catalog")
-        trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
-        user = await stack.enter_async_context(connect(agent.address, Gpus, trust=trust))
+        tls = Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"])
+        user = await stack.enter_async_context(connect(agent.address, Gpus, tls=tls))
         here, there = user.with_token("ml"), user.with_token("ml").at("dc2")
 
         await stack.enter_async_context(

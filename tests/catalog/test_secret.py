@@ -80,4 +80,4 @@ def test_the_secret_replaces_the_gossip_keys_and_is_kept_nowhere(tmp_path):
     config = catalog.AgentConfig("ann", bind="10.0.0.1:8300", data_dir=tmp_path, secret=NEW)
     assert load_keyring(config).primary != load_keyring(config, wan=True).primary
     assert [] == [*agent_warnings(config), *tmp_path.iterdir()]
-    assert NEW not in f"{config!r} {config.trust()!r}"
+    assert NEW not in f"{config!r} {config.load_tls()!r}"

@@ -44,7 +44,13 @@ GOSSIP = rumor.Config.wan()
 LONG_LEASE_SECONDS = 60
 """The lease of the lock that the first client holds from its start to its end."""
 IS_PREVIOUS = hasattr(Settings, "directory")
-PREVIOUS_NAMES = {"data_dir": "directory", "timeout": "hold", "ttl": "lease"}
+PREVIOUS_NAMES = {
+    "data_dir": "directory",
+    "timeout": "hold",
+    "ttl": "lease",
+    "ca": "authority",
+    "cert": "certificate",
+}
 
 
 def keywords(**arguments: Any) -> dict[str, Any]:
@@ -140,10 +146,11 @@ class ShopUser:
 
 
 def credentials(name: str) -> dict[str, Any]:
-    """Return the certificate files for `quorum`, unless the test has set a secret."""
+    """Return the certificate files, unless the test has set a secret."""
     if "QUORUM_SECRET" in os.environ:
         return {}
-    return {"tls": quorum.Tls(f"{name}.pem", f"{name}.pem", "ca.pem", "first-client,second-client")}
+    files = keywords(ca="ca.pem", cert=f"{name}.pem")
+    return {"tls": quorum.Tls(**files, key=f"{name}.pem", clients="first-client,second-client")}
 
 
 def connect(name: str, servers: dict[str, str], kind: type) -> Any:
@@ -371,12 +378,10 @@ async def open_registry(name: str, servers: dict[str, str], _version: int):
     if "QUORUM_SECRET" in os.environ:
         tls = {}
     if name.endswith("client"):
-        options: Any = {
-            "trust": catalog.Trust(*files) if tls else None,
-            "wait": True,
-            **keywords(timeout=60),
-        }
-        async with catalog.connect(addresses, ShopRegistry, **options) as client:
+        options = keywords(timeout=60) | credentials(name)
+        if IS_PREVIOUS and options.pop("tls", None):
+            options["trust"] = getattr(catalog, "Trust")(*files)  # noqa: B009 - only 0.9 has it
+        async with catalog.connect(addresses, ShopRegistry, wait=True, **options) as client:
             await (user := RegistryUser(client)).wait_for_token()
             yield user
         return

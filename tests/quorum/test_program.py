@@ -331,7 +331,7 @@ def test_the_application_gets_what_it_needs_to_connect(start, tmp_path, protecti
     files = Issuer(tmp_path).issue("n1")
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text(secret := new_secret())
-    tls = (f"{name} = '{getattr(files, name)}'" for name in ("certificate", "key", "authority"))
+    tls = (f"{name} = '{getattr(files, name)}'" for name in ("cert", "key", "ca"))
     values = {"secret": repr(secret), "secret_file": "'key'", "tls": "{" + ", ".join(tls) + "}"}
     (tmp_path / "shop.toml").write_text(f"{protection} = {values[protection]}")
     code = "from shop import *; from quorum.blocking import connect; os.chdir('/')\n"

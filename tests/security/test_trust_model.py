@@ -29,7 +29,7 @@ from catalog.parts import Keys, PutKey, ScriptCheck, Tokens
 from quorum.batteries import Counter
 from quorumkit import log_event
 from quorumkit._tls.secret import new_secret
-from tests.catalog.cluster.config.test_tls import trust_of
+from tests.catalog.cluster.config.test_tls import tls_of
 from tests.catalog.conftest import agents, eventually, issue, registry_type, unused_address
 from tests.catalog.node.access.conftest import QUICK, ROOT, create
 from tests.project.test_credentials import CLUSTER, completes_handshake
@@ -239,10 +239,10 @@ async def test_files_are_private_and_contain_no_credential(agents, issue, tmp_pa
 @pytest.mark.long
 async def test_logs_contain_no_credential(agents, issue, tmp_path, caplog):
     caplog.set_level("DEBUG")
-    settings, trust = issue("s1", ROLE), trust_of(issue("user.dc1.catalog"))
+    settings, tls = issue("s1", ROLE), tls_of(issue("user.dc1.catalog"))
     agent = await start(agents, acl=evolve(ACL, audit_log=tmp_path / "audit"), **settings)
     token = await create(agent, {"key": {"color": {"policy": "write"}}})
-    async with catalog.connect(agent.address, trust=trust, token=token.secret) as client:
+    async with catalog.connect(agent.address, tls=tls, token=token.secret) as client:
         await client.put("color", b"green")
         for caller in (client, client.with_token("a mistyped token")):
             with pytest.raises(Denied):
@@ -320,7 +320,7 @@ async def test_a_renewal_without_the_role_is_not_used(unused_address, tmp_path, 
     issuer = Issuer(tmp_path)
     ann, renewed = issuer.issue("ann"), issuer.issue_client("ann")
     async with serve(unused_address, tmp_path, ann):
-        renewed.certificate.replace(ann.certificate)
+        renewed.cert.replace(ann.cert)
         renewed.key.replace(ann.key)
         assert 0 == await read(f"ann={unused_address}", issuer.issue("bob"))
     assert "the old one stays: it lacks the server role" in caplog.text
@@ -342,8 +342,10 @@ async def test_the_certificates_of_the_guide_work(unused_address, tmp_path, monk
     monkeypatch.chdir(tmp_path)
     script = page.partition("<!-- commands: certificates -->\n```sh")[2].partition("```")[0]
     await trio.run_process(["sh", "-ec", script])
-    async with serve(unused_address, tmp_path, quorum.Tls("ann.pem", "ann.key", "ca.pem", ["web"])):
-        assert 0 == await read(f"ann={unused_address}", quorum.Tls("web.pem", "web.key", "ca.pem"))
+    ann = quorum.Tls(ca="ca.pem", cert="ann.pem", key="ann.key", clients=["web"])
+    web = quorum.Tls(ca="ca.pem", cert="web.pem", key="web.key")
+    async with serve(unused_address, tmp_path, ann):
+        assert 0 == await read(f"ann={unused_address}", web)
 
 
 @pytest.mark.long
@@ -351,8 +353,8 @@ async def test_a_private_key_is_revoked_by_replacing_the_ca(nursery, tmp_path):
     site, issuer = Site(nursery, tmp_path), Issuer(tmp_path)
     old, new = issuer.ours.cert_pem.bytes(), issuer.foreign.cert_pem.bytes()
     authority = issuer.write(old)
-    files = {name: evolve(issuer.issue(name), authority=authority) for name in NAMES}
-    leaked = evolve(issuer.issue("n2"), authority=issuer.write(old + new))
+    files = {name: evolve(issuer.issue(name), ca=authority) for name in NAMES}
+    leaked = evolve(issuer.issue("n2"), ca=issuer.write(old + new))
     for name in NAMES:
         await site.start(name, tls=files[name])
     server = f"n1={site.members['n1']}"
@@ -361,7 +363,7 @@ async def test_a_private_key_is_revoked_by_replacing_the_ca(nursery, tmp_path):
     authority.write_bytes(old + new)
     for name in NAMES:
         renewed = issuer.issue(name, authority=issuer.foreign)
-        renewed.certificate.replace(files[name].certificate)
+        renewed.cert.replace(files[name].cert)
         renewed.key.replace(files[name].key)
     authority.write_bytes(new)
     for name in NAMES:

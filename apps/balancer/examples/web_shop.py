@@ -32,12 +32,13 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
-from catalog import AgentConfig, HttpCheck, QuorumError, Service, Trust, aio
+from catalog import AgentConfig, HttpCheck, QuorumError, Service, aio
 from catalog_balancer import Balancers, Registered
 from catalog_balancer.httpx import AsyncTransport
+from quorum import Tls
 
 
-def shop(name: str, host: str, port: int, agent: str, trust: Trust | None = None) -> Registered:
+def shop(name: str, host: str, port: int, agent: str, tls: Tls | None = None) -> Registered:
     """Return the application. FastAPI takes the same `lifespan`."""
     check = HttpCheck(f"http://{host}:{port}/hello", id=f"shop-{name}", interval=1)
     service = Service("shop", id=name, address=host, port=port, checks=[check])
@@ -45,9 +46,9 @@ def shop(name: str, host: str, port: int, agent: str, trust: Trust | None = None
 
     @asynccontextmanager
     async def lifespan(_app: Starlette) -> AsyncIterator[dict[str, Any]]:
-        with Balancers(agent, trust=trust) as balancers:
+        with Balancers(agent, tls=tls) as balancers:
             async with (
-                aio.connect(agent, trust=trust, token=token, wait=True) as registry,
+                aio.connect(agent, tls=tls, token=token, wait=True) as registry,
                 httpx.AsyncClient(transport=AsyncTransport(balancers)) as http,
                 asyncio.TaskGroup() as tasks,
             ):
@@ -57,7 +58,7 @@ def shop(name: str, host: str, port: int, agent: str, trust: Trust | None = None
 
     routes = [Route("/hello", hello), Route("/any", call_any), Route("/leader", leader)]
     app = Starlette(routes=routes, lifespan=lifespan)
-    return Registered(app, service, agent=agent, trust=trust)
+    return Registered(app, service, agent=agent, tls=tls)
 
 
 async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
@@ -94,10 +95,12 @@ async def leader(request: Request) -> PlainTextResponse:
     return PlainTextResponse((await request.state.registry.leader("shop/leader") or b"") + b"\n")
 
 
-def run_one(name: str, address: str, agent: str, *tls: str) -> None:
+def run_one(
+    name: str, address: str, agent: str, ca: str = "", cert: str = "", key: str = ""
+) -> None:
     """Serve one instance until SIGTERM or SIGINT."""
     host, _, port = address.rpartition(":")
-    app = shop(name, host, int(port), agent, Trust(*tls) if tls else None)
+    app = shop(name, host, int(port), agent, Tls(ca=ca, cert=cert, key=key) if ca else None)
     uvicorn.run(app, host=host, port=int(port))
 
 

@@ -19,7 +19,6 @@ from catalog import (
     ConfigError,
     QuorumError,
     Service,
-    Trust,
     TtlCheck,
     View,
     blocking,
@@ -30,6 +29,7 @@ from catalog.testing import open_cluster
 from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog_balancer.connection import AgentAccess
 from catalog_balancer.discovery import follow_service
+from quorum import Tls
 
 LONG_WAIT = BalancerConfig(wait=TEST_TIMEOUT)
 
@@ -321,7 +321,7 @@ def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_pat
     monkeypatch.setenv("CATALOG_TLS_KEY", str(files["tls_key"]))
 
     access = AgentAccess(None, None, None)
-    assert Trust(files["tls_ca"], files["tls_cert"], files["tls_key"]) == access.trust
+    assert Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"]) == access.tls
     assert ("secret", "other") == (access.token, AgentAccess(None, None, "other").token)
 
 

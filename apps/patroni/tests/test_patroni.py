@@ -199,7 +199,7 @@ def test_a_node_is_added_over_tls(start, tmp_path):
 
     def tls(name):
         issued = issuer.issue(name)
-        return {key: str(getattr(issued, key)) for key in ("certificate", "key", "authority")}
+        return {key: str(getattr(issued, key)) for key in ("cert", "key", "ca")}
 
     a, _, _ = (start(name, tls=tls(name)) for name in "abw")
     assert a.take_leader()

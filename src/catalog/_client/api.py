@@ -29,7 +29,7 @@ from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._client.subscriptions import Subscribing, Subscription, answer_of
 from catalog._cluster.agent_info import Member
 from catalog._cluster.config.addresses import parse_address
-from catalog._cluster.config.tls import SecretTrust, Trust
+from catalog._cluster.config.tls import SecretTls
 from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.connections import SILENCE_SECONDS_MAX, Connections
 from catalog._cluster.rpc.handshake import Handshake
@@ -57,6 +57,7 @@ from catalog._registry.standard import Registry
 from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
 from catalog.errors import ConfigError, Denied, ProtocolError, TokenNotFound
+from quorum import Tls
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -587,7 +588,7 @@ async def connect(
     timeout: float = TIMEOUT_SECONDS,
     secret: str | None = None,
     secret_file: str | Path | None = None,
-    trust: Trust | None = None,
+    tls: Tls | None = None,
     token: str = "",
     wait: bool = False,
 ) -> AsyncIterator[Client]:
@@ -606,7 +607,7 @@ async def connect(
         timeout: how long to retry a call while no agent is reachable, in seconds.
         secret, secret_file: the cluster's secret, or a file containing it; by default
             `QUORUM_SECRET` or `QUORUM_SECRET_FILE`.
-        trust: the TLS certificate files, if the agents use them instead of a secret.
+        tls: the TLS certificate files, if the agents use them instead of a secret.
         token: the secret of an access token, if the agents use them; see
             docs/registries/access-control.md.
         wait: also retry the first connection for `timeout` seconds, in case the agent is still
@@ -625,8 +626,8 @@ async def connect(
             "there is no address to connect to: give host:port of an agent, or start this program "
             "with `python -m catalog serve MODULE:CLASS --data-dir data -- COMMAND`"
         )
-    secret = read_secret(secret, secret_file, has_certificates=trust is not None, error=ConfigError)
-    handshake = Handshake(cluster or "", "", trust=trust if secret is None else SecretTrust(secret))
+    secret = read_secret(secret, secret_file, has_certificates=tls is not None, error=ConfigError)
+    handshake = Handshake(cluster or "", "", tls=tls if secret is None else SecretTls(secret))
     async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up
         connections = Connections(nursery, handshake, deltas=LOOKUP_DELTAS)
         agent = RemoteAgent(

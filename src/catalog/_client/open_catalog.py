@@ -13,7 +13,6 @@ from catalog._client.agent import Agent, LeaderWork, for_node
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.node_id import with_node_id
 from catalog._cluster.config.open_ports import check_protection
-from catalog._cluster.config.tls import Trust
 from catalog._cluster.data_directory import open_data_directory
 from catalog._cluster.sockets import open_network
 from catalog._node.compose import compose
@@ -22,6 +21,7 @@ from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
 from catalog._node.running import NodeOptions
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
+from quorum import Tls
 from quorumkit._net.addresses import format_address
 from quorumkit._system import require_trio
 
@@ -62,20 +62,20 @@ async def open_catalog(
     """
     require_trio("catalog")
     check_protection(config)
-    config, trust = with_node_id(config), config.trust()
+    config, tls = with_node_id(config), config.load_tls()
     options = NodeOptions(
         on_leader=[for_node(work) for work in on_leader],
-        trust=trust if isinstance(trust, Trust) else None,
+        tls=tls if isinstance(tls, Tls) else None,
         wall_clock=time.time,
     )
     registry = Registry() if registry is None else registry
     async with AsyncExitStack() as stack:
         data_dir = await stack.enter_async_context(open_data_directory(config))
-        network = await stack.enter_async_context(open_network(config, trust, deltas=LOOKUP_DELTAS))
+        network = await stack.enter_async_context(open_network(config, tls, deltas=LOOKUP_DELTAS))
         wan = None
         if config.bind_wan is not None:
             wan = await stack.enter_async_context(
-                open_network(config, trust, config.bind_wan, deltas=LOOKUP_DELTAS)
+                open_network(config, tls, config.bind_wan, deltas=LOOKUP_DELTAS)
             )
             config = evolve(config, advertise_wan=format_address(wan.address))
         node = await stack.enter_async_context(

@@ -10,10 +10,9 @@ from pathlib import Path
 
 import quorum
 from quorum._remote.protocol import TIMEOUT
-from quorum._variables import PREFIX, TABLES
+from quorum._variables import TLS_VARIABLES, tls_from_environment
 from quorum.errors import ConfigError
-from quorum.net._tls import BaseTls, Tls, choose_tls
-from quorumkit._settings import from_table, read
+from quorum.net._tls import BaseTls, choose_tls
 from quorumkit._text_files import read_text_file
 
 
@@ -22,12 +21,7 @@ def add_servers(parser: ArgumentParser) -> None:
     text = "comma-separated server addresses, as [name=]host:port; default: QUORUM_SERVERS"
     parser.add_argument("servers", help=text)
     add_secret_file(parser)
-    parser.add_argument(
-        "--tls",
-        nargs=3,
-        metavar=("CERT", "KEY", "CA"),
-        help="PEM files; default: QUORUM_TLS_CERTIFICATE, QUORUM_TLS_KEY, QUORUM_TLS_AUTHORITY",
-    )
+    add_tls(parser)
 
 
 def add_client(parser: ArgumentParser) -> None:
@@ -65,15 +59,23 @@ def add_secret_file(parser: ArgumentParser, default: str | None = None) -> None:
     parser.add_argument("--secret-file", metavar="FILE", default=default, help=text)
 
 
+def add_tls(parser: ArgumentParser) -> None:
+    """Declare `--tls-ca`, `--tls-cert` and `--tls-key`."""
+    for name, variable in TLS_VARIABLES.items():
+        parser.add_argument(f"--tls-{name}", metavar="FILE", help=f"as PEM; default: {variable}")
+
+
+def tls_files(options: Namespace) -> dict[str, str]:
+    """Return the fields of `Tls` that the options set."""
+    files = {name: getattr(options, f"tls_{name}") for name in TLS_VARIABLES}
+    return {name: file for name, file in files.items() if file is not None}
+
+
 def tls_of(options: Namespace) -> BaseTls | None:
-    """Return the TLS settings from the options, or else from the server's environment variables."""
-    if options.tls or options.secret_file is not None:
-        return choose_tls(Tls(*options.tls) if options.tls else None, None, options.secret_file)
-    found, _ = read(None, PREFIX, tables=TABLES, error=ConfigError)
-    if "tls" not in found:
-        return choose_tls(None, None, None)
-    tls: Tls = from_table(Tls, found["tls"], f"{PREFIX}TLS_...", error=ConfigError)
-    return tls
+    """Return TLS as the options say, or else the variables that a server reads too."""
+    files = tls_files(options)
+    tls = tls_from_environment(**files) if files or options.secret_file is None else None
+    return choose_tls(tls, None, options.secret_file)
 
 
 def journal_directory(data_directory: str) -> Path:

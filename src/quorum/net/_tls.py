@@ -122,23 +122,27 @@ class _CertificatesWithRoles(Certificates):
         self.roles = roles
 
 
-@frozen
+@frozen(kw_only=True)
 class Tls(BaseTls):
-    """A server's PEM certificate files. Raises `ConfigError` if they cannot be used together.
+    """The PEM certificate files of a server or a client, for a replicated class or a registry.
 
     Certificates are verified during the handshake, so expiry does not close open connections.
     Renewed files take effect on the next connection, without a restart.
+
+    Raises:
+        ConfigError: the files are missing or do not match.
+
     """
 
-    certificate: str | PathLike[str]
-    """This server's certificate, followed by any intermediate certificates.
+    ca: str | PathLike[str]
+    """The certificate of the CA that signs the certificates of all servers and clients."""
+    cert: str | PathLike[str]
+    """The certificate to present, followed by any intermediate certificates.
 
-    It must contain the server's name, and the role of all its peers, such as `server.dc1.catalog`.
+    A server's must contain its name, and the role of all its peers, such as `server.dc1.catalog`.
     """
     key: str | PathLike[str]
-    """The certificate's unencrypted private key. Only the server should be able to read it."""
-    authority: str | PathLike[str]
-    """The certificate of the CA that signs the certificates of all servers and clients."""
+    """The certificate's unencrypted private key. Only its owner should be able to read it."""
     clients: tuple[str, ...] = field(default=(), converter=_names)
     """The certificate names accepted from clients (`quorum.connect`), besides the server role.
 
@@ -150,13 +154,18 @@ class Tls(BaseTls):
     def _load(self) -> _CertificatesWithRoles:
         try:
             return _CertificatesWithRoles(
-                self.certificate, self.key, self.authority, on_error=self._log_old_files_in_use
+                self.cert, self.key, self.ca, on_error=self._log_old_files_in_use
             )
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
             raise ConfigError(
-                f"TLS cannot be used with certificate {self.certificate}, key {self.key} and "
-                f"authority {self.authority}: {error}"
+                f"TLS cannot be used with ca {self.ca}, cert {self.cert} and key {self.key}: "
+                f"{error}; check that the files are readable and belong together"
             ) from error
+
+    @property
+    def certificates(self) -> Certificates:
+        """The loaded files, which `catalog` uses for its own protocol. Provisional."""
+        return self._certificates
 
     def _require_server_role(self, stream: TlsStream) -> TlsStream:
         if (roles := _roles_of(self)).isdisjoint(names := certificate_names(stream)):
@@ -170,7 +179,7 @@ class Tls(BaseTls):
         text = (
             "the changed certificate %(certificate)s cannot be used, the old one stays: %(error)s"
         )
-        file = str(self.certificate)
+        file = str(self.cert)
         log_event(WARNING, "certificate_not_renewed", text, certificate=file, error=str(error))
 
 
@@ -196,7 +205,7 @@ def _roles_of(tls: Tls) -> frozenset[str]:
 def check_own_role(tls: BaseTls | None) -> None:
     """Raise `ConfigError` if a server's own certificate lacks the server role."""
     if isinstance(tls, Tls) and not _roles_of(tls):
-        raise ConfigError(f"this server has not started, because {tls.certificate} {_NO_ROLE}")
+        raise ConfigError(f"this server has not started, because {tls.cert} {_NO_ROLE}")
 
 
 def client_refusal(tls: BaseTls, stream: TlsStream) -> str:
@@ -213,5 +222,5 @@ def client_refusal(tls: BaseTls, stream: TlsStream) -> str:
 def expiry_of(server: str, tls: Tls) -> CertificateExpiry:
     """Return the watcher of a server's certificates."""
     expiry = CertificateExpiry(server)
-    expiry.watch("Raft", tls._certificates)  # noqa: SLF001 - not a part of the public interface
+    expiry.watch("Raft", tls.certificates)
     return expiry

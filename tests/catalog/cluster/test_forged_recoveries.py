@@ -16,7 +16,7 @@ from catalog._cluster.rpc.handshake import Handshake
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog.operator import AgentStatus
 from quorumkit._net.addresses import parse_address
-from tests.catalog.cluster.config.test_tls import CLIENT, ENCRYPT, ROLE, RULES, USER, trust_of
+from tests.catalog.cluster.config.test_tls import CLIENT, ENCRYPT, ROLE, RULES, USER, tls_of
 from tests.catalog.cluster.test_restored import is_superseded
 from tests.catalog.test_quorum_command import QUICK, succeeds
 
@@ -81,7 +81,7 @@ async def test_the_gossip_key_cannot_announce_a_recovery(
 async def test_only_a_server_proves_a_recovery_by_calling(cluster, issue, nursery, name, role):
     """A caller without a name is a program."""
     forged = ClusterIdentity(f"{cluster_id(cluster[0])}-ffff")
-    handshake = Handshake("", name, trust=trust_of(issue("x", role)), identity=forged)
+    handshake = Handshake("", name, tls=tls_of(issue("x", role)), identity=forged)
     for agent in cluster:
         with suppress(Unavailable):
             await Connections(nursery, handshake).reach([parse_address(agent.address)])

@@ -19,7 +19,7 @@ import catalog
 import quorum
 import quorum.blocking
 import rumor
-from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
+from catalog import AccessConfig, AgentConfig, ConfigError, aio
 from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog.operator import KeyAction, Membership, Operator
 from quorum import health
@@ -229,11 +229,15 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
     seeds = [f"server.dc1.catalog={servers.addresses['a']}"]
     user, unauthorized = issue("user.dc1.catalog"), issue("b", "server.dc2.catalog")
 
-    async with quorum.connect(seeds, tls=quorum.Tls(user, user, ca), timeout=40) as client:
+    async with quorum.connect(
+        seeds, tls=quorum.Tls(ca=ca, cert=user, key=user), timeout=40
+    ) as client:
         assert 1 == await client.do(Counter.add, 1)
-    async with catalog.connect(servers.addresses["a"], trust=Trust(ca, user, user)) as operator:
+    async with catalog.connect(
+        servers.addresses["a"], tls=quorum.Tls(ca=ca, cert=user, key=user)
+    ) as operator:
         assert 2 == (await operator.call(Membership.change_keys)).members
-    for tls in (quorum.Tls(unauthorized, unauthorized, ca), None):
+    for tls in (quorum.Tls(ca=ca, cert=unauthorized, key=unauthorized), None):
         async with quorum.connect(seeds, tls=tls, timeout=0.5) as client:
             with pytest.raises(quorum.Unavailable):
                 await client.read(Counter.get)

@@ -92,7 +92,9 @@ class Issuer:
         return self._tls(certificate.public_bytes(serialization.Encoding.PEM), private)
 
     def _tls(self, chain, key):
-        return Tls(self.write(chain), self.write(key), self.write(self.ours.cert_pem.bytes()))
+        return Tls(
+            ca=self.write(self.ours.cert_pem.bytes()), cert=self.write(chain), key=self.write(key)
+        )
 
 
 @pytest.fixture
@@ -293,11 +295,11 @@ def test_unusable_tls_files_are_refused_at_once(issuer, tmp_path):
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(b"secret"),
     )
-    for key in (bob.key, tmp_path / "missing", ann.authority, issuer.write(encrypted)):
+    for key in (bob.key, tmp_path / "missing", ann.ca, issuer.write(encrypted)):
         with pytest.raises(ConfigError, match="TLS cannot be used"):
-            Tls(ann.certificate, key, ann.authority)
+            Tls(ca=ann.ca, cert=ann.cert, key=key)
     with pytest.raises(ConfigError, match="TLS cannot be used"):
-        Tls(ann.certificate, ann.key, ann.key)
+        Tls(ca=ann.key, cert=ann.cert, key=ann.key)
 
 
 async def test_a_cluster_runs_over_tls(real_cluster, issuer):
@@ -323,7 +325,7 @@ async def test_a_cluster_runs_over_tls(real_cluster, issuer):
 
 def replace_files(old, new, *names):
     """Write the files of one certificate over those of another, as a renewal does."""
-    for name in names or ("certificate", "key", "authority"):
+    for name in names or ("cert", "key", "ca"):
         Path(getattr(old, name)).write_bytes(Path(getattr(new, name)).read_bytes())
 
 

@@ -28,10 +28,10 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     assert [1, 0, 1, 0] == [
         create(arguments) for arguments in ("client c1", "ca", "ca", "client c1 --days 1")
     ]
-    key, expires = Path("c1.key").read_bytes(), config.trust().check_own()
+    key, expires = Path("c1.key").read_bytes(), config.check_certificate()
 
     assert 0 == create("client c1")
-    assert config.trust().check_own() > expires
+    assert config.check_certificate() > expires
     assert key == Path("c1.key").read_bytes()
     assert {0o600} == {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.key")}
     for line in ("user ca", "user server.dc1.catalog", "user a --host server.dc1.catalog", "user"):
@@ -41,7 +41,7 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     assert 0 == create("client c1 --host fd00::1")
     create("client c1 --datacenter dc2")
     with pytest.raises(ConfigError, match=r"lacks the names client\.dc1\.catalog"):
-        config.trust()
+        config.load_tls()
 
 
 def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):

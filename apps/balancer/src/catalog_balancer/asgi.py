@@ -29,6 +29,7 @@ from attrs import evolve
 import catalog
 from catalog_balancer.connection import AgentAccess, Background, EventLoop
 from catalog_balancer.log import log_event
+from quorum import Tls
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
@@ -64,7 +65,7 @@ class Registered:
             as in `Balancers`.
         secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
             `$QUORUM_SECRET_FILE`.
-        trust: the certificates for TLS to the agent.
+        tls: the certificates for TLS to the agent.
         token: an access token.
         drain: how many seconds to keep accepting requests after SIGTERM and deregistration, so that
             consumers have time to notice. SIGINT cuts this short.
@@ -81,7 +82,7 @@ class Registered:
         *,
         agent: str | None = None,
         secret: str | None = None,
-        trust: catalog.Trust | None = None,
+        tls: Tls | None = None,
         token: str | None = None,
         drain: float = 1.0,
     ) -> None:
@@ -99,7 +100,7 @@ class Registered:
             service = evolve(service, checks=[*service.checks, check])
         self.app: Application = app
         self.service = service
-        self._access = AgentAccess(agent, trust, token, secret)
+        self._access = AgentAccess(agent, tls, token, secret)
         self._drain = drain
         self._expects_lifespan = True
         self._registration: _Registration | None = None

@@ -19,6 +19,7 @@ import trio
 
 import catalog
 from catalog_balancer.log import log_event
+from quorum import Tls
 from quorumkit import (
     Outage,
     address_list,
@@ -61,14 +62,14 @@ def _agent(address: str | Iterable[str] | None) -> str:
     return ",".join(addresses)
 
 
-def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
+def _tls(tls: Tls | None) -> Tls | None:
     files = [Path(file) for name in TLS_VARIABLES if (file := os.environ.get(name))]
-    if trust is not None or not files:
-        return trust
+    if tls is not None or not files:
+        return tls
     if len(files) < len(TLS_VARIABLES):
         raise catalog.ConfigError(f"set all of {', '.join(TLS_VARIABLES)}, or none of them")
-    authority, certificate, key = files
-    return catalog.Trust(authority, certificate, key)
+    ca, cert, key = files
+    return Tls(ca=ca, cert=cert, key=key)
 
 
 class AgentAccess:
@@ -77,12 +78,12 @@ class AgentAccess:
     def __init__(
         self,
         address: str | None,
-        trust: catalog.Trust | None,
+        tls: Tls | None,
         token: str | None,
         secret: str | None = None,
         registry_type: type[catalog.BaseRegistry] = catalog.Registry,
     ) -> None:
-        self.address, self.trust = _agent(address), _trust(trust)
+        self.address, self.tls = _agent(address), _tls(tls)
         self._secret, self._registry_type = secret, registry_type
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
         self.token = os.environ.get("CATALOG_TOKEN", "") if token is None else token
@@ -113,7 +114,7 @@ class AgentAccess:
         async def connected() -> None:
             async with (
                 catalog.connect(
-                    self.address, self._registry_type, secret=self._secret, trust=self.trust
+                    self.address, self._registry_type, secret=self._secret, tls=self.tls
                 ) as client,
                 trio.open_nursery() as nursery,
             ):

@@ -24,6 +24,7 @@ from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint
 from catalog_balancer.user_follow import UserFollow
+from quorum import Tls
 from quorumkit import background_tasks, parse_address
 
 SERVICES_MAX: Final = 1024
@@ -71,7 +72,7 @@ class Balancers:
         agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
         secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
             `$QUORUM_SECRET_FILE`.
-        trust: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
+        tls: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
             `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
         token: an access token; by default the contents of `$CATALOG_TOKEN_FILE`, else
             `$CATALOG_TOKEN`.
@@ -92,14 +93,14 @@ class Balancers:
         agent: str | None = None,
         *,
         secret: str | None = None,
-        trust: catalog.Trust | None = None,
+        tls: Tls | None = None,
         token: str | None = None,
         config: BalancerConfig | None = None,
         services: Mapping[str, BalancerConfig] | None = None,
         follow: Callable[[Any, Balancer], object] | None = None,
         registry_type: type[catalog.BaseRegistry] = catalog.Registry,
     ) -> None:
-        self._access = AgentAccess(agent, trust, token, secret, registry_type)
+        self._access = AgentAccess(agent, tls, token, secret, registry_type)
         self._config = config or BalancerConfig()
         self._configs = {name.lower(): settings for name, settings in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)

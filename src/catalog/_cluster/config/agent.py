@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeGuard, cast
@@ -23,7 +24,13 @@ from catalog._cluster.config import PORT
 from catalog._cluster.config.access import AccessConfig, optional_path
 from catalog._cluster.config.addresses import parse_address
 from catalog._cluster.config.autopilot import AutopilotConfig
-from catalog._cluster.config.tls import AnyTrust, SecretTrust, Trust, role_name
+from catalog._cluster.config.tls import (
+    AGENT_ROLES,
+    AnyTls,
+    SecretTls,
+    check_own_certificate,
+    role_name,
+)
 from catalog.errors import ConfigError
 from catalog.limits import SERVERS_MAX, check_meta, check_name, frozen_mapping
 from quorumkit._net.addresses import WILDCARDS, address_list, is_srv_name
@@ -339,15 +346,24 @@ class AgentConfig:
             raise ConfigError("the secret also encrypts gossip: leave encrypt and encrypt_wan out")
         return secret
 
-    def trust(self) -> AnyTrust | None:
+    def load_tls(self) -> AnyTls | None:
         """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
         if secret := self.read_secret():
-            return SecretTrust(secret)
+            return SecretTls(secret)
+        if (tls := self._load_tls_files()) is not None:
+            check_own_certificate(tls, self.certificate_names)
+        return tls
+
+    def check_certificate(self) -> datetime | None:
+        """Return when `tls_cert` expires, if it is set; raise `ConfigError` if it is unusable."""
+        tls = self._load_tls_files()
+        return None if tls is None else check_own_certificate(tls, self.certificate_names)
+
+    def _load_tls_files(self) -> quorum.Tls | None:
         if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
             return None
-        trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, names=self.certificate_names)
-        trust.check_own()
-        return trust
+        clients = [role_name(role, self.datacenter) for role in ("user", *AGENT_ROLES)]
+        return quorum.Tls(ca=self.tls_ca, cert=self.tls_cert, key=self.tls_key, clients=clients)
 
     @classmethod
     def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:

@@ -21,16 +21,14 @@ import re
 import ssl
 from collections.abc import Iterable
 from datetime import datetime
-from pathlib import Path
 from typing import TypeAlias
 
 import trio
-from attrs import field, frozen
 
 from catalog.errors import ConfigError, ProtocolError
+from quorum import Tls
 from quorumkit._net.streams import TlsStream
 from quorumkit._tls.certificates import (
-    Certificates,
     Contexts,
     certificate_names,
     secret_contexts,
@@ -52,7 +50,7 @@ def server_role(datacenter: str) -> str:
     return role_name("server", datacenter)
 
 
-class SecretTrust:
+class SecretTls:
     """TLS among the holders of a secret."""
 
     def __init__(self, secret: str) -> None:
@@ -60,62 +58,30 @@ class SecretTrust:
         self.certificates: Contexts = secret_contexts(secret)
 
 
-@frozen
-class Trust:
-    """The certificate files (PEM) of an agent or a user.
+AnyTls: TypeAlias = Tls | SecretTls
 
-    Certificates are checked during the handshake, so expiry does not close open connections.
-    Renewed files are used for the next connection, without a restart.
+
+def check_own_certificate(tls: Tls, names: Iterable[str]) -> datetime:
+    """Validate the files of an agent that needs these names; return the certificate's expiry time.
 
     Raises:
-        ConfigError: the files are missing or do not match.
+        ConfigError: other agents would reject the certificate.
 
     """
-
-    ca: Path = field(converter=Path)
-    """The CA certificate that signs all agent and user certificates."""
-    cert: Path = field(converter=Path)
-    """The certificate to present, with any intermediate certificates."""
-    key: Path = field(converter=Path)
-    """The unencrypted private key for `cert`."""
-    names: tuple[str, ...] = field(default=(), kw_only=True)
-    """The names that `check_own` expects in the certificate."""
-    certificates: Certificates = field(init=False, repr=False, eq=False)
-
-    @certificates.default
-    def _load(self) -> Certificates:
-        try:
-            return Certificates(self.cert, self.key, self.ca)
-        except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-            raise ConfigError(
-                f"TLS cannot be used with tls_ca {self.ca}, tls_cert {self.cert} and tls_key "
-                f"{self.key}: {error}; check that the files are readable and belong together"
-            ) from error
-
-    def check_own(self) -> datetime:
-        """Validate an agent's files, and return the certificate's expiry time.
-
-        Raises:
-            ConfigError: the files cannot be used, or other agents would reject the certificate.
-
-        """
-        try:
-            present, expires = self._load().inspect_own()
-        except ssl.SSLError as error:
-            why = getattr(error, "verify_message", "") or error.reason or str(error)
-            raise ConfigError(
-                f"other agents will not accept the certificate {self.cert}: {why}"
-            ) from error
-        if missing := [name for name in self.names if name not in present]:
-            raise ConfigError(
-                f"the certificate {self.cert} lacks the names {' and '.join(missing)}, which this "
-                f"agent needs among its subject alternative names; it has: "
-                f"{', '.join(present) or 'none'}; see catalog tls create --help"
-            )
-        return expires
-
-
-AnyTrust: TypeAlias = Trust | SecretTrust
+    try:
+        present, expires = tls.certificates.inspect_own()
+    except ssl.SSLError as error:
+        why = getattr(error, "verify_message", "") or error.reason or str(error)
+        raise ConfigError(
+            f"other agents will not accept the certificate {tls.cert}: {why}"
+        ) from error
+    if missing := [name for name in names if name not in present]:
+        raise ConfigError(
+            f"the certificate {tls.cert} lacks the names {' and '.join(missing)}, which this "
+            f"agent needs among its subject alternative names; it has: "
+            f"{', '.join(present) or 'none'}; see catalog tls create --help"
+        )
+    return expires
 
 
 def check_names(stream: trio.abc.Stream, names: Iterable[str]) -> None:

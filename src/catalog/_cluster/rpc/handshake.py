@@ -16,7 +16,7 @@ from typing import Final, Self
 import trio
 from attrs import Factory, frozen
 
-from catalog._cluster.config.tls import AGENT_ROLES, AnyTrust, check_names, check_role
+from catalog._cluster.config.tls import AGENT_ROLES, AnyTls, check_names, check_role
 from catalog._cluster.rpc.channel import FAILURE, HELLO, LENGTH_BYTES, Frame, decode, frame_length
 from catalog._cluster.rpc.errors import error_of, failure_of
 from catalog._cluster.rpc.identity import ClusterIdentity, OtherCluster
@@ -42,7 +42,7 @@ RELAYED: Final = "relayed"
 TLS_REQUIRED: Final = (
     f"the agent requires TLS: give its secret ({SECRET_OPTIONS}). If it has certificate files, "
     "give the command --config, or --tls-ca, --tls-cert and --tls-key; "
-    "give connect(), Balancers or Registered trust=Trust(ca, cert, key)"
+    "give connect(), Balancers or Registered tls=quorum.Tls(ca=..., cert=..., key=...)"
 )
 
 
@@ -97,7 +97,7 @@ class Handshake:
     name: str
     """The name of this agent; empty for a client."""
     datacenter: str = ""
-    trust: AnyTrust | None = None
+    tls: AnyTls | None = None
     claims_of_called: Callable[[Address, Hello], Sequence[str]] = lambda _address, _hello: ()
     """Returns the names that the certificate of the agent at an address must have."""
     claims_of_caller: Callable[[Hello], Sequence[str]] | None = None
@@ -119,16 +119,16 @@ class Handshake:
     ) -> tuple[trio.abc.Stream, Hello | Exception]:
         """Begin as the caller. Return the agent's `Hello`, or why it rejects this purpose."""
         await stream.send_all(MAGIC)
-        if self.trust is not None:
+        if self.tls is not None:
             assert isinstance(stream, trio.SocketStream), "only sockets have TLS"
-            stream = await start_tls(stream, self.trust.certificates, ProtocolError)
+            stream = await start_tls(stream, self.tls.certificates, ProtocolError)
         cluster_id = self.identity.id
         ours = Hello(self.cluster, self.name, cluster_id, purpose, detail, is_relayed=relayed)
         await stream.send_all(ours.to_frame().to_bytes())
         try:
             answer = await _receive_frame(stream)
         except HandshakeAborted:
-            if self.trust is None:  # an agent that requires TLS would have said so
+            if self.tls is None:  # an agent that requires TLS would have said so
                 raise ProtocolError(NO_REPLY) from None
             raise ProtocolError(
                 "it closed the connection without an answer; its log has the reason. "
@@ -199,7 +199,7 @@ class Handshake:
     async def _accept_tls(self, raw: trio.SocketStream) -> trio.abc.Stream:
         remedy = "give it the secret, or certificates"
         by_tls = await begins_with_tls(raw)
-        if self.trust is None:
+        if self.tls is None:
             if by_tls:
                 await raw.receive_some()  # closing with unread data would reset the connection
                 await signal_refusal(raw)
@@ -209,7 +209,7 @@ class Handshake:
             await _receive_frame(raw)  # closing with unread data would reset the connection
             await refuse(raw, ProtocolError(TLS_REQUIRED))
             raise ProtocolError(f"the caller does not use TLS, this agent does: {remedy}")
-        return await start_tls(raw, self.trust.certificates, ProtocolError, server_side=True)
+        return await start_tls(raw, self.tls.certificates, ProtocolError, server_side=True)
 
 
 async def refuse(stream: trio.abc.Stream, error: Exception) -> None:

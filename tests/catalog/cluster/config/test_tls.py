@@ -11,7 +11,7 @@ import trio
 
 import quorum
 import rumor
-from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
+from catalog import AgentConfig, NoPath, NoServers, Service, connect
 from catalog._cluster.config.addresses import parse_address
 from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._cluster.rpc.connections import Connections
@@ -31,13 +31,13 @@ ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catal
 @pytest.fixture
 def unchecked(monkeypatch):
     """An intruder does not check its own certificate."""
-    monkeypatch.setattr(Trust, "check_own", lambda _self: None)
+    monkeypatch.setattr("catalog._cluster.config.agent.check_own_certificate", lambda *_: None)
     monkeypatch.setattr("quorum.net._tcp.check_own_role", lambda _tls: None)
 
 
-def trust_of(settings) -> Trust:
+def tls_of(settings) -> quorum.Tls:
     """Return the TLS settings of a user with such a certificate."""
-    return Trust(settings["tls_ca"], settings["tls_cert"], settings["tls_key"])
+    return quorum.Tls(ca=settings["tls_ca"], cert=settings["tls_cert"], key=settings["tls_key"])
 
 
 @pytest.mark.long
@@ -51,7 +51,7 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue):
         )
     client = await agents.start("c1", join=[servers["s2"].address], **issue("c1", CLIENT))
     await client.register(Service("web"))
-    async with connect(client.address, trust=trust_of(issue(USER))) as user:
+    async with connect(client.address, tls=tls_of(issue(USER))) as user:
         assert ["web"] == [instance.service.id for instance in (await user.lookup("web")).instances]
         await user.put("large", value := bytes(range(256)) * 2000)
         assert value == (await user.get("large")).value
@@ -77,15 +77,15 @@ async def test_unauthenticated_callers_are_refused_with_a_reason(agents, issue, 
     caplog.set_level(logging.INFO, logger="catalog")
     server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
     plain = await agents.start("p1", server=True, bootstrap_expect=1)
-    for address, trust, says in (
+    for address, tls, says in (
         (server.address, None, "the caller does not use TLS, this agent does"),
         (server.address, None, "the agent requires TLS"),
-        (plain.address, trust_of(issue(USER)), "the caller uses TLS, this agent does not"),
-        (server.address, trust_of(issue("x", authority="theirs")), "not accepted"),
+        (plain.address, tls_of(issue(USER)), "the caller uses TLS, this agent does not"),
+        (server.address, tls_of(issue("x", authority="theirs")), "not accepted"),
     ):
         caplog.clear()
         with pytest.raises(NoServers) as refused:
-            async with connect(address, trust=trust):
+            async with connect(address, tls=tls):
                 pass
         assert says in caplog.text + str(refused.value)
 
@@ -129,7 +129,7 @@ def test_a_server_checks_its_own_certificate(issue, names, authority, says):
     settings = {**issue(*names, authority=authority), "tls_ca": issue(USER)["tls_ca"]}
     server = AgentConfig("s1", server=True, bootstrap_expect=1, **settings)
     with pytest.raises(ConfigError, match=says):
-        server.trust()
+        server.load_tls()
 
 
 @pytest.mark.long
@@ -193,8 +193,8 @@ def test_mismatched_tls_files_are_named(issue, tmp_path):
         {**files, "tls_key": other["tls_key"]},
         {**files, "tls_ca": tmp_path / "none.pem"},
     ):
-        with pytest.raises(ConfigError, match="TLS cannot be used with tls_ca"):
-            AgentConfig("s1", **spoilt).trust()
+        with pytest.raises(ConfigError, match="TLS cannot be used with ca"):
+            AgentConfig("s1", **spoilt).load_tls()
     with pytest.raises(ConfigError, match="belong together"):
         AgentConfig("s1", tls_ca=files["tls_ca"])
 
@@ -203,7 +203,7 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
     """New connections see the new one; files that do not fit change nothing."""
     files = issue("s1", ROLE)
     server = await agents.start_server("s1", bootstrap_expect=1, **files)
-    user = trust_of(issue(USER))
+    user = tls_of(issue(USER))
 
     async def names() -> tuple[str, ...]:
         host, port = server.address.split(":")
@@ -266,9 +266,9 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
 
     await eventually(are_met)
     await there.wait_leader()
-    large, trust = bytes(range(256)) * 1024, trust_of(issue(USER))
+    large, tls = bytes(range(256)) * 1024, tls_of(issue(USER))
     async with (
-        connect(client.address, trust=trust) as user,
+        connect(client.address, tls=tls) as user,
         user.at("dc2").subscribe_keys() as keys,
     ):
         assert () == await anext(keys)
@@ -278,7 +278,7 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
         assert gateway.node.wan._tunnels
     assert (large, None) == ((await there.get("k")).value, await gateway.get("k"))
     with pytest.raises(NoServers, match="it lacks the name"):
-        async with connect(there.address, trust=trust):
+        async with connect(there.address, tls=tls):
             pass
 
 
@@ -287,8 +287,8 @@ async def test_a_user_reaches_another_data_centre_through_tunnels(
 async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, names):
     """A client cannot act as a server, nor one server as another."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **WAN, **issue("s1", ROLE))
-    trust = trust_of(issue(*names))
-    connections = Connections(nursery, Handshake("default/*", "s9.dc1", trust=trust))
+    tls = tls_of(issue(*names))
+    connections = Connections(nursery, Handshake("default/*", "s9.dc1", tls=tls))
     with pytest.raises(Unreachable, match=f"the certificate is for {names[0]}.* lacks"):
         await connections.reach([parse_address(server.address_wan)])
 
@@ -301,7 +301,7 @@ async def test_a_wan_server_needs_its_own_certificate(agents, issue, nursery, na
 async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, nursery, caller, names):
     """A signature of the authority is not enough, and a user is not an agent."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
-    others = Connections(nursery, Handshake("", caller, trust=trust_of(issue(*names))))
+    others = Connections(nursery, Handshake("", caller, tls=tls_of(issue(*names))))
     with pytest.raises(Unreachable, match="it lacks the name"):
         await others.reach([parse_address(server.address)])
     with pytest.raises(Unreachable, match="it lacks the name"):
@@ -312,17 +312,17 @@ async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unch
     """The recipient would learn the tokens in the requests."""
     fake = await agents.start("c1", **issue("c1", USER))
     with pytest.raises(NoServers, match="it lacks the name"):
-        async with connect(fake.address, trust=trust_of(issue(USER))):
+        async with connect(fake.address, tls=tls_of(issue(USER))):
             pass
 
 
 async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked):
     """This holds even if its certificate has the expected name."""
     fake = await agents.start("s2", server=True, bootstrap_expect=1, **issue("s2", CLIENT))
-    own = trust_of(issue("s1", ROLE))
+    own = tls_of(issue("s1", ROLE))
     async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:
         with pytest.raises(quorum.errors.ProtocolError, match="lacks the server role"):
-            await quorum.Tls(own.cert, own.key, own.ca).dial(stream, "s2")
+            await own.dial(stream, "s2")
 
 
 @pytest.mark.long

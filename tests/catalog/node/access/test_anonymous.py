@@ -18,7 +18,6 @@ import attrs
 
 import quorum
 from catalog import connect
-from catalog._cluster.config.tls import Trust
 from catalog._registry.services.part import Services
 from catalog._registry.standard import Registry
 from catalog._registry.transactions import Transactions
@@ -85,7 +84,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     """It uses a client of quorum and the agent's channel, with the certificate of a user."""
     agent = await start(agents, "deny", **issue("n1", "server.dc1.catalog"))
     files, model = issue("user.dc1.catalog"), Model([], "deny")
-    trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
+    tls = quorum.Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"])
     listed = [call for call, _ in World.CASES] + cases.FOR_SERVERS
     permitted = [call for call, needs in World.CASES if model.permits(needs)]
     permitted = [call for call in permitted if call.method not in NO_OPS]
@@ -98,7 +97,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
         needs = " ".join(needs for other, needs in World.CASES if other is call)
         problems.extend(leaks(cases.MARKS, model, str(call) + needs * denied, text))
 
-    async with connect(agent.address, trust=trust) as port:
+    async with connect(agent.address, tls=tls) as port:
         world, client = World(agent, port), await port._servers.routes("").handle()
         assert isinstance(client, quorum.Client)
         await world.fill()

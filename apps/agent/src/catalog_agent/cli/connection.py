@@ -24,6 +24,7 @@ from catalog_agent.addresses import DEFAULT_AGENT
 from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
+from quorum import Tls
 from quorumkit import address_list, first_error, read_text_file
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
@@ -99,7 +100,7 @@ class Local:
                     found.agent,
                     registry_type,
                     **self._secret_arguments(),
-                    trust=found.trust(),
+                    tls=found.tls(),
                     token=token,
                 )
                 client = await stack.enter_async_context(opening)
@@ -145,10 +146,10 @@ class Local:
             return os.environ.get(TOKEN_VARIABLE, "")
         return read_text_file(self.token_file).strip()
 
-    def trust(self) -> catalog.Trust | None:
+    def tls(self) -> Tls | None:
         """Return the TLS files, if there are any."""
         if self.tls_ca and self.tls_cert and self.tls_key:
-            return catalog.Trust(self.tls_ca, self.tls_cert, self.tls_key)
+            return Tls(ca=self.tls_ca, cert=self.tls_cert, key=self.tls_key)
         if self.tls_ca or self.tls_cert or self.tls_key:
             raise catalog.ConfigError("--tls-ca, --tls-cert and --tls-key belong together")
         return None

@@ -9,7 +9,6 @@ from typing import Literal
 
 from cyclopts import App
 
-from catalog import Trust
 from catalog.lowlevel import DATACENTER, ROLE_NAME
 from catalog_agent.cli import certificates
 from catalog_agent.cli.app import build_app, version_line
@@ -137,11 +136,13 @@ def validate(file: Path, /) -> None:
     config = settings.config
     files = config.tls_ca, config.tls_cert, config.tls_key, config.secret_file
     absent = [str(path) for path in files if path is not None and not path.exists()]
-    trust = None if absent else config.trust()
+    if not absent:
+        config.load_tls()  # this also checks the secret
+    expires = None if absent else config.check_certificate()
     kind = "a server" if config.server else "a client"
     say(f"{file} describes {kind}, {config.name}, with {len(settings.services)} services")
-    if isinstance(trust, Trust):
-        say(f"its certificate is valid until {trust.check_own():%Y-%m-%d %H:%M:%S} UTC")
+    if expires is not None:
+        say(f"its certificate is valid until {expires:%Y-%m-%d %H:%M:%S} UTC")
     if absent:
         say(f"not checked, because it is not on this machine: {', '.join(absent)}")
 
