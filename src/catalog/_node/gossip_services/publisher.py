@@ -106,19 +106,17 @@ class RecordPublisher:
         self._token_review.restart()
         self._mark_all_dirty()
 
-    def note(self, key: str) -> None:
+    def mark_dirty(self, key: str) -> None:
         """Note that a registration has changed; `publish` or `run` then writes its record."""
         if (service := self._service(key)) is not None:
             self._names[key] = service.name
         if key in self._names or (key == NODE and self._names):
             self._dirty_keys[key] = None
             self._wakeup.set()
-        if self.serverless:
-            self._local.changed.clear()
 
     def _mark_all_dirty(self) -> None:
         for key in tuple(self._names):
-            self.note(key)
+            self.mark_dirty(key)
 
     def _check_capacity(self, key: str) -> None:
         """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""

@@ -118,7 +118,7 @@ class Owners:
         known.replaced.pop(owner, None)
         if known.claims and known.owner == owner:
             if ended is not None:  # the token of the next one may have expired
-                self._writer.note(service_id, ended.token)
+                self._writer.remember_token(service_id, ended.token)
             with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
                 self.define(known.claims[max(known.claims)])
             self._on_change(service_id)

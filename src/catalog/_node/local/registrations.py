@@ -137,12 +137,18 @@ class LocalState:
     Call `expire` at `deadline`.
     """
 
-    def __init__(self, node: Node, on_change: Callable[[str], None] = lambda _key: None) -> None:
-        self.node = node
+    def __init__(
+        self,
+        node: Node,
+        on_change: Callable[[str], None] = lambda _key: None,
+        *,
+        serverless: bool = False,
+    ) -> None:
+        self.node, self._serverless = node, serverless
         self.registrations: dict[str, Registration] = {NODE: Registration()}
         """The registrations by service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
-        """Keys of the registrations that changed; the reader removes them."""
+        """Keys of the registrations to write to the servers. `AntiEntropy` drains them."""
         self._on_change = on_change
         """Called with the key of a registration that has changed."""
         self.redefined: dict[str, None] = {}
@@ -515,7 +521,8 @@ class LocalState:
     # Details.
 
     def _mark_changed(self, key: str) -> None:
-        self.changed[key] = None
+        if not self._serverless:
+            self.changed[key] = None
         self._on_change(key)
 
     def _start_check(self, key: str, check_id: str, check: Check, *, now: float) -> None:

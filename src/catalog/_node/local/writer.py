@@ -40,7 +40,7 @@ class NodeWriter:
         """The token of the last call that changed each registration."""
         self._pending_registrations: Counter[str] = Counter()
 
-    def note(self, key: str, token: str) -> None:
+    def remember_token(self, key: str, token: str) -> None:
         """Remember the token of a call that was permitted to change a registration."""
         if token and self._local.in_raft(key) is not None:
             self._latest_tokens[key] = token
