@@ -71,8 +71,8 @@ class Future:
     constructor, and its field defaults are class attributes.
     """
 
-    result_count: int = 0
-    """The number of results for a multi-command request; 0 for a single result, not a list."""
+    result_count: int | None = None
+    """The number of results for a multi-command request; None for a single command."""
     results: Sequence[Any] = ()
     """The results that have arrived so far, if the caller waits for a list."""
     _callback: Callback | None = None
@@ -197,7 +197,7 @@ class RequestGroup:
         for waiter in self.waiters:
             if consumed == stop:
                 break
-            if not waiter.result_count:
+            if waiter.result_count is None:
                 waiter.settle(results[consumed])
                 consumed += 1
             else:

@@ -87,10 +87,9 @@ class NodeWriter:
         try:
             index = await self._write_as(known.token if known else AGENT, key)
         except Denied as denial:
-            if self.is_registering(key) or not (
-                index := await self._retry_with_other_tokens(key, denial)
-            ):
+            if self.is_registering(key):
                 raise
+            index = await self._retry_with_other_tokens(key, denial)
         if key not in self._local.registrations:
             self._latest_tokens.pop(key, None)
         return index
@@ -114,7 +113,7 @@ class NodeWriter:
         )
 
     async def _retry_with_other_tokens(self, key: str, denial: Exception) -> int:
-        """Try the other tokens for one registration; return the index, or 0 if all are denied."""
+        """Try the other tokens for one registration; return the index, or raise `denial`."""
         tokens = [self._latest_tokens[key]] if key in self._latest_tokens else []
         if isinstance(denial, TokenNotFound):
             tokens.append(AGENT)
@@ -127,7 +126,7 @@ class NodeWriter:
                 await self.servers().do(Services.deregister_service, self._local.node.name, key)
                 text = "service %(service)r is out of use and has no valid token, so it is removed"
                 log_event(INFO, "service_abandoned", text, service=key)
-        return 0
+        raise denial
 
     def _is_critical_or_terminating(self, key: str) -> bool:
         registration = self._local.registrations.get(key)
