@@ -68,13 +68,13 @@ def check_optional_name(self: object, attribute: Attribute[Any], value: object) 
         check_name(self, attribute, value)
 
 
-def integer_range(least: int, most: float, allowed: str) -> Validator:
+def integer_range(minimum: int, maximum: float, allowed: str) -> Validator:
     """Return a validator for a range of integers; it accepts `None` if that is the default."""
 
     def check(self: object, attribute: Attribute[Any], value: object) -> None:
         if value is None and attribute.default is None:
             return
-        if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
+        if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
             raise ValueError(f"{field_name(self, attribute)} must be {allowed}, not {value!r}")
 
     return check
@@ -87,15 +87,16 @@ check_index: Validator = integer_range(0, math.inf, "None (always), 0 (if absent
 """Accepts the index of a log entry, or 0."""
 
 
-def duration_range(least: float, most: float, longest: str) -> Validator:
+def duration_range(minimum: float, maximum: float, maximum_text: str) -> Validator:
     """Return a validator for a range of seconds; it accepts `None` if that is the default."""
 
     def check(self: object, attribute: Attribute[Any], value: float | None) -> None:
         if value is None and attribute.default is None:
             return
-        if value is None or not least <= value <= most:
+        if value is None or not minimum <= value <= maximum:
             raise ValueError(
-                f"{field_name(self, attribute)} must be {least} seconds to {longest}, not {value} s"
+                f"{field_name(self, attribute)} must be {minimum} seconds to {maximum_text}, "
+                f"not {value} s"
             )
 
     return check
@@ -121,12 +122,14 @@ def check_number(self: object, attribute: Attribute[Any], value: object) -> None
         raise ValueError(f"{field_name(self, attribute)} must be a finite float, not {value!r}")
 
 
-def each_of(validator: Validator, most: int, what: str) -> Validator:
+def each_of(validator: Validator, count_max: int, noun: str) -> Validator:
     """Return a validator for a limited number of values."""
 
     def check(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-        if len(value) > most:
-            raise ValueError(f"{field_name(self, attribute)}: {len(value)} {what}, at most {most}")
+        if len(value) > count_max:
+            raise ValueError(
+                f"{field_name(self, attribute)}: {len(value)} {noun}, at most {count_max}"
+            )
         for item in value:
             validator(self, attribute, item)
 

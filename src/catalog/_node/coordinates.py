@@ -40,8 +40,8 @@ async def send_coordinates(
     sent: Coordinate | None = None
     pause, due = UPDATE_SECONDS, -inf
     while True:
-        least = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
-        await trio.sleep(least * random.uniform(0.75, 1.25))
+        interval_min = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
+        await trio.sleep(interval_min * random.uniform(0.75, 1.25))
         here = Coordinate.of(gossip.name, gossip.coordinate)
         threshold = MOVED_SECONDS if trio.current_time() >= due else JUMPED_SECONDS
         if sent is None or _distance_moved(sent, here) > threshold:

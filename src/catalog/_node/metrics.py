@@ -74,8 +74,8 @@ def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
         Gauge("waiting_requests", "Requests that wait for a change.", statistics.waiting),
     ]
     if statistics.replica_age is not None:
-        what = "Seconds since this replica was known to have everything."
-        gauges.append(Gauge("replica_age_seconds", what, statistics.replica_age))
+        help_text = "Seconds since this replica was known to have everything."
+        gauges.append(Gauge("replica_age_seconds", help_text, statistics.replica_age))
     by_name: dict[str, GaugeMetricFamily] = {}
     for gauge in gauges:
         family = GaugeMetricFamily(

@@ -137,11 +137,11 @@ def written(new: T, old: Any) -> T:
     return evolve_unchecked(new, create_index=created, modify_index=index)
 
 
-def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
+def check_cas(cas: int | None, old: Any, subject: str, *names: str) -> None:
     """Raise `Refused` if the index of `old` (`None` if absent) does not match `cas`.
 
     `cas` (compare and set) is the modify index that the row must have, 0 if it must not exist, or
-    `None` to skip the comparison. `what` describes the row, with a `%r` for each of the names.
+    `None` to skip the comparison. `subject` describes the row, with a `%r` for each of the names.
     """
     if cas is None:
         return
@@ -151,6 +151,6 @@ def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
         return
     is_at = "does not exist" if old is None else f"is at index {found}"
     raise Refused(
-        f"{what % names} {is_at}, and {cas} was expected: read it again and decide then",
+        f"{subject % names} {is_at}, and {cas} was expected: read it again and decide then",
         Refusal.CONFLICT,
     )

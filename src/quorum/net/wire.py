@@ -476,8 +476,8 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
             Versions(ours.oldest_version, ours.version),
             Versions(oldest=data[2], newest=data[0]),
             protocol="Raft",
-            we=ours.sender,
-            they="the other server",
+            our_name=ours.sender,
+            their_name="the other server",
             error=WrongCluster,
         )
     try:

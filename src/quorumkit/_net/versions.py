@@ -31,18 +31,24 @@ class Versions(NamedTuple):
 
 
 def negotiate(
-    ours: Versions, theirs: Versions, *, protocol: str, we: str, they: str, error: type[Exception]
+    ours: Versions,
+    theirs: Versions,
+    *,
+    protocol: str,
+    our_name: str,
+    their_name: str,
+    error: type[Exception],
 ) -> int:
     """Return the highest version that both ends speak; raise `error` if there is none.
 
-    `protocol`, `we` and `they` are the names for the message, which may be shown at either end.
+    `protocol`, `our_name` and `their_name` appear in the message, which either end may show.
     """
     version = min(ours.newest, theirs.newest)
     if version < max(ours.oldest, theirs.oldest):
-        older = we if ours.newest < theirs.newest else they
+        older = our_name if ours.newest < theirs.newest else their_name
         raise error(
-            f"{they} speaks {theirs} of the {protocol} protocol, {we} speaks {ours}: refused; "
-            f"upgrade {older}, by the steps in the changelog of quorumkit"
+            f"{their_name} speaks {theirs} of the {protocol} protocol, {our_name} speaks {ours}: "
+            f"refused; upgrade {older}, by the steps in the changelog of quorumkit"
         )
     return version
 

@@ -9,7 +9,7 @@ import pytest
 
 from quorumkit._net.versions import Versions, negotiate
 
-agree = partial(negotiate, protocol="test", we="ann", they="bob", error=ValueError)
+agree = partial(negotiate, protocol="test", our_name="ann", their_name="bob", error=ValueError)
 
 
 def test_the_highest_common_version_is_used():

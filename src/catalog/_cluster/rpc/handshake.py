@@ -176,8 +176,8 @@ class Handshake:
             VERSIONS,
             hello.versions,
             protocol="catalog",
-            we=our_side,
-            they=their_side,
+            our_name=our_side,
+            their_name=their_side,
             error=ProtocolError,
         )
         return hello

@@ -130,14 +130,14 @@ async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
 
 def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Result:
     """Return the result of an alias check, given its target's node."""
-    what = f"service {check.service_id!r}" if check.service_id else "the node"
+    target = f"service {check.service_id!r}" if check.service_id else "the node"
     if view is None:
-        return Status.CRITICAL, f"{what}: its node is not in the catalog"
+        return Status.CRITICAL, f"{target}: its node is not in the catalog"
     states = [*view.checks, *(() if view.health is None else (view.health,))]
     if check.service_id:
         found = [instance for instance in view.instances if instance.service.id == check.service_id]
         if not found:
-            return Status.CRITICAL, f"{what} is not in the catalog"
+            return Status.CRITICAL, f"{target} is not in the catalog"
         states += found[0].checks
     status = worst(state.status for state in states if state.id != check_id)
-    return status, f"{what} is {status.value}"
+    return status, f"{target} is {status.value}"

@@ -101,7 +101,7 @@ async def _drop_custom_headers(request: httpx.Request) -> None:
 
 async def get(check: HttpCheck, clients: Clients) -> Result:
     """Make a request: 2xx passes, 429 warns, anything else is critical."""
-    what = f"{check.method} {public_url(check.url)}"
+    target = f"{check.method} {public_url(check.url)}"
     try:
         import httpx  # noqa: PLC0415 - an extra
 
@@ -120,10 +120,10 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
         ) as response:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {_describe_error(error)}"
+        return Status.CRITICAL, f"{target}: {_describe_error(error)}"
     code = response.status_code
     text = body.decode(errors="replace")
-    output = f"{what}: {code} {response.reason_phrase}: {text}"
+    output = f"{target}: {code} {response.reason_phrase}: {text}"
     if code == TOO_MANY_REQUESTS:
         return Status.WARNING, output
     return (Status.PASSING if 200 <= code < 300 else Status.CRITICAL), output
@@ -143,7 +143,7 @@ async def _read_body_prefix(response: Any) -> bytes:
 async def grpc(check: GrpcCheck, clients: Clients) -> Result:
     """Make a request of gRPC's health protocol: SERVING passes, anything else is critical."""
     address, _, service = check.address.partition("/")
-    what = f"gRPC check {check.address}"
+    target = f"gRPC check {check.address}"
     try:
         import httpx  # noqa: PLC0415 - an extra
 
@@ -163,13 +163,13 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
         ) as response:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {_describe_error(error)}"
+        return Status.CRITICAL, f"{target}: {_describe_error(error)}"
     # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
     if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
         state = body[6]
-        return (Status.PASSING if state == SERVING else Status.CRITICAL), f"{what}: state {state}"
+        return (Status.PASSING if state == SERVING else Status.CRITICAL), f"{target}: state {state}"
     said = response.headers.get("grpc-message") or response.headers.get("grpc-status")
-    return Status.CRITICAL, f"{what}: no state; {said or f'HTTP {response.status_code}'}"
+    return Status.CRITICAL, f"{target}: no state; {said or f'HTTP {response.status_code}'}"
 
 
 async def connect(address: str) -> Result:

@@ -397,14 +397,14 @@ class LocalState:
         found = self._require_registration(service_id) if service_id else self.registrations[NODE]
         state = None
         if reason is not None:
-            what, check_id = "Node", NODE_MAINTENANCE
+            noun, check_id = "Node", NODE_MAINTENANCE
             if service_id:
-                what, check_id = "Service", SERVICE_MAINTENANCE + service_id
+                noun, check_id = "Service", SERVICE_MAINTENANCE + service_id
             notes = reason or (
-                f"Maintenance mode is enabled for this {what.lower()}, but no reason was provided."
+                f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
             )
             state = CheckState(
-                check_id, Status.CRITICAL, "", f"{what} Maintenance Mode", notes, "maintenance"
+                check_id, Status.CRITICAL, "", f"{noun} Maintenance Mode", notes, "maintenance"
             )
         self._set_maintenance(found, state)
         if state is not None:
@@ -598,10 +598,10 @@ class LocalState:
 
 
 @contextmanager
-def _logged_errors(what: str) -> Iterator[None]:
+def _logged_errors(subject: str) -> Iterator[None]:
     """Log a registration that this version refuses, although an earlier one accepted it."""
     try:
         yield
     except (NotRegistered, ValueError) as error:
         text = "%(subject)r is not registered again: %(error)s"
-        log_event(ERROR, "not_restored", text, subject=what, error=str(error))
+        log_event(ERROR, "not_restored", text, subject=subject, error=str(error))

@@ -130,15 +130,15 @@ class Wan:
     async def ask(self, call: AgentCall, *, retry: bool = True) -> Any:
         """Forward a call to a server in the data centre that it names, and return the result."""
         _check_forwardable(call)
-        there, timeout = call.datacenter, self._config.timeout if retry else 0.0
+        datacenter, timeout = call.datacenter, self._config.timeout if retry else 0.0
         if self._pool is None:
             return await self._forward(self._connections, self._gateways, call, timeout)
         pool = self._pool
 
         def addresses() -> list[Address]:
-            return [server.address for server in _servers(pool, there)]
+            return [server.address for server in _servers(pool, datacenter)]
 
-        with _datacenter_errors(there, servers := _servers(pool, there)):
+        with _datacenter_errors(datacenter, servers := _servers(pool, datacenter)):
             timeout = timeout if servers[0].alive else 0.0
             return await self._forward(pool.network.connections, addresses, call, timeout)
 
@@ -151,21 +151,21 @@ class Wan:
                 f"{self._config.datacenter!r}, which does not forward it"
             )
 
-    async def open_stream(self, there: str, *, relayed: bool = False) -> trio.abc.Stream:
+    async def open_stream(self, datacenter: str, *, relayed: bool = False) -> trio.abc.Stream:
         """Return a stream to quorum's service at a server of another data centre."""
         if self._pool is None:
             return await self._open_next_hop(
-                self._connections, self._gateways(), there, relayed=relayed
+                self._connections, self._gateways(), datacenter, relayed=relayed
             )
-        with _datacenter_errors(there, servers := _servers(self._pool, there)):
+        with _datacenter_errors(datacenter, servers := _servers(self._pool, datacenter)):
             best = [server.address for server in servers if server.health is servers[0].health]
             return await self._open_next_hop(
-                self._pool.network.connections, best, there, relayed=relayed
+                self._pool.network.connections, best, datacenter, relayed=relayed
             )
 
     async def tunnel(
         self,
-        there: str,
+        datacenter: str,
         accept: Callable[[], Awaitable[trio.abc.Stream]],
         *,
         for_program: bool = False,
@@ -176,7 +176,7 @@ class Wan:
         """
         async with (
             self._tunnels.occupy(for_program=for_program),
-            await self.open_stream(there, relayed=for_program) as upstream,
+            await self.open_stream(datacenter, relayed=for_program) as upstream,
         ):
             await join_streams(await accept(), upstream)
 

@@ -68,11 +68,11 @@ class WanMember:
 class WanView:
     """All data centres, as a server of one of them sees them."""
 
-    def __init__(self, home: str, seen: Iterable[WanMember]) -> None:
-        self._local_datacenter = home
+    def __init__(self, local_datacenter: str, seen: Iterable[WanMember]) -> None:
+        self._local_datacenter = local_datacenter
         self.seen: Mapping[str, WanMember] = {member.name: member for member in seen}
         """All members by name."""
-        self._by_datacenter: dict[str, list[WanMember]] = {home: []}
+        self._by_datacenter: dict[str, list[WanMember]] = {local_datacenter: []}
         for member in self.seen.values():
             self._by_datacenter.setdefault(member.datacenter, []).append(member)
 

@@ -180,12 +180,12 @@ class Authorizer:
         if report_only:
             self.report(request, "its token does not exist")
 
-    def report(self, request: Request, why: str) -> None:
+    def report(self, request: Request, reason: str) -> None:
         """Log that a request would be denied, unless the same was logged a short while ago."""
         if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
             self._reported_lines, self._reported_at = set(), self.wall_clock()
         line = one_line(
-            f"{request.name} would be denied: {why} (from {request.host or 'this agent'})"
+            f"{request.name} would be denied: {reason} (from {request.host or 'this agent'})"
         )
         if line not in self._reported_lines and len(self._reported_lines) < REPORTS_MAX:
             self._reported_lines.add(line)

@@ -134,9 +134,9 @@ class _Reader:
         except (KeyError, ValueError, OverflowError):
             raise self._syntax_error(line, f"invalid escape in {quoted[:40]}") from None
 
-    def _syntax_error(self, line: int, what: str) -> ValueError:
+    def _syntax_error(self, line: int, problem: str) -> ValueError:
         language = "JSON" if self._is_json else "HCL"
-        return ValueError(f"line {line}: the rules are not valid {language}: {what}")
+        return ValueError(f"line {line}: the rules are not valid {language}: {problem}")
 
 
 def _unescape(escape: re.Match[bytes]) -> bytes:

@@ -104,14 +104,14 @@ def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
 
 def _policy(block: Setting, word: str) -> Setting:
     """Return the setting `policy` of the block about a name."""
-    what = f"line {block.line}: {word} {block.name!r}"
+    location = f"line {block.line}: {word} {block.name!r}"
     inner = () if isinstance(block.value, str) else block.value
     settings = [setting for setting in inner if setting.name.lower() not in IGNORED_SETTINGS]
     for setting in settings:
         if setting.name.lower() != "policy":
-            raise RulesError(f"{what} has no setting {setting.name!r}, only 'policy'")
+            raise RulesError(f"{location} has no setting {setting.name!r}, only 'policy'")
     if not settings:
-        raise RulesError(f'{what} needs a policy, such as policy = "read"')
+        raise RulesError(f'{location} needs a policy, such as policy = "read"')
     _reject_duplicates(settings)
     return settings[0]
 

@@ -551,10 +551,10 @@ def unknown_check(check_id: str, node: str) -> Refused:
     )
 
 
-def _check_removal(cas: int | None, old: object, what: str, *names: str) -> None:
+def _check_removal(cas: int | None, old: object, subject: str, *names: str) -> None:
     if cas is not None and old is None:
-        raise Refused(f"{what % names} does not exist, so it has no index", Refusal.CONFLICT)
-    check_cas(cas, old, what, *names)
+        raise Refused(f"{subject % names} does not exist, so it has no index", Refusal.CONFLICT)
+    check_cas(cas, old, subject, *names)
 
 
 def _require_raft(service: Service) -> None:

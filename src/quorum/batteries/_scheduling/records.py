@@ -59,7 +59,7 @@ class JobRecord:
 
     def last_handled_due_time(self, now: datetime) -> datetime | None:
         """Return the end of the last settled period that has begun by now."""
-        latest = now + timedelta(seconds=2 * TOLERANCE_SECONDS)  # clocks that agree differ so much
+        latest = now + timedelta(seconds=2 * TOLERANCE_SECONDS)  # the skew of clocks that agree
         return max((last for first, last in self.settled if first <= latest), default=None)
 
     def is_settled(self, due: datetime) -> bool:
