@@ -17,7 +17,7 @@ from rumor import Config, Failed, Joined, Left, Updated
 from rumor.aio import Agent, Subscription, open_agent
 
 
-async def next_news(events: Subscription, me: str) -> str:
+async def next_update(events: Subscription, me: str) -> str:
     """Wait for the next event that the user should see."""
     async for event in events:
         match event:
@@ -34,14 +34,14 @@ async def visit(room: Agent, events: Subscription) -> None:
     """Have two more members come and go, and print the events that `room` sees."""
     config, seeds, online = Config.local(), [room.address], {"status": "online"}
     async with open_agent("bob", join=seeds, config=config, meta=online) as bob:
-        print(await next_news(events, room.name))
+        print(await next_update(events, room.name))
         async with open_agent("cem", join=seeds, config=config, meta=online) as cem:
-            print(await next_news(events, room.name))
+            print(await next_update(events, room.name))
             await bob.set_meta({"status": "away"})
-            print(await next_news(events, room.name))
+            print(await next_update(events, room.name))
             await cem.leave()
-            print(await next_news(events, room.name))
-    print(await next_news(events, room.name))  # bob stopped without leaving
+            print(await next_update(events, room.name))
+    print(await next_update(events, room.name))  # bob stopped without leaving
 
 
 async def main() -> None:

@@ -131,8 +131,8 @@ class Stage:
 
     async def _subscribe(self, client: catalog.Client, number: int) -> None:
         async with client.subscribe("web") as web:
-            async for news in web:
-                found = news.instances if isinstance(news, catalog.View) else [news.instance]
+            async for update in web:
+                found = update.instances if isinstance(update, catalog.View) else [update.instance]
                 versions = [int(instance.service.tags[1][1:]) for instance in found]
                 self.seen[number] = max([self.seen[number], *versions])
 

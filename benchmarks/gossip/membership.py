@@ -100,13 +100,13 @@ class Cluster:
         self.home: dict[str, Host] = {}
         self.addresses: dict[str, list[Any]] = {}
         self.said: list[dict[str, Any]] = []
-        self.news = threading.Condition()
+        self.updated = threading.Condition()
 
     def hear(self, words: dict[str, Any]) -> None:
         """Record one line of a process's output."""
-        with self.news:
+        with self.updated:
             self.said.append(words)
-            self.news.notify_all()
+            self.updated.notify_all()
 
     def host(self) -> Host:
         """Start another process."""
@@ -116,8 +116,8 @@ class Cluster:
 
     def until(self, found: Callable[[], Any], timeout: float = TIMEOUT) -> Any:
         """Wait until `found` returns a result, or until the timeout."""
-        with self.news:
-            self.news.wait_for(found, timeout)
+        with self.updated:
+            self.updated.wait_for(found, timeout)
             return found()
 
     def one(self, ev: str, since: int, **words: Any) -> dict[str, Any]:

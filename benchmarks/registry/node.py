@@ -38,7 +38,7 @@ KEYS = 1000
 """Keys that are written and read, one after the other."""
 
 
-def question(agent: Agent, what: str, name: str) -> Callable[[], Awaitable[object]]:
+def query(agent: Agent, what: str, name: str) -> Callable[[], Awaitable[object]]:
     """Return the operation that each caller repeats."""
     numbers = count()
     match what:
@@ -64,7 +64,7 @@ async def execute(agent: Agent, nursery: trio.Nursery, command: dict[str, Any]) 
             leads = info["role"] == "leader" and applied > 0
             say(ev="role", leader=leads, applied=applied)
         case "load":
-            asked = question(agent, command.pop("what"), command.pop("name", ""))
+            asked = query(agent, command.pop("what"), command.pop("name", ""))
             nursery.start_soon(partial(Load(asked).run, **command))
 
 

@@ -5,8 +5,8 @@
         await catalog.register(Service("web", port=8080, checks=[TtlCheck(15.0)]))
         await catalog.heartbeat("web")
         async with catalog.subscribe("web") as web:
-            async for news in web:  # a View of all instances, then each Change
-                print(news, web.view.select(healthy=True))
+            async for update in web:  # a View of all instances, then each Change
+                print(update, web.view.select(healthy=True))
 
 `connect("host:port")` provides the same methods for an agent in another process. Outside trio, use
 `aio.connect` or `blocking.connect`.

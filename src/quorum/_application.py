@@ -42,8 +42,8 @@ numbers, received = [int(word) for word in sys.argv[1:]], dict()
 for number in numbers:
     signal.signal(number, lambda number, _: received.update([(number, time.monotonic())]))
 signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
-while question := os.read(0, 1):
-    age = time.monotonic() - received.pop(question[0], float("-inf"))
+while request := os.read(0, 1):
+    age = time.monotonic() - received.pop(request[0], float("-inf"))
     os.write(1, bytes([age < {DETECTOR_SECONDS_MAX}]))
 """
 

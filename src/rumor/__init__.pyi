@@ -43,8 +43,8 @@ from rumor._trio.keys import ClusterKeys as ClusterKeys
 from rumor._trio.keys import Held as Held
 from rumor._trio.keys import KeyReport as KeyReport
 from rumor._trio.opening import open_agent as open_agent
+from rumor._trio.polls import IncomingQuery as IncomingQuery
 from rumor._trio.polls import Poll as Poll
-from rumor._trio.polls import Question as Question
 from rumor._trio.polls import Response as Response
 from rumor._trio.ports import OpenPort as OpenPort
 from rumor._trio.ports import Port as Port

@@ -7,7 +7,7 @@ from quorumkit._bridge.portal import Ended
 from rumor._core.messages import Address, Coordinate, Name
 from rumor._errors import AgentClosed
 from rumor._trio.agent import Agent
-from rumor._trio.polls import Question
+from rumor._trio.polls import IncomingQuery
 
 
 class AgentProperties(Facade[C, Agent]):
@@ -29,8 +29,8 @@ class AgentProperties(Facade[C, Agent]):
         return self.inner.coordinate
 
 
-class QuestionProperties(Facade[C, Question]):
-    """The properties of `rumor.Question`."""
+class IncomingQueryProperties(Facade[C, IncomingQuery]):
+    """The properties of `rumor.IncomingQuery`."""
 
     @property
     def origin(self) -> Name:

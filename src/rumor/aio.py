@@ -23,27 +23,27 @@ from quorumkit._bridge.from_asyncio import (
 from quorumkit._bridge.user_functions import UserLoop, adapted
 from rumor._core.effects import RecordChanged
 from rumor._core.messages import Address, Name, UserEvent
-from rumor._properties import AgentProperties, QuestionProperties, make_error
+from rumor._properties import AgentProperties, IncomingQueryProperties, make_error
 from rumor._seeds import Seed
 from rumor._trio.agent import Agent as TrioAgent
 from rumor._trio.keys import ClusterKeys as TrioClusterKeys
 from rumor._trio.opening import open_agent as trio_open_agent
+from rumor._trio.polls import IncomingQuery as TrioIncomingQuery
 from rumor._trio.polls import Poll as TrioPoll
-from rumor._trio.polls import Question as TrioQuestion
 from rumor._trio.polls import Response
 from rumor._trio.subscription import Subscription as TrioSubscription
 from rumor._trio.view import Member, MembershipEvent
 
-__all__ = ["Agent", "ClusterKeys", "Event", "Poll", "Question", "Subscription", "open_agent"]
+__all__ = ["Agent", "ClusterKeys", "Event", "IncomingQuery", "Poll", "Subscription", "open_agent"]
 
 
-class Question(QuestionProperties[AsyncioCallers]):
-    """A query that this member may answer; see `rumor.Question`."""
+class IncomingQuery(IncomingQueryProperties[AsyncioCallers]):
+    """A query that this member may answer; see `rumor.IncomingQuery`."""
 
-    answer: Final = awaited(TrioQuestion.answer)
+    answer: Final = awaited(TrioIncomingQuery.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
+Event: TypeAlias = MembershipEvent | UserEvent | IncomingQuery | RecordChanged
 """Any event that a subscription yields."""
 
 
@@ -56,7 +56,9 @@ class Subscription(AsyncIterator[Event]):
 
     async def __anext__(self) -> Event:
         event = await anext(self._events)
-        return Question(self._callers, event) if isinstance(event, TrioQuestion) else event
+        return (
+            IncomingQuery(self._callers, event) if isinstance(event, TrioIncomingQuery) else event
+        )
 
 
 class Poll(AsyncioIterator[Response]):

@@ -26,13 +26,13 @@ from quorumkit._bridge.from_threads import (
 from quorumkit._bridge.user_functions import adapted, in_thread
 from rumor._core.effects import RecordChanged
 from rumor._core.messages import Address, Name, UserEvent
-from rumor._properties import AgentProperties, QuestionProperties, make_error
+from rumor._properties import AgentProperties, IncomingQueryProperties, make_error
 from rumor._seeds import Seed
 from rumor._trio.agent import Agent as TrioAgent
 from rumor._trio.keys import ClusterKeys as TrioClusterKeys
 from rumor._trio.opening import open_agent as trio_open_agent
+from rumor._trio.polls import IncomingQuery as TrioIncomingQuery
 from rumor._trio.polls import Poll as TrioPoll
-from rumor._trio.polls import Question as TrioQuestion
 from rumor._trio.polls import Response
 from rumor._trio.subscription import Subscription as TrioSubscription
 from rumor._trio.view import Member, MembershipEvent
@@ -41,8 +41,8 @@ __all__ = [
     "Agent",
     "ClusterKeys",
     "Event",
+    "IncomingQuery",
     "Poll",
-    "Question",
     "Subscription",
     "fail_after",
     "open_agent",
@@ -50,13 +50,13 @@ __all__ = [
 ]
 
 
-class Question(QuestionProperties[ThreadCallers]):
-    """A query that this member may answer; see `rumor.Question`."""
+class IncomingQuery(IncomingQueryProperties[ThreadCallers]):
+    """A query that this member may answer; see `rumor.IncomingQuery`."""
 
-    answer: Final = blocking(TrioQuestion.answer)
+    answer: Final = blocking(TrioIncomingQuery.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
+Event: TypeAlias = MembershipEvent | UserEvent | IncomingQuery | RecordChanged
 """Any event that a subscription yields."""
 
 
@@ -69,7 +69,9 @@ class Subscription(Iterator[Event]):
 
     def __next__(self) -> Event:
         event = next(self._events)
-        return Question(self._callers, event) if isinstance(event, TrioQuestion) else event
+        return (
+            IncomingQuery(self._callers, event) if isinstance(event, TrioIncomingQuery) else event
+        )
 
 
 class Poll(ThreadIterator[Response]):

@@ -77,18 +77,18 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
             assert lost != await leader_of(survivors)
             for number in range(3):
                 await client.register(Service("web", f"later-{number}"))
-            news: list[View | Change] = [first]
+            updates: list[View | Change] = [first]
             healthy: list[str] = []
             while healthy != ["later-0", "later-1", "later-2"]:
-                news.append(await anext(web))
+                updates.append(await anext(web))
                 healthy = [
                     instance.service.id for instance in web.view.select(healthy=True).instances
                 ]
-        changes = [update for update in news[1:] if isinstance(update, Change)]
+        changes = [update for update in updates[1:] if isinstance(update, Change)]
 
         assert isinstance(first, View)
         assert ["first"] == [instance.service.id for instance in first.instances]
-        assert len(news) - 1 == len(changes)
+        assert len(updates) - 1 == len(changes)
         assert sorted(changes, key=lambda change: change.index) == changes
         assert web.connected
 

@@ -309,10 +309,10 @@ def only_the_report_ends_a_snapshot(patch):
 
     def mutated(peer, match):
         mode = peer.mode
-        news = handle(peer, match)
+        is_new = handle(peer, match)
         if mode is Mode.SNAPSHOT:
             peer.mode = mode
-        return news
+        return is_new
 
     patch.setattr(Progress, "matched", mutated)
 

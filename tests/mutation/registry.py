@@ -273,7 +273,7 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
 
 
 @caught_by(RegistryRuns("Index"), REGISTRY_SWEEP)
-def answered_without_news(patch: pytest.MonkeyPatch) -> None:
+def answered_without_change(patch: pytest.MonkeyPatch) -> None:
     """A blocking query returns immediately, without a change."""
     wait = Servers._blocking_query
 
@@ -327,7 +327,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
     named("node/servers/test_lagging_server.py::test_a_subscription_fails_over_to_another_server")
 )
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
-    """A copy stays with its server while that is behind, and takes its silence for no news."""
+    """A copy stays with its server while that is behind, and takes its silence for no change."""
     patch.setattr(
         "quorumkit._tasks.interruptible_waits.InterruptibleWaits.interrupt", lambda *_: None
     )

@@ -30,9 +30,9 @@ def test_the_blocking_agent_works():
             bob.broadcast("hello", b"all")
             assert "hello" == next(event for event in events if isinstance(event, UserEvent)).name
             with bob.query("load", names=["ada"], timeout=0.3) as poll:
-                question = next(events)
-                assert ("bob", "load") == (question.origin, question.name)
-                question.answer(b"low")
+                query = next(events)
+                assert ("bob", "load") == (query.origin, query.name)
+                query.answer(b"low")
                 assert [("ada", b"low")] == [
                     (response.source, response.payload) for response in poll
                 ]

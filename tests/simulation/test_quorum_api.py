@@ -14,7 +14,7 @@ import trio
 from quorum._trio.loop import Loop
 from tests.simulation.api.__main__ import main
 from tests.simulation.api.application import Order, Shop
-from tests.simulation.api.procedures import add, at_server, found
+from tests.simulation.api.procedures import add, at_server, bootstrap
 from tests.simulation.api.run import SCENARIOS, run
 from tests.simulation.api.world import World
 
@@ -64,7 +64,7 @@ async def test_a_snapshot_is_resent_if_the_follower_loses_power_before_its_ack(
     request.addfinalizer(stack.close)
     stack.enter_context(world.network.installed())
     nursery.start_soon(world.network.run)
-    await found(world, grows=False)
+    await bootstrap(world, grows=False)
     for number in range(40):
         await at_server(world.servers[0], methodcaller("do", Shop.add, Order(number)))
     spare, save = world.hosts["n4"], Loop.snapshot_received

@@ -14,7 +14,7 @@ from catalog_agent.cli.config_file import Settings
 from catalog_agent.cli.interfaces import start_interfaces
 from catalog_agent.features.history import Overviews
 from catalog_agent.http.settings import HttpSettings
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from tests.catalog.test_certificate_expiry import issue
 
 
@@ -22,7 +22,9 @@ async def test_operators_are_warned_until_the_certificate_is_renewed(
     tmp_path, autojump_clock, caplog
 ):
     """The log has the warning once, and the alert asks for the metric that there is."""
-    async with open_cluster(AgentRegistry, application=equip, servers=1, clients=0) as cluster:
+    async with open_cluster(
+        AgentRegistry, application=add_features, servers=1, clients=0
+    ) as cluster:
         catalog, authority = cluster.nodes["s1"], trustme.CA()
         now = datetime.fromtimestamp(catalog.node.wall_clock(), UTC)
         catalog.node.certificates.watch(
@@ -46,7 +48,9 @@ async def test_operators_are_warned_until_the_certificate_is_renewed(
 
 async def test_the_certificate_of_the_https_port_is_watched(tmp_path, autojump_clock, nursery):
     """The port starts as it does in `catalog agent`."""
-    async with open_cluster(AgentRegistry, application=equip, servers=1, clients=0) as cluster:
+    async with open_cluster(
+        AgentRegistry, application=add_features, servers=1, clients=0
+    ) as cluster:
         agent, own = cluster.nodes["s1"], tmp_path / "own.pem"
         now = datetime.fromtimestamp(agent.node.wall_clock(), UTC)
         issue(tmp_path, trustme.CA(), now + timedelta(days=20))

@@ -54,12 +54,12 @@ def test_a_wrong_address_is_refused_at_once(address):
 
 
 @pytest.mark.parametrize(
-    ("module", "question"),
+    ("module", "predicate"),
     [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
 )
-def test_green_threads_cause_an_error_that_names_the_remedy(monkeypatch, module, question):
+def test_green_threads_cause_an_error_that_names_the_remedy(monkeypatch, module, predicate):
     """Trio itself would fail with an `AttributeError` about `epoll`."""
-    monkey = SimpleNamespace(**{question: lambda name: name == "select"})
+    monkey = SimpleNamespace(**{predicate: lambda name: name == "select"})
     monkeypatch.setitem(sys.modules, module, monkey)
     words = f"{module.partition('.')[0]}.*gthread"
 

@@ -534,13 +534,13 @@ class Catalog(BaseCatalog):
         """Subscribe to a service: receive all of its instances, then each change.
 
         async with catalog.subscribe("web") as web:
-            async for news in web:  # a View, then Changes
+            async for update in web:  # a View, then Changes
                 print(web.view.select(healthy=True))
 
         If the connection is lost, the subscription resumes on another server. Meanwhile `web.view`
         remains readable, and `web.age` reports how stale it is. Rapid changes to one instance may
         be coalesced. If you need only the changes, you can omit the block:
-        `async for news in catalog.subscribe("web")`.
+        `async for update in catalog.subscribe("web")`.
         """
 
         async def lookup(*args: Any, **kwargs: Any) -> Reply[View]:
@@ -566,7 +566,7 @@ class Catalog(BaseCatalog):
         """Subscribe to a key prefix: receive all of its keys, then each change.
 
         async with catalog.subscribe_keys("config/") as config:
-            async for news in config:  # a tuple of KeyValues, then KeyChanges
+            async for update in config:  # a tuple of KeyValues, then KeyChanges
                 print(config.view)
 
         If the connection is lost, the subscription resumes without a gap. If a key changes several

@@ -1,4 +1,4 @@
-"""Spreads the news of a recovery, which stops the old servers and redirects all other agents.
+"""Announces a recovery, which stops the old servers and redirects all other agents.
 
 Any holder of the gossip key can forge metadata, so gossip only says whom to call. The proof is the
 cluster ID in the handshake of that call, where certificates show who is a server.

@@ -142,7 +142,7 @@ class _SharedWatch:
         return update
 
     def publish(self, update: Update) -> None:
-        """Wake the callers for which a result is news, and is not older than their own."""
+        """Wake the callers for which a result is new, and is not older than their own."""
         if update.fingerprint != self.last.fingerprint:
             self.new_callers = dict(self.callers)
         is_equal: dict[int, bool] = {}  # most callers have the same object, so compare it once

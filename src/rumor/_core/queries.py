@@ -1,4 +1,4 @@
-"""Queries: a question to all members, or to some of them, and their answers.
+"""Queries: a request to all members, or to some of them, and their answers.
 
     origin                        all members                  origin
       │ Query, by gossip ───────────► │ does it match the filters?

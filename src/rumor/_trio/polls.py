@@ -1,4 +1,4 @@
-"""The public side of queries: a `Poll` for the sender, and a `Question` for each receiver."""
+"""The public side of queries: a `Poll` for the sender, and a `IncomingQuery` for each receiver."""
 
 from __future__ import annotations
 
@@ -76,15 +76,15 @@ class Poll:
         return self._answers.popleft()
 
 
-class Question:
-    """A query that this member may answer: ``await question.answer(...)``."""
+class IncomingQuery:
+    """A query that this member may answer: ``await query.answer(...)``."""
 
     def __init__(self, query: Query, reply: Callable[[Query, bytes], None]) -> None:
         self._query = query
         self._reply = reply
 
     def __repr__(self) -> str:
-        return f"<Question {self.name!r} of {self.origin!r}>"
+        return f"<IncomingQuery {self.name!r} of {self.origin!r}>"
 
     @property
     def origin(self) -> Name:

@@ -24,7 +24,7 @@ from rumor._core.effects import (
     Updated,
 )
 from rumor._core.messages import Address, Health, Incarnation, Name, Peer, RunId, UserEvent
-from rumor._trio.polls import Question
+from rumor._trio.polls import IncomingQuery
 from rumor.wire._codec import tags_of
 
 
@@ -60,7 +60,7 @@ MembershipEvent: TypeAlias = (
 )
 """An event about a member, such as `Joined` or `Failed`."""
 
-AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
+AgentEvent: TypeAlias = MembershipEvent | UserEvent | IncomingQuery | RecordChanged
 """Any event that a subscription yields."""
 
 

@@ -71,8 +71,8 @@ async def test_a_service_that_stays_critical_is_removed():
         await agent.register(Service("web"))
         await agent.register(Service("web", checks=[check]))
         with trio.fail_after(20):
-            async for news in web:
-                if not isinstance(news, View) and news.kind is ChangeKind.REMOVED:
+            async for update in web:
+                if not isinstance(update, View) and update.kind is ChangeKind.REMOVED:
                     break
 
         assert web.view.instances == ()

@@ -189,18 +189,18 @@ class History:
 
 async def build_cache(subscription, cache) -> None:
     """Keep a dict current from nothing but what the subscription yields."""
-    async for news in subscription:
-        if isinstance(news, View | tuple):
+    async for update in subscription:
+        if isinstance(update, View | tuple):
             cache.clear()
-            cache.update({row.key: row for row in getattr(news, "instances", news)})
-        elif isinstance(news, KeyChange) and news.entry is None:
-            del cache[news.key]
-        elif isinstance(news, KeyChange):
-            cache[news.key] = news.entry
-        elif news.kind is ChangeKind.REMOVED:
-            del cache[news.instance.key]
+            cache.update({row.key: row for row in getattr(update, "instances", update)})
+        elif isinstance(update, KeyChange) and update.entry is None:
+            del cache[update.key]
+        elif isinstance(update, KeyChange):
+            cache[update.key] = update.entry
+        elif update.kind is ChangeKind.REMOVED:
+            del cache[update.instance.key]
         else:
-            cache[news.instance.key] = news.instance
+            cache[update.instance.key] = update.instance
 
 
 @pytest.mark.long

@@ -323,14 +323,14 @@ def test_the_catalog_works_under_asyncio(address):
             assert index == (await registry.get("a")).modify_index
             with pytest.raises(Refused):
                 await registry.put("a", b"2", cas=0)
-            async with registry.subscribe("aio") as news:
-                assert isinstance(await anext(news), View)
+            async with registry.subscribe("aio") as updates:
+                assert isinstance(await anext(updates), View)
                 async with registry.registered(Service("aio")):
-                    assert isinstance(await anext(news), Change)
+                    assert isinstance(await anext(updates), Change)
                     assert ["aio"] == [
-                        instance.service.id for instance in (await news.view).instances
+                        instance.service.id for instance in (await updates.view).instances
                     ]
-                assert await news.age < TEST_TIMEOUT
+                assert await updates.age < TEST_TIMEOUT
             async with registry.session() as session, session.lock("b") as held:
                 assert held.token.session == session.id
                 assert index < await held.write(b"2")

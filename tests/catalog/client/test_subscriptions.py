@@ -225,7 +225,7 @@ async def test_the_end_of_the_block_ends_the_iteration(script, subscribing, auto
         await wait_all_tasks_blocked()
     await wait_all_tasks_blocked()
 
-    assert [view(3, 3)] == [news async for news in web]
+    assert [view(3, 3)] == [update async for update in web]
     assert not web.connected
 
 

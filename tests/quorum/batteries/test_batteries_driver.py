@@ -187,8 +187,8 @@ async def test_any_stored_item_can_be_taken(apps: list[Replica[App]], autojump_c
 async def test_a_setting_is_watched(apps: list[Replica[App]], autojump_clock):
     """Every server sees the initial None, and then each change."""
     here, there = (app.part(lambda app: app.limit) for app in apps[:2])
-    news = there.watch(Value.get)
-    assert await anext(news) is None
+    updates = there.watch(Value.get)
+    assert await anext(updates) is None
     await here.do(Value.put, 5)
-    assert 5 == await anext(news)
+    assert 5 == await anext(updates)
     assert (1, 5) == await there.read_stale(Value.versioned)

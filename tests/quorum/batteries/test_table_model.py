@@ -66,7 +66,7 @@ class Desk:
 
 
 class Read(NamedTuple):
-    """A question to a table, and the same one in SQL."""
+    """A query to a table, and the same one in SQL."""
 
     ask: Any
     sql: str

@@ -101,8 +101,8 @@ def test_an_election_starts_early_when_the_leader_exits():
         server.step([PeerStopped("b")], now=0.1)
         assert server.deadline <= 0.1 + 2 * Config().heartbeat
 
-    question = next(send for send in sends(follower.step([], now=0.2)) if send.to == "c")
-    answer = voter.step([Received("a", question.message)], now=0.2)
+    request = next(send for send in sends(follower.step([], now=0.2)) if send.to == "c")
+    answer = voter.step([Received("a", request.message)], now=0.2)
     assert Send("a", VoteReply(3, granted=True, pre_vote=True)) in sends(answer)
 
 

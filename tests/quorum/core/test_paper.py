@@ -566,8 +566,8 @@ def test_a_pre_vote_precedes_the_term_increment():
     effects = server.time_out()
 
     assert server.term == 4
-    question = RequestVote(5, 0, 0, pre_vote=True)
-    assert [("b", question), ("c", question)] == sent(effects, RequestVote)
+    request = RequestVote(5, 0, 0, pre_vote=True)
+    assert [("b", request), ("c", request)] == sent(effects, RequestVote)
     server.receive("b", VoteReply(4, granted=True, pre_vote=True))
     assert (5, Role.CANDIDATE) == (server.term, server.role)
 

@@ -150,16 +150,16 @@ def test_a_read_index_reply_from_before_a_restart_is_ignored(make_group):
     group.elect("b")
     group.step("a", ReadRequested(101))
     group.settle(lambda _s, to, _m: to == "b")
-    (old_question,) = [
+    (old_request,) = [
         e.message for e in group.effects("a", Send) if isinstance(e.message, ReadIndex)
     ]
-    term, members = old_question.term, Members(voters=("a", "b", "c"))
+    term, members = old_request.term, Members(voters=("a", "b", "c"))
     recovered = Recovered(term, None, SnapshotMark(members=members))
     again = Raft("a", recovered, Config(), now=group.now, random=random.Random("another life"))
     again.step([Received("b", AppendEntries(term, 0, 0, 0, 9, Entries(1)))], now=group.now)
     again.step([ReadRequested(102)], now=group.now)
 
-    late = Received("b", ReadIndexReply(term, old_question.context, 0))
+    late = Received("b", ReadIndexReply(term, old_request.context, 0))
 
     assert [] == again.step([late], now=group.now)
 

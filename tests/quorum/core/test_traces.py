@@ -441,9 +441,9 @@ def _format_message(message: Message) -> str:
         case TimeoutNow() | ConfirmLeader() | ConfirmReply():
             return f"{type(message).__name__} {term}"
         case ReadIndex(_, context):
-            return f"ReadIndex {term}, question {context}"
+            return f"ReadIndex {term}, request {context}"
         case ReadIndexReply(_, context, index):
-            return f"ReadIndex {term}, question {context}: " + (
+            return f"ReadIndex {term}, request {context}: " + (
                 "no" if index is None else f"{index}"
             )
         case _:

@@ -1,4 +1,4 @@
-"""Servers with `join` add themselves, and never found a cluster."""
+"""Servers with `join` add themselves, and never bootstrap a cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def site(nursery, tmp_path, monkeypatch):
 
 
 async def start(site, name, **settings):
-    """Let n1 found a cluster, or another server join n1."""
+    """Let n1 bootstrap a cluster, or another server join n1."""
     first = site.members["n1"]
     usual = {"members": {"n1": first}} if name == "n1" else {"members": None, "join": first}
     await site.start(name, **{"bind": site.members[name], **usual, **settings})

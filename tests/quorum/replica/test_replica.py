@@ -226,9 +226,9 @@ async def test_all_calls_fail_once_the_server_has_stopped(nursery, autojump_cloc
     replica = await cluster.start("ann")  # alone: nothing is committed
     errors = []
 
-    async def ask(question):
+    async def ask(request):
         with pytest.raises(Stopped) as caught:
-            await question()
+            await request()
         errors.append(str(caught.value))
 
     async with trio.open_nursery() as callers:
@@ -329,9 +329,9 @@ async def test_a_call_without_a_majority_times_out(nursery, autojump_clock):
     """It says what became of the command; after a read nothing is in doubt."""
     cluster = Cluster(nursery)
     replica = await cluster.start("ann")
-    for question in (replica.do(Counter.add, 1), replica.read(Counter.above, 1)):
+    for request in (replica.do(Counter.add, 1), replica.read(Counter.above, 1)):
         with pytest.raises(Unavailable, match=r"no success within 1\d s.*Nothing was written"):
-            await question
+            await request
 
 
 @pytest.mark.long

@@ -33,7 +33,7 @@ def serve(site, name, **settings):
 
 
 async def start_alone(site, name):
-    """Let a server found its own cluster, and return the ID."""
+    """Let a server bootstrap its own cluster, and return the ID."""
     await start(site, name, join=None, members={name: site.members[name]})
     await site.running[name].do(Counter.add, 1)
     return site.running[name].server.statistics().cluster_id

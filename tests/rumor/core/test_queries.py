@@ -260,9 +260,9 @@ def test_old_queries_and_implausible_clock_jumps_are_ignored() -> None:
 
     me = Peer("me", address_of("me"))
     again = Swim(me, QUIET, now=0.0, random=Random(1), encode=encode, clock=3)
-    for clock, news in ((3, 0), (4, 1)):
+    for clock, deliveries in ((3, 0), (4, 1)):
         effects = again.step([Received(("1.1.1.1", 1), Gossip(), (foreign(clock=clock),))], now=0.0)
-        assert len(only(Deliver, effects)) == news
+        assert len(only(Deliver, effects)) == deliveries
 
 
 def test_the_first_query_of_a_new_member_is_delivered() -> None:

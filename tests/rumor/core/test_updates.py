@@ -171,7 +171,7 @@ def test_suspicion_times_count_live_members_only() -> None:
 
 
 def test_a_confirmation_is_passed_on_and_a_repetition_is_not() -> None:
-    """Others can count the second accuser too; the same accuser again is no news."""
+    """Others can count the second accuser too; the same accuser again changes nothing."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
     bench.receive_gossip(Suspect("x", 0, "a"))
     second = gossip_in(bench.receive_gossip(Suspect("x", 0, "b")))

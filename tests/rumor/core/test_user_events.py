@@ -129,8 +129,8 @@ def test_member_updates_do_not_starve_events() -> None:
     number = 0
     while datagrams < 4 * limit + 12:
         number += 1
-        news = [alive(name, number, b"m" * 500) for name in "abc"]
-        for send in only(Send, bench.receive_gossip(*news)):
+        updates = [alive(name, number, b"m" * 500) for name in "abc"]
+        for send in only(Send, bench.receive_gossip(*updates)):
             datagrams += 1
             times_sent += any(b"deploy" in word for word in send.gossip)
 
@@ -146,9 +146,9 @@ def test_events_do_not_starve_member_updates() -> None:
     bench.receive_gossip(*flood)
     sends = only(Send, bench.receive_gossip(alive("a", 5, b"m" * 500)))
 
-    news = encode(alive("a", 5, b"m" * 500))
+    update = encode(alive("a", 5, b"m" * 500))
     assert sends
-    assert any(news in send.gossip for send in sends)
+    assert any(update in send.gossip for send in sends)
 
 
 @pytest.mark.parametrize("word", [Leave("a", 0, address_of("a")), alive("a", 5), Dead("x", 1, "z")])

@@ -15,8 +15,8 @@ from rumor import (
     Agent,
     AgentClosed,
     Config,
+    IncomingQuery,
     Overloaded,
-    Question,
     TooLarge,
     open_agent,
 )
@@ -28,12 +28,12 @@ Clock = trio.testing.MockClock
 
 
 async def answer_all(agent: Agent, *, task_status: trio.TaskStatus[None]) -> None:
-    """Answer each question with one's own name."""
+    """Answer each query with one's own name."""
     async with agent.subscribe() as events:
         task_status.started()
         async for event in events:
-            if isinstance(event, Question):
-                with suppress(AgentClosed):  # a question in the last moment
+            if isinstance(event, IncomingQuery):
+                with suppress(AgentClosed):  # a query in the last moment
                     await event.answer(f"{agent.name}: {event.payload.decode()}".encode())
 
 
@@ -141,7 +141,7 @@ async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> 
                     pass
         async with agent.subscribe() as events, agent.query("third") as poll:
             async for event in events:
-                if isinstance(event, Question):
+                if isinstance(event, IncomingQuery):
                     assert (event.origin, event.name, event.payload) == ("a", "third", b"")
                     with pytest.raises(TooLarge, match="768"):
                         await event.answer(b"x" * 769)
@@ -166,18 +166,18 @@ async def test_an_open_query_ends_when_its_agent_closes(autojump_clock: Clock) -
                     seen.append("end")
 
             nursery.start_soon(wait)
-            questions = [event async for event in first_question(events)]
+            queries = [event async for event in first_query(events)]
             agent.close()
         with pytest.raises(AgentClosed):
-            await questions[0].answer(b"late")
+            await queries[0].answer(b"late")
 
         assert seen == ["end"]
 
 
-async def first_question(events: Any) -> AsyncIterator[Question]:
+async def first_query(events: Any) -> AsyncIterator[IncomingQuery]:
     """Read events until a query arrives."""
     async for event in events:
-        if isinstance(event, Question):
+        if isinstance(event, IncomingQuery):
             yield event
             return
 

@@ -52,7 +52,7 @@ class Cluster:
         return member
 
     async def boot(self, size: int, **arguments: Any) -> list[Watched]:
-        """Start members, and let the news of their joins pass."""
+        """Start members, and wait until their joins have spread."""
         members = [await self.start(number, **arguments) for number in range(size)]
         await trio.sleep(15)
         return members

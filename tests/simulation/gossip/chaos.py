@@ -408,7 +408,7 @@ def detection_max(config: Config, members: int) -> float:
     """Return the bound, in periods, for all members to detect a crash without other faults.
 
     Round robin bounds the time until the first accusation by two traversals; then the suspicion
-    runs its longest time; then the news spreads, in the worst case by an exchange.
+    runs its longest time; then the update spreads, in the worst case by an exchange.
     """
     suspicion = suspicion_time(config.suspicion_multiplier, members, 1.0)
     spreading = 3 * config.tuning.exchange_interval / config.probe_interval

@@ -373,8 +373,8 @@ class Search:
                     self._matching.add(pair)
         if after.match and after.match != before.match:
             _check_match(servers, after)
-        news = outcome.elected or after.state.commit > before.state.commit
-        if not news:
+        has_progressed = outcome.elected or after.state.commit > before.state.commit
+        if not has_progressed:
             return number
         history = self._histories[number]
         if outcome.elected:
@@ -472,8 +472,8 @@ def _commit(history: History, servers: tuple[Local, ...], force: Local, server: 
     }
     if not is_quorum(members, holders):
         raise Violation("Commit", f"{server.name} committed {commit}, durable on {sorted(holders)}")
-    news = tuple((entry, term) for entry in server.log[known:commit])
-    return evolve(history, committed=history.committed + news)
+    added = tuple((entry, term) for entry in server.log[known:commit])
+    return evolve(history, committed=history.committed + added)
 
 
 def _describe_message(message: Message) -> str:

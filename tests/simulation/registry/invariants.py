@@ -275,7 +275,7 @@ class Invariants(Replicas):
         took = self.now() - since + self.ahead(since)
         least = min(seconds, OUTAGE_SECONDS) if lost else seconds
         if index <= after and took < least * (1 - DRIFT) - SLACK:
-            raise Violation("Index", f"no news after {after}, in {took:.3f} s")
+            raise Violation("Index", f"no change after {after}, in {took:.3f} s")
 
     def held(self, who: str, entries: Sequence[KeyValue], prefix: str, index: int) -> None:
         """Check a subscriber's copy of the keys with a prefix at an index."""

@@ -123,22 +123,22 @@ class Workload:
                 agent.nursery.start_soon(self._watch_copy, agent, subscription)
                 copy: dict[object, Instance] = {}
                 who, before = agent.site.id, 0
-                async for news in subscription:
-                    if news.index < before:
-                        raise Violation("Order", f"{who} was told of {news.index} after {before}")
-                    if news.index > before:
+                async for update in subscription:
+                    if update.index < before:
+                        raise Violation("Order", f"{who} was told of {update.index} after {before}")
+                    if update.index > before:
                         self.observer.told(who, name, copy.values(), before)
-                    before = news.index
-                    if isinstance(news, View):
-                        copy = {instance.key: instance for instance in news.instances}
+                    before = update.index
+                    if isinstance(update, View):
+                        copy = {instance.key: instance for instance in update.instances}
                         continue
                     self.observer.counts["changes told"] += 1
-                    if (copy.pop(news.instance.key, None) is None) != (
-                        news.kind is ChangeKind.ADDED
+                    if (copy.pop(update.instance.key, None) is None) != (
+                        update.kind is ChangeKind.ADDED
                     ):
-                        raise Violation("Order", f"{who} was told of {news}")
-                    if news.kind is not ChangeKind.REMOVED:
-                        copy[news.instance.key] = news.instance
+                        raise Violation("Order", f"{who} was told of {update}")
+                    if update.kind is not ChangeKind.REMOVED:
+                        copy[update.instance.key] = update.instance
 
         return follow
 
@@ -182,7 +182,7 @@ class Workload:
                 else:
                     await self._wait(agent, key)
             except QuorumError:
-                self.observer.counts["questions unanswered"] += 1
+                self.observer.counts["queries unanswered"] += 1
 
     async def _read(self, agent: Agent, key: str) -> KeyValue | None:
         invoked = next(self._order)

@@ -64,7 +64,7 @@ class Kind(ABC):
         """Let the program in this folder compute another state from the same orders."""
 
     def init(self, machine: Machine, run: Run) -> None:
-        """Let this machine found a cluster alone."""
+        """Let this machine bootstrap a cluster alone."""
         run(machine, f"quorum init {machine.data}")
 
     def install(self, machine: Machine, run: Run) -> None:  # noqa: B027 - most need nothing

@@ -40,16 +40,16 @@ async def open_agent(
     discover: rumor.Discovery | None = None,
     reload: Callable[[], Awaitable[tuple[str, ...]]] | None = None,
 ) -> AsyncIterator[Agent]:
-    """Run `catalog.open_catalog` with an `AgentRegistry`, and `equip` the agent."""
+    """Run `catalog.open_catalog` with an `AgentRegistry`, and add the other features."""
     registry = AgentRegistry() if registry is None else registry
     async with open_catalog(
         config, registry, on_leader=on_leader, discover=discover, reload=reload
     ) as agent:
-        await equip(agent)
+        await add_features(agent)
         yield agent
 
 
-async def equip(agent: Agent) -> None:
+async def add_features(agent: Agent) -> None:
     """Add events, the overview and the execution of queries to an agent, and start their tasks."""
     node, config = agent.node, agent.node.config
     registrar, lookups = node.registrar, node.lookups

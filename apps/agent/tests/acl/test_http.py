@@ -208,10 +208,10 @@ async def test_tokens_are_listed_by_one_property(root):
 
 async def test_the_permissions_of_a_token_can_be_queried(web):
     """The request needs no further permission."""
-    questions = [{"Resource": "key", "Segment": "a", "Access": "write"}]
-    answer = await web.post("internal/acl/authorize?token=root", json=questions)
+    wanted = [{"Resource": "key", "Segment": "a", "Access": "write"}]
+    answer = await web.post("internal/acl/authorize?token=root", json=wanted)
 
-    assert [questions[0] | {"Allow": True}] == answer.json()
+    assert [wanted[0] | {"Allow": True}] == answer.json()
 
 
 async def test_a_template_shows_what_it_grants(root):

@@ -17,7 +17,7 @@ from catalog.testing import open_cluster
 from catalog_agent.features.events import UserEvents
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from tests.catalog.node.access.test_lasting_requests import POLICY, REVOCATIONS, TOKEN
 
 
@@ -26,7 +26,7 @@ async def root(autojump_clock, acl):
     """The catalog of a server, with the management token."""
     configure = partial(evolve, acl=acl)
     async with open_cluster(
-        AgentRegistry, servers=1, clients=0, configure=configure, application=equip
+        AgentRegistry, servers=1, clients=0, configure=configure, application=add_features
     ) as cluster:
         await trio.sleep(2)
         root = cluster.nodes["s1"].with_token("root")

@@ -17,7 +17,7 @@ from catalog.testing import open_cluster
 from catalog_agent import snapshots
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from tests.catalog.node.access.conftest import QUICK, ROOT
 
 
@@ -29,7 +29,7 @@ async def test_the_configured_management_token_survives_a_restore(autojump_clock
     def cluster_with(table):
         return open_cluster(
             AgentRegistry,
-            application=equip,
+            application=add_features,
             servers=1,
             clients=0,
             configure=lambda config: evolve(config, acl=table),

@@ -24,7 +24,7 @@ from catalog_agent.features.queries import (
 )
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from tests.catalog.node.access.test_outages import (
     AGENT,
     OWN_NODE,
@@ -46,7 +46,7 @@ async def cluster(acl, autojump_clock):
     def configure(config):
         return evolve(config, acl=evolve(acl, agent=ROOT if config.server else AGENT))
 
-    opening = open_cluster(AgentRegistry, servers=1, configure=configure, application=equip)
+    opening = open_cluster(AgentRegistry, servers=1, configure=configure, application=add_features)
     async with opening as cluster:
         await trio.sleep(2)
         await create(cluster, OWN_NODE, AGENT)

@@ -25,7 +25,7 @@ from catalog_agent.exit_status import Failure
 from catalog_agent.features.queries import QueryExecution
 from catalog_agent.http.server import serve_http
 from catalog_agent.http.settings import HttpSettings
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 
 SECRET = "22222222-2222-2222-2222-222222222222"
 ALL = {"policies": 1, "roles": 1, "tokens": 4, "nodes": 2, "queries": 2, "keys": 4}
@@ -54,7 +54,7 @@ async def node(autojump_clock):
     acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
     async with open_cluster(
         AgentRegistry,
-        application=equip,
+        application=add_features,
         servers=1,
         clients=0,
         configure=lambda config: evolve(config, acl=acl),
@@ -131,7 +131,7 @@ async def test_an_import_fails_if_verification_reads_other_data(
 
 
 async def test_a_consul_without_access_control_is_copied(autojump_clock, run, answers):
-    """It refuses all questions about tokens."""
+    """It refuses all requests about tokens."""
     answers |= {path: (401, "ACL support disabled") for path in answers if "/acl/" in path}
 
     assert {"nodes": 2, "queries": 2, "keys": 4} == (await run())["copied"]

@@ -28,7 +28,7 @@ from catalog_agent.dns.datagrams import Query
 from catalog_agent.dns.records import encode
 from catalog_agent.dns.server import DATAGRAMS_MAX, DnsServer
 from catalog_agent.dns.settings import DnsSettings
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from catalog_agent.snapshots import restore, save
 
 READER = Token("22222222-2222-2222-2222-222222222222", "dns", identities=[Identity("service", "x")])
@@ -117,7 +117,7 @@ def test_cached_responses_equal_those_of_a_new_server(steps):
     async def compare() -> None:
         opening = open_cluster(
             AgentRegistry,
-            application=equip,
+            application=add_features,
             servers=1,
             clients=0,
             configure=lambda config: evolve(config, acl=acl),

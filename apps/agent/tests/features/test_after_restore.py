@@ -28,7 +28,7 @@ from catalog.testing import open_cluster
 from catalog_agent.features.history import History
 from catalog_agent.features.queries import Queries
 from catalog_agent.features.restores import ABANDONED_SECONDS, CHUNK_BYTES, Restores
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from catalog_agent.snapshots import restore, save
 from quorum import command
 
@@ -43,7 +43,7 @@ def backup(store) -> bytes:
 
 def open_one(**settings):
     return open_cluster(
-        AgentRegistry, application=equip, **{"servers": 1, "clients": 0, **settings}
+        AgentRegistry, application=add_features, **{"servers": 1, "clients": 0, **settings}
     )
 
 

@@ -10,14 +10,14 @@ from catalog.testing import open_cluster
 from catalog_agent.features.events import UserEvents
 from catalog_agent.features.history import History, HistoryKind, Overviews
 from catalog_agent.features.queries import PreparedQuery, Queries, QueryExecution, QueryService
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 
 
 async def test_requests_and_answers_round_trip(autojump_clock):
     """The client is connected to an agent that is no server."""
     query = PreparedQuery("q", QueryService("web"), "w", token="secret")
     async with (
-        open_cluster(AgentRegistry, application=equip, servers=1) as cluster,
+        open_cluster(AgentRegistry, application=add_features, servers=1) as cluster,
         cluster.connect("c1") as client,
     ):
         await client.register(Service("web"))
@@ -51,7 +51,7 @@ def test_only_the_firing_of_an_event_may_not_be_repeated():
 async def test_a_blocking_query_for_events_gets_its_full_wait(autojump_clock):
     """No timeout of the connection ends it earlier."""
     async with (
-        open_cluster(AgentRegistry, application=equip, servers=1, clients=0) as cluster,
+        open_cluster(AgentRegistry, application=add_features, servers=1, clients=0) as cluster,
         cluster.connect("s1") as client,
     ):
         before, begun = await client.call(UserEvents.list), trio.current_time()

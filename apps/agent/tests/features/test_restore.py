@@ -27,7 +27,7 @@ from catalog_agent.features import restores
 from catalog_agent.features.history import History
 from catalog_agent.features.history.part import Leader
 from catalog_agent.features.restores import MALFORMED, Restores
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from quorum.batteries import Table
 from tests.catalog.registry.services.steps import instances, refusal
 from tests.catalog.stores import Store
@@ -306,7 +306,9 @@ def test_a_restore_that_fails_at_its_end_changes_nothing(new):
 
 async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
     """It has an instance that has ended and a node that has failed, and lacks a new instance."""
-    async with open_cluster(AgentRegistry, application=equip, servers=1, clients=2) as cluster:
+    async with open_cluster(
+        AgentRegistry, application=add_features, servers=1, clients=2
+    ) as cluster:
         server, first, second = (cluster.nodes[name] for name in ("s1", "c1", "c2"))
         await first.register(Service("web", "ended"))
         await second.register(Service("web", "failed"))

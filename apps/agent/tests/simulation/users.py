@@ -14,7 +14,7 @@ from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.features.events import UserEvents
 from catalog_agent.features.queries import Queries, QueryExecution
 from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.outages import Find, Users
 from tests.simulation.registry.site import Agent, Site
@@ -31,7 +31,7 @@ class AgentWorkload(WanWorkload):
         """Start users at all agents."""
         super().install()
         for site in self.borders.world.sites.values():
-            site.scripts += [equip, self.tell, self.listen]
+            site.scripts += [add_features, self.tell, self.listen]
             if not site.joined:
                 site.scripts.append(self.find_anywhere)
 

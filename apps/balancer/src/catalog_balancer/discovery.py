@@ -342,8 +342,8 @@ class _ServiceFollower:
                 if not all(endpoint.name.startswith(here) for endpoint in self.balancer.endpoints):
                     return  # it knows more, from before a new token or a `fork`
                 own = await _local_instances(self.client, self.balancer.service)
-                is_news = own or self.balancer.endpoints  # the last one may have left
-                if is_news and not self.answered.is_set() and not self.instances[""]:
+                may_differ = own or self.balancer.endpoints  # the last one may have left
+                if may_differ and not self.answered.is_set() and not self.instances[""]:
                     self.balancer.update(_endpoint(instance, 0, 0.0) for instance in own)
                     _report_outage(
                         self.balancer, "no server has answered, so these are the agent's own"

@@ -43,7 +43,7 @@ NOT_HOLDER: Final = "not the holder"
 """The session does not hold the key."""
 
 TOMBSTONES_MAX: Final = 4096  # part of the replicated behaviour: it must not change
-"""More tombstones would mean fewer answers without news, and slower lists."""
+"""More tombstones would mean fewer spurious wake-ups, and slower lists."""
 
 ANY_KEY: Final = "keys"
 """The topic of all changes of keys."""

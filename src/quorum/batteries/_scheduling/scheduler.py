@@ -133,7 +133,7 @@ class Scheduler:
         if record.status.schedule == self._timetable.text or seconds <= OTHER_SCHEDULE_SECONDS:
             await _wait(changed, seconds)
         elif not await _wait(changed, OTHER_SCHEDULE_SECONDS):
-            await self._schedules.do(Schedules.call_roll, worker.id, await worker.clock())
+            await self._schedules.do(Schedules.request_check_ins, worker.id, await worker.clock())
 
     def _claim_delay(self, record: JobRecord) -> float:
         """Return the seconds for which this worker leaves a run to the others."""

@@ -229,7 +229,7 @@ class Invariants:
 
     def applied(self, name: NodeId, index: Index, result: Any) -> bool:
         """Check a result; return whether this server is the first to apply the entry."""
-        news = index not in self._results
+        is_new = index not in self._results
         first = self._results.setdefault(index, result)
         if first != result:
             raise Violation(
@@ -237,7 +237,7 @@ class Invariants:
                 f"entry {index} gave {result!r} on {name} and {first!r} elsewhere: the machine is "
                 "not deterministic, or was fed differently",
             )
-        return news
+        return is_new
 
     def snapshotted(self, name: NodeId, index: Index, data: bytes) -> None:
         """Check a snapshot against the other servers' snapshots at the same index."""

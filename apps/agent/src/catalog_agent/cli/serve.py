@@ -355,7 +355,7 @@ def _check_flags(flags: Flags) -> None:
     if flags.server and not flags.bootstrap_expect and not flags.data_dir:
         raise ValueError(
             "a server needs --data-dir, or else --bootstrap-expect: 1 to be alone, 3 or 5 to "
-            "found a cluster with others"
+            "bootstrap a cluster with others"
         )
     for flag, value in servers.items():
         if value and not flags.server:

@@ -20,7 +20,7 @@ class ConsumerMonitor:
     """The consumer's reported state, kept up to date after `start`."""
 
     report: ConsumerReport
-    _news: trio.Event = field(factory=trio.Event)
+    _updated: trio.Event = field(factory=trio.Event)
     _last: tuple[float, int] | None = None
 
     @property
@@ -38,8 +38,8 @@ class ConsumerMonitor:
     async def _listen(self, consumer: Child) -> None:
         async for line in consumer.lines():
             self.take(json.loads(line), now=trio.current_time())
-            self._news.set()
-            self._news = trio.Event()
+            self._updated.set()
+            self._updated = trio.Event()
 
     def take(self, said: dict[str, Any], *, now: float) -> None:
         """Note one line."""
@@ -57,23 +57,23 @@ class ConsumerMonitor:
     async def wait_unused(self, names: frozenset[str]) -> None:
         """Wait until these providers get no calls, except probes."""
         while (names & self.sees).difference(self.report.ejected):
-            await self._news.wait()
+            await self._updated.wait()
 
     async def wait_list(self, *, has: frozenset[str], lacks: frozenset[str] = frozenset()) -> None:
         """Wait until the list has some providers and lacks others."""
         while not (has <= self.sees and lacks.isdisjoint(self.sees)):
-            await self._news.wait()
+            await self._updated.wait()
 
     async def wait_reserve(self, names: frozenset[str]) -> None:
         """Wait until it knows these providers of other data centres, so that it can fail over."""
         while not names.issubset(self.report.reserve):
-            await self._news.wait()
+            await self._updated.wait()
 
     async def wait_calls(self, count: int) -> None:
         """Wait until this many more calls have completed."""
         goal = self.report.calls + count
         while self.report.calls < goal:
-            await self._news.wait()
+            await self._updated.wait()
 
     def check(self, scene: Scene, *, sees: frozenset[str], blameless: frozenset[str]) -> None:
         """Check the consumer's provider list and errors.

@@ -38,8 +38,8 @@ from catalog_agent.http.responses import Response, read_headers
 
 TTL_SECONDS: Final = (60.0, 86400.0)
 """The shortest and the longest life of a token that expires, as in Consul."""
-QUESTIONS_MAX: Final = 64
-"""Questions in one request for `authorize`, as in Consul."""
+PERMISSIONS_MAX: Final = 64
+"""The maximum number of permissions in one request for `authorize`, as in Consul."""
 FILTERS: Final = ("policy", "role", "authmethod", "servicename")
 AGENT_TOKENS: Final = {kind.value: kind for kind in AgentToken} | {
     "acl_token": AgentToken.DEFAULT,
@@ -218,11 +218,11 @@ async def login(call: HttpRequest) -> NoReturn:
 
 
 async def authorize(call: HttpRequest) -> Response:
-    """Return for each question whether the token may do it."""
+    """Return for each permission whether the token has it."""
     asked = await read_list(call, "Request")
-    if len(asked) > QUESTIONS_MAX:
-        raise HttpError(400, f"{len(asked)} questions; at most {QUESTIONS_MAX} are answered")
-    questions = [_parse_permission(entry) for entry in asked]
+    if len(asked) > PERMISSIONS_MAX:
+        raise HttpError(400, f"{len(asked)} permissions; at most {PERMISSIONS_MAX} are checked")
+    wanted = [_parse_permission(entry) for entry in asked]
     permissions = permissions_of(await call.catalog.read(Tokens.resolve))
     return call.json(
         [
@@ -232,7 +232,7 @@ async def authorize(call: HttpRequest) -> Response:
                 **({"Segment": name} if name else {}),
                 "Allow": permissions.decide(resource, access, name).allowed,
             }
-            for resource, access, name in questions
+            for resource, access, name in wanted
         ]
     )
 

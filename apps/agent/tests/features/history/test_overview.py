@@ -12,13 +12,15 @@ from catalog_agent.cli.monitoring import screen
 from catalog_agent.features.history import Overviews, poll_overview
 from catalog_agent.features.history.summaries import member_problems
 from catalog_agent.monitoring import describe_overview
-from catalog_agent.registry import AgentRegistry, equip
+from catalog_agent.registry import AgentRegistry, add_features
 
 
 @pytest.mark.long
 async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clock):
     """One of three servers may fail, and then none."""
-    async with open_cluster(AgentRegistry, application=equip, servers=3, clients=0) as cluster:
+    async with open_cluster(
+        AgentRegistry, application=add_features, servers=3, clients=0
+    ) as cluster:
         node = cluster.nodes["s1"]
         await trio.sleep(12)
         before = screen(await describe_overview(node, await node.call(Overviews.overview)))
@@ -34,7 +36,9 @@ async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clo
 async def test_a_problem_names_three_failing_instances_and_counts_the_rest(autojump_clock):
     """The worst one comes first, with its cause."""
     statuses = [Status.PASSING, Status.WARNING, *[Status.CRITICAL] * 4]
-    async with open_cluster(AgentRegistry, application=equip, servers=1, clients=0) as cluster:
+    async with open_cluster(
+        AgentRegistry, application=add_features, servers=1, clients=0
+    ) as cluster:
         agent = cluster.nodes["s1"]
         for name, status in zip("abcdef", statuses, strict=True):
             await agent.register(Service("web", id=name, checks=[TtlCheck(60, status=status)]))
@@ -55,7 +59,7 @@ def test_the_problem_of_a_failed_node_says_what_to_do():
 
 async def test_a_client_agent_shows_a_flapping_check(autojump_clock):
     """The overview that is polled has the same services, but needs no history."""
-    async with open_cluster(AgentRegistry, application=equip, servers=1) as cluster:
+    async with open_cluster(AgentRegistry, application=add_features, servers=1) as cluster:
         agent = cluster.nodes["c1"]
         await agent.register(Service("web", checks=[TtlCheck(60, status=Status.PASSING)]))
         for status in [Status.CRITICAL, Status.PASSING] * 3:

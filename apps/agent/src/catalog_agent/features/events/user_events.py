@@ -93,9 +93,9 @@ class UserEvents:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Receive events until cancelled."""
-        async with self._gossip.subscribe(records=False) as news:
+        async with self._gossip.subscribe(records=False) as events:
             task_status.started()
-            async for event in news:
+            async for event in events:
                 if isinstance(event, UserEvent):
                     self._handle_event(event)
                 elif isinstance(event, rumor.EventsLost):

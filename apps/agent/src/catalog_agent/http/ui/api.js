@@ -102,9 +102,9 @@ export function useLive(path, parameters = {}, { every, after } = {}) {
     if (hidden) return;
     const controller = new AbortController();
     const { signal } = controller;
-    follow(path, parameters, { every, signal }, (news) => {
+    follow(path, parameters, { every, signal }, (changes) => {
       if (signal.aborted) return;
-      setState((old) => ({ ...(old.subject === subject && old), ...news, subject }));
+      setState((old) => ({ ...(old.subject === subject && old), ...changes, subject }));
     });
     return () => controller.abort();
   }, [subject, parameters.limit, hidden, after]);
