@@ -5,7 +5,7 @@ RumorError
 ├── JoinFailed             no seed answered; the agent keeps its list and may try again
 ├── TooLarge               also a ValueError: something exceeds its limit, nothing was sent
 ├── KeysIncomplete         not all members carried out a key operation; see `report`
-├── NotFailed              also a ValueError: a member to dismiss is alive or unknown
+├── NotFailed              also a ValueError: the member for `force_leave` is alive or unknown
 ├── Overloaded             too many events or queries are under way; nothing was sent, try later
 ├── AgentClosed            the agent has left or was closed; open a new one
 └── ProtocolError          bytes from the network are not ours; they are dropped and counted
@@ -53,7 +53,7 @@ class KeysIncomplete(RumorError, ErrorWithOutcome):
 
 
 class NotFailed(RumorError, ValueError):
-    """A member cannot be dismissed: it is alive or unknown. Nothing changed."""
+    """A member cannot be forced to leave: it is alive or unknown. Nothing changed."""
 
 
 class Overloaded(RumorError, ErrorWithOutcome):

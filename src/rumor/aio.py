@@ -120,7 +120,7 @@ class Agent(AgentProperties[AsyncioCallers]):
     filter_inbound: Final = awaited(as_async(TrioAgent.filter_inbound))
     set_cluster_id: Final = awaited(as_async(TrioAgent.set_cluster_id))
     leave: Final = awaited(TrioAgent.leave)
-    dismiss: Final = awaited(TrioAgent.dismiss)
+    force_leave: Final = awaited(TrioAgent.force_leave)
     set_meta: Final = awaited(TrioAgent.set_meta)
     publish: Final = awaited(TrioAgent.publish)
     records: Final = awaited(as_async(TrioAgent.records))

@@ -133,7 +133,7 @@ class Agent(AgentProperties[ThreadCallers]):
     filter_inbound: Final = blocking(as_async(TrioAgent.filter_inbound))
     set_cluster_id: Final = blocking(as_async(TrioAgent.set_cluster_id))
     leave: Final = blocking(TrioAgent.leave)
-    dismiss: Final = blocking(TrioAgent.dismiss)
+    force_leave: Final = blocking(TrioAgent.force_leave)
     set_meta: Final = blocking(TrioAgent.set_meta)
     publish: Final = blocking(TrioAgent.publish)
     records: Final = blocking(as_async(TrioAgent.records))

@@ -114,7 +114,7 @@ async def test_an_initial_voter_knows_its_peers_addresses(tmp_path):
     ("before", "after", "text"),
     [
         ('name = "n1"', "", r"name is missing: .* or set QUORUM_NAME"),
-        ('name = "n1"', "name = 1", r"shop.toml: name is 1, must be a text"),
+        ('name = "n1"', "name = 1", r"shop.toml: name is 1, must be a string"),
         ("cluster", "clutser", r"no setting 'clutser'; there are: name, cluster, data_dir, mem"),
         ("heartbeat", "hartbeat", r"shop.toml: raft has no setting 'hartbeat'; there are: heart"),
         (

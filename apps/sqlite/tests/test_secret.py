@@ -19,7 +19,7 @@ import pathlib, sqlite3, sys, psutil, quorum_sqlite
 bind, seed, secret_file = sys.argv[1:]
 secret = pathlib.Path(secret_file).read_text()
 with quorum_sqlite.serve(data_dir="data", bind=bind, join=seed, secret=secret):
-    assert not any(secret in "".join(one.cmdline()) for one in psutil.Process().children())
+    assert not any(secret in "".join(child.cmdline()) for child in psutil.Process().children())
     sqlite3.connect("data", timeout=60).execute("CREATE TABLE orders (item)")
     print("wrote")
 """

@@ -394,7 +394,7 @@ class TcpLinks(FindsCluster):
     def _log_closed(self, caller: NodeId | None, host: str, reason: str) -> None:
         """Rate-limit warnings about unknown peers, because a refused server keeps reconnecting."""
         level = WARNING if caller or self._refusals.failed(reason, trio.current_time()) else DEBUG
-        peer = caller or f"a stranger at {host}"
+        peer = caller or f"an unknown peer at {host}"
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
         log_event(level, "connection_closed", text, server=self.id, peer=peer, error=reason)
 

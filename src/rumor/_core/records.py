@@ -43,7 +43,7 @@ DATAGRAMS_MAX = 16
 """Datagrams of one batch to each receiver; lazy push delivers the rest."""
 
 FORWARDED_MAX = 64
-"""More deltas at once mean that this member was behind, so the others already know their versions."""
+"""More deltas at once mean that this member was behind, so others already know their versions."""
 
 FLOORS_MAX = 4
 """The maximum number of processes per member whose version floors are kept."""

@@ -149,11 +149,11 @@ class Agent(Driver):
         """The names claimed by two members, each mapped to the second member's address."""
         return {name: event.rival for name, event in self._publisher.conflicts.items()}
 
-    async def dismiss(self, name: Name) -> None:
+    async def force_leave(self, name: Name) -> None:
         """Declare that a failed member has left and will not return (Serf's force-leave).
 
-        If the member turns out to be alive, it refutes this and rejoins. Dismissing a member that
-        has already left does nothing. Raises :class:`~rumor.NotFailed` if the member is unknown or
+        If the member turns out to be alive, it refutes this and rejoins. If it has already left,
+        the call does nothing. Raises :class:`~rumor.NotFailed` if the member is unknown or
         is listed as live.
         """
         self._check_open()

@@ -286,7 +286,7 @@ def _decode_refusal(value: Any) -> Refusal:
 def check_record_key(value: Any) -> str:
     """Return the key of a published record, or raise :class:`~rumor.ProtocolError`."""
     if type(value) is not str or not 1 <= len(value.encode()) <= KEY_BYTES_MAX:
-        raise ProtocolError(f"expected a text of 1 to {KEY_BYTES_MAX} bytes as the key")
+        raise ProtocolError(f"expected a string of 1 to {KEY_BYTES_MAX} bytes as the key")
     return value
 
 

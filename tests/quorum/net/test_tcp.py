@@ -287,7 +287,7 @@ async def test_a_foreign_peer_that_keeps_connecting_is_logged_once_with_its_addr
             await stream.send_all(HANDSHAKES["another protocol"])
             async for _ in stream:
                 pass
-    assert 1 == caplog.text.count("closes the connection from a stranger at 127.0.0.1")
+    assert 1 == caplog.text.count("closes the connection from an unknown peer at 127.0.0.1")
 
 
 async def test_a_silent_caller_is_disconnected(nursery, monkeypatch, caplog):

@@ -297,18 +297,18 @@ async def test_a_healed_partition_becomes_one_cluster(
 async def test_any_member_can_force_leave_a_failed_member(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """All members list it as left. A live or unknown member is not dismissed."""
+    """All members list it as left. A live or unknown member is refused."""
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         seeds = [agents[0].address]
         async with open_agent("x", join=seeds, config=FAST, open_port=network.open_port):
             await until(events, Joined, "x")
         await eventually(lambda: healths(agents, "x") == {Health.DEAD}, within=30)
-        await agents[1].dismiss("x")
+        await agents[1].force_leave("x")
         await eventually(lambda: healths(agents, "x") == {Health.LEFT})
-        await agents[2].dismiss("x")
+        await agents[2].force_leave("x")
         for name in ("n0", "nobody"):
             with pytest.raises(NotFailed, match="does not know a failed member"):
-                await agents[1].dismiss(name)
+                await agents[1].force_leave(name)
 
 
 async def test_a_live_member_returns_after_a_force_leave(
@@ -319,7 +319,7 @@ async def test_a_live_member_returns_after_a_force_leave(
         *rest, lone = agents
         network.cut([lone.address])
         await eventually(lambda: healths(rest, lone.name) == {Health.DEAD}, within=60)
-        await rest[0].dismiss(lone.name)
+        await rest[0].force_leave(lone.name)
         await eventually(lambda: healths(rest, lone.name) == {Health.LEFT})
         network.heal()
         await eventually(

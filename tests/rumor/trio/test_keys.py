@@ -263,7 +263,7 @@ def test_an_answer_that_cannot_be_read_is_a_protocol_error(payload: bytes) -> No
         parse_answer(payload)
 
 
-@pytest.mark.parametrize("way", ["return", "dismiss", "force"])
+@pytest.mark.parametrize("way", ["return", "force_leave", "force"])
 async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: str) -> None:
     """It may only be cut off, and could never return with the old key."""
     network, rings = MemoryNetwork(), [Keyring(OLD) for _ in range(3)]
@@ -277,8 +277,8 @@ async def test_a_rotation_waits_for_a_failed_member(autojump_clock: Clock, way: 
         if way == "return":
             network.heal()
             await trio.sleep(15)
-        elif way == "dismiss":
-            await agents[0].dismiss("n2")
+        elif way == "force_leave":
+            await agents[0].force_leave("n2")
         await agents[0].keys.rotate(NEW, force=way == "force")
 
         assert [ring.keys for ring in rings] == [(NEW,), (NEW,), (NEW if way == "return" else OLD,)]

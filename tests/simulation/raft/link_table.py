@@ -140,7 +140,7 @@ def report(rows: list[Row], *, as_json: bool) -> Iterator[str]:
     yield HEAD
     cells = [TITLES, *map(_cells, rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    for row in cells:
+    for row_cells in cells:
         yield "  ".join(
             cell.ljust(width) if place < 3 else cell.rjust(width)  # words, then numbers
             for place, (cell, width) in enumerate(zip(row, widths, strict=True))

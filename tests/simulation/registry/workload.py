@@ -182,7 +182,7 @@ class Workload:
                 else:
                     await self._wait(agent, key)
             except QuorumError:
-                self.observer.counts["queries unanswered"] += 1
+                self.observer.counts["reads unanswered"] += 1
 
     async def _read(self, agent: Agent, key: str) -> KeyValue | None:
         invoked = next(self._order)

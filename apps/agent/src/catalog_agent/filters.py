@@ -338,7 +338,7 @@ class Parser:
                 path.append(self._parse_name())
             elif self._accept("["):
                 if self._next.kind != "text":
-                    raise self._error("a text in quotes")
+                    raise self._error("a string in quotes")
                 path.append(self._next.text)
                 self.at += 1
                 if not self._accept("]"):

@@ -110,7 +110,7 @@ def test_a_json_log_line_has_the_fields_of_its_event():
         ('retry_join = ["10.0.0.1:8300"]', "addresses belong in join"),
         ('bind_addr = "10.0.0.1"', "did you mean 'bind'"),
         ("log_jsn = true", "did you mean 'log_json'"),
-        ("http = 8500", "http must be a text"),
+        ("http = 8500", "http must be a string"),
         ('[dns_settings]\nrecursor_timeout = "2s"', "without quotes or a unit"),
         ('[acl]\nlog_level = "debug"', "move it above"),
         ("[[service]]\nport = 80", "lacks the setting 'name'"),

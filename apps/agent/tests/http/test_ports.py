@@ -180,7 +180,7 @@ async def test_reads_and_writes_have_separate_limits(nursery):
     ("text", "name"),
     [
         ('https = "[::]:8501"', "tls_cert"),
-        ("http = 8500", "http must be a text in quotes"),
+        ("http = 8500", "http must be a string in quotes"),
         ('http = "[::]:1"\n[http_settings]\ntls_cert = "a"\ntls_key = "b"', "never uses TLS"),
         ('[http_settings]\ntls_client_ca = "a"', "tls_cert"),
         ("[http_settings]\nsocket_mode = 660", "socket_mode"),

@@ -53,7 +53,7 @@ def _agent(address: str | Iterable[str] | None) -> str:
     for given in addresses:
         if not isinstance(given, str):
             raise catalog.ConfigError(
-                f"address must be a text of the form host:port, not {given!r:.100}"
+                f"address must be a string of the form host:port, not {given!r:.100}"
             )
         try:
             parse_address(given)

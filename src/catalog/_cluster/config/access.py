@@ -24,7 +24,7 @@ def _check_default(_self: object, attribute: Attribute[Any], value: object) -> N
 
 def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> None:
     if not isinstance(value, str) or len(value) > 1024 or not (value.isprintable()):
-        raise ConfigError(f"acl {attribute.name} must be a text of at most 1024 characters")
+        raise ConfigError(f"acl {attribute.name} must be a string of at most 1024 characters")
 
 
 def _secret_field() -> Any:

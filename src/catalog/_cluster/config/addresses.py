@@ -15,7 +15,7 @@ def parse_address(text: str, *, what: str = "address") -> Address:
 
     """
     if not isinstance(text, str):
-        raise ConfigError(f"{what} must be a text of the form host:port, not {text!r:.100}")
+        raise ConfigError(f"{what} must be a string of the form host:port, not {text!r:.100}")
     try:
         return addresses.parse_address(text)
     except ValueError as error:

@@ -114,7 +114,7 @@ def _check_flag(_self: AgentConfig, attribute: Attribute[Any], value: object) ->
 
 def _check_maintenance(_self: AgentConfig, _attribute: Attribute[Any], value: object) -> None:
     if not isinstance(value, str | None):
-        raise ConfigError(f"maintenance must be a text with the reason, not {value!r}")
+        raise ConfigError(f"maintenance must be a string with the reason, not {value!r}")
 
 
 def _check_gossip_bytes(_self: AgentConfig, attribute: Attribute[Any], value: object) -> None:

@@ -122,7 +122,7 @@ class Pool:
             del self._missing_members[name]
             return
         try:
-            await self.gossip.dismiss(name)
+            await self.gossip.force_leave(name)
         except rumor.AgentClosed as error:
             raise Unavailable(str(error)) from error
 

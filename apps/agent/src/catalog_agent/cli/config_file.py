@@ -41,7 +41,7 @@ TYPES: Final[Mapping[str, tuple[tuple[type, ...], str]]] = {
     "bool": ((bool,), "true or false"),
     "int": ((int,), "a whole number"),
     "float": ((int, float), "a number, without quotes or a unit"),
-    "str": ((str,), "a text in quotes"),
+    "str": ((str,), "a string in quotes"),
     "Path": ((str,), "a path in quotes"),
     "tuple[str, ...]": ((list,), "a list in brackets"),
     "Mapping[str, str]": ((dict,), "a table"),
