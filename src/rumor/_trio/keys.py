@@ -221,8 +221,8 @@ class ClusterKeys:
         if report.failed:
             raise KeysIncomplete(
                 f"{step}: {report}. A failed member that still runs would be cut off for good. "
-                f"Repeat the call when it has returned, or after `force_leave` at the members that count "
-                f"it as failed, or with `force`",
+                f"Repeat the call when it has returned, or after `force_leave` at the members "
+                f"that count it as failed, or with `force`",
                 report,
             )
         if not report.is_complete:

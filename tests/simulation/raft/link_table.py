@@ -143,7 +143,7 @@ def report(rows: list[Row], *, as_json: bool) -> Iterator[str]:
     for row_cells in cells:
         yield "  ".join(
             cell.ljust(width) if place < 3 else cell.rjust(width)  # words, then numbers
-            for place, (cell, width) in enumerate(zip(row, widths, strict=True))
+            for place, (cell, width) in enumerate(zip(row_cells, widths, strict=True))
         )
     yield ""
     yield "connected servers, none electable: too many whom they reach have entries that they lack"
