@@ -11,7 +11,7 @@ from attrs import frozen
 
 from examples.cache_cluster import Cache
 from rumor import Agent, Failed
-from tests.rumor.trio.watched import open_cluster
+from tests.rumor.trio.recording_cluster import open_cluster
 
 
 @frozen

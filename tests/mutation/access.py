@@ -23,7 +23,7 @@ from tests.mutation.framework import NamedTest, caught_by
 ACCESS = "tests/catalog/node/access/"
 AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
 CUSTOM = f"{ACCESS}test_custom_features.py::test_"
-LASTING = f"{ACCESS}test_lasting_requests.py::test_"
+REVOCATION = f"{ACCESS}test_revocation.py::test_"
 MODE = f"{ACCESS}test_mode.py::test_"
 UNDECLARED = NamedTest(
     f"{CUSTOM}a_method_without_declared_permissions_needs_its_feature_permission[c1]"
@@ -127,7 +127,7 @@ def filtered_by_earlier_permissions(patch):
     _keep_first_permissions(patch)
 
 
-@caught_by(NamedTest(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions"))
+@caught_by(NamedTest(f"{REVOCATION}a_subscription_loses_and_gains_rows_with_its_permissions"))
 def copy_outlives_its_permissions(patch):
     """A subscriber keeps the rows that its token may no longer read."""
     _keep_first_permissions(patch)
@@ -184,7 +184,7 @@ def renewal_needs_nothing(patch):
 
 @caught_by(
     NamedTest(
-        f"{ACCESS}test_callers_without_rights.py"
+        f"{ACCESS}test_unauthorized_callers.py"
         "::test_commands_that_change_nothing_are_answered_without_an_entry[c1]"
     )
 )

@@ -8,13 +8,13 @@ from quorum._core.effects import Send
 from quorum._core.extensions import confirmation, thrift
 from quorum._core.messages import ConfirmLeader, ConfirmReply
 from quorum._core.raft import Raft
+from tests.mutation.fault_mixes import PAUSES
 from tests.mutation.framework import (
     ExhaustiveSearch,
     Scenario,
     Seeds,
     caught_by,
 )
-from tests.mutation.mixes import PAUSES
 
 STALE = "Read linearizability"
 WRONG_REPLIES = Scenario("confirmation", "only_a_reply_to_this_request_counts")

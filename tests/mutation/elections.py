@@ -11,6 +11,7 @@ from quorum._core.effects import Persist
 from quorum._core.messages import AppendEntries, Members
 from quorum._core.raft import Raft
 from quorum._core.state import State
+from tests.mutation.fault_mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
 from tests.mutation.framework import (
     RAFT_SWEEP,
     CrashPoints,
@@ -20,7 +21,6 @@ from tests.mutation.framework import (
     Seeds,
     caught_by,
 )
-from tests.mutation.mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_election.py::"

@@ -53,7 +53,7 @@ def any_client_is_the_holder(patch):
 
 @caught_by(
     NamedTest(
-        "tests/catalog/node/access/test_lasting_requests.py::test_a_cache_entry_serves_only_its_own_token"
+        "tests/catalog/node/access/test_revocation.py::test_a_cache_entry_serves_only_its_own_token"
     )
 )
 def copy_is_shared_across_tokens(patch):

@@ -9,8 +9,8 @@ from attrs import evolve
 from quorum._core import lease, membership, reads
 from quorum._trio.lease_reads import LeaseReads
 from quorum._trio.loop import Loop
+from tests.mutation.fault_mixes import LEASES, WITHIN_LEASES
 from tests.mutation.framework import NamedTest, Scenario, Seeds, caught_by
-from tests.mutation.mixes import LEASES, WITHIN_LEASES
 
 DRIVER = "tests/quorum/trio/test_lease_reads.py::"
 

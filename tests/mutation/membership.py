@@ -11,6 +11,7 @@ from quorum._core.majority import reached, won
 from quorum._core.messages import Entries, Members
 from quorum._core.progress import Mode, Progress
 from quorum._core.raft import Raft
+from tests.mutation.fault_mixes import CHANGES, CRASHES
 from tests.mutation.framework import (
     RAFT_SWEEP,
     ExhaustiveSearch,
@@ -19,7 +20,6 @@ from tests.mutation.framework import (
     Seeds,
     caught_by,
 )
-from tests.mutation.mixes import CHANGES, CRASHES
 
 TESTS = "tests/quorum/core/test_membership.py::"
 

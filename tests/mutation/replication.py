@@ -14,6 +14,7 @@ from quorum._core.progress import Mode, Progress
 from quorum._core.raft import Raft
 from quorum._core.state import State
 from quorum._machine.state_machine import CommandMachine, Failed
+from tests.mutation.fault_mixes import CHANGES, CRASHES, INSTANT, LOGS, NARROW_LINKS
 from tests.mutation.framework import (
     RAFT_SWEEP,
     CrashPoints,
@@ -23,7 +24,6 @@ from tests.mutation.framework import (
     Seeds,
     caught_by,
 )
-from tests.mutation.mixes import CHANGES, CRASHES, INSTANT, LOGS, NARROW_LINKS
 from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_replication.py::"

@@ -9,8 +9,8 @@ from quorum._core.state import State
 from quorum._machine import session_snapshot
 from quorum._machine.session_requests import Request, parse
 from quorum._machine.sessions import Sessions, _Session
+from tests.mutation.fault_mixes import CRASHES
 from tests.mutation.framework import RAFT_SWEEP, NamedTest, Scenario, Seeds, caught_by
-from tests.mutation.mixes import CRASHES
 
 REPEATED = "Exactly once|State Machine Safety|Linearizability"
 

@@ -53,16 +53,16 @@ def test_client_agents_cause_no_wan_traffic() -> None:
 def test_a_false_server_failure_is_detected() -> None:
     """Only an unreachable server may be reported as failed, and only once."""
     federation = Federation.of(Random(0), 2)
-    world, borders = federation.world, federation.borders
+    world, invariants = federation.world, federation.invariants
     observer, target = world.sites["s1.dc1"], world.sites["s1.dc2"]
     target.process = observer.process = cast("Process", object())
     world.now = 100.0
     with pytest.raises(Violation, match="Detection"):
-        borders.failed(observer, target.id)
+        invariants.failed(observer, target.id)
 
-    borders.change_links()
+    invariants.change_links()
     world.network.cut(federation.machines("dc1"), federation.machines("dc2"))
     world.now = 200.0
-    borders.failed(observer, target.id)
+    invariants.failed(observer, target.id)
     with pytest.raises(Violation, match="Flapping"):
-        borders.failed(observer, target.id)
+        invariants.failed(observer, target.id)

@@ -10,7 +10,7 @@ from quorum import Config
 from quorum.core import Proposed
 from quorum.lowlevel import Members
 from quorum.testing._link_cluster import CommandSet
-from tests.mutation.mixes import NARROW_LINKS
+from tests.mutation.fault_mixes import NARROW_LINKS
 from tests.simulation.raft.world import Faults, run
 from tests.simulation.raft.world.faults import Pace
 from tests.simulation.raft.world.machines import Workload

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from quorum._core.effects import Refusal, Refuse
-from tests.mutation.mixes import LEASES, WITHIN_LEASES
+from tests.mutation.fault_mixes import LEASES, WITHIN_LEASES
 from tests.simulation.raft.world import run
 from tests.simulation.raft.world.clients import Clients
 from tests.simulation.raft.world.world import World

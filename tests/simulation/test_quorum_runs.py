@@ -15,7 +15,7 @@ from quorum._config import Config, Tuning
 from quorum._core.messages import Members
 from quorum._machine.state_machine import CommandMachine
 from quorum.storage._journal_files import JournalFiles
-from tests.mutation.mixes import TWINS
+from tests.mutation.fault_mixes import TWINS
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
 from tests.simulation.raft.world import Faults, Report, run

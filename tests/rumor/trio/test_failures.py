@@ -9,7 +9,7 @@ import trio
 
 from rumor import Config, Failed, Restarted, Suspected
 from rumor._config import Tuning
-from tests.rumor.trio.watched import open_cluster
+from tests.rumor.trio.recording_cluster import open_cluster
 
 BY_PROBES = Config(crash_detection=False)
 

@@ -13,7 +13,7 @@ from rumor._core.self_check import FAULT_CLEAR_INTERVALS
 from rumor._core.state import Fault
 from rumor._trio.memory import MemoryPort
 from rumor.testing import MemoryNetwork
-from tests.rumor.trio.watched import Watched, open_cluster
+from tests.rumor.trio.recording_cluster import Watched, open_cluster
 
 VICTIM = ("10.0.0.5", 7946)
 CALM = FAULT_CLEAR_INTERVALS * Config().tuning.exchange_interval

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from rumor import Health, Left, open_agent
-from tests.rumor.trio.watched import open_cluster
+from tests.rumor.trio.recording_cluster import open_cluster
 
 
 async def test_a_second_process_with_the_same_name_leaves_only_for_itself(autojump_clock):

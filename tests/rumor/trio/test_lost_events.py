@@ -10,7 +10,7 @@ import trio
 
 from rumor import Config, EventsLost, Failed, Left, Overloaded, UserEvent
 from rumor._core import event_ledger
-from tests.rumor.trio.watched import Watched, open_cluster
+from tests.rumor.trio.recording_cluster import Watched, open_cluster
 
 SMALL = Config(events_max=16)
 

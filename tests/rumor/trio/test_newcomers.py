@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.rumor.trio.watched import open_cluster
+from tests.rumor.trio.recording_cluster import open_cluster
 
 META = {"about": "x" * 400}
 

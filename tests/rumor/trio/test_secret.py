@@ -6,7 +6,7 @@ import pytest
 
 from quorumkit._tls.secret import new_secret
 from rumor import ConfigError, Keyring, open_agent
-from tests.rumor.trio.watched import open_cluster
+from tests.rumor.trio.recording_cluster import open_cluster
 
 
 async def test_only_holders_of_the_secret_join(autojump_clock, tmp_path, monkeypatch):

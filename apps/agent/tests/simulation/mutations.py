@@ -106,7 +106,7 @@ def encoding_of_another_value(patch: pytest.MonkeyPatch) -> None:
 
 @caught_by(
     named(
-        "acl/test_lasting_requests.py::test_the_log_stream_closes_when_its_permission_is_revoked[token]"
+        "acl/test_revocation.py::test_the_log_stream_closes_when_its_permission_is_revoked[token]"
     )
 )
 def log_stream_checked_once(patch):

@@ -30,19 +30,22 @@ class AgentWorkload(WanWorkload):
     def install(self) -> None:
         """Start users at all agents."""
         super().install()
-        for site in self.borders.world.sites.values():
+        for site in self.invariants.world.sites.values():
             site.scripts += [add_features, self.tell, self.listen]
             if not site.joined:
                 site.scripts.append(self.find_anywhere)
 
     async def find_anywhere(self, agent: Agent) -> None:
         """Look for a service here, or else in any other data centre."""
-        others = len(self.borders.observers) - 1
+        others = len(self.invariants.observers) - 1
         service = QueryService(SERVICES[0], Failover(nearest_n=others), only_passing=True)
         is_there = False
         while True:
             await trio.sleep(agent.random.uniform(0.5, 3.0))
-            since, changed = self.borders.world.now, self.borders.changed_at(agent.site, "Reach")
+            since, changed = (
+                self.invariants.world.now,
+                self.invariants.changed_at(agent.site, "Reach"),
+            )
             try:
                 if not is_there:
                     await agent.do(Queries.set, PreparedQuery("anywhere", service))
@@ -50,22 +53,22 @@ class AgentWorkload(WanWorkload):
                     continue
                 result = (await agent.call(QueryExecution.execute, "anywhere")).value
             except (QuorumError, Refused):
-                self.borders.counts["queries unanswered"] += 1
+                self.invariants.counts["queries unanswered"] += 1
                 continue
             assert result is not None
-            well = self.borders.all_well(agent.site)
-            well &= self.borders.changed_at(agent.site, "Reach") == changed
+            well = self.invariants.all_well(agent.site)
+            well &= self.invariants.changed_at(agent.site, "Reach") == changed
             self.found(agent.site, result, since, must=well)
 
     async def tell(self, agent: Agent) -> None:
         """Fire events, here and elsewhere."""
         while True:
             await trio.sleep(agent.random.uniform(10.0, 90.0))
-            there = agent.random.choice(list(self.borders.observers))
+            there = agent.random.choice(list(self.invariants.observers))
             try:
                 await agent.at(there).call(UserEvents.fire, "note", there.encode())
             except QuorumError:
-                self.borders.counts["events not told"] += 1
+                self.invariants.counts["events not told"] += 1
 
     async def listen(self, agent: Agent) -> None:
         """Check the received events."""
@@ -76,7 +79,7 @@ class AgentWorkload(WanWorkload):
 
     def heard(self, site: Site, payload: bytes) -> None:
         """An agent got an event; it says for which data centre it was."""
-        self.borders.counts["events heard"] += 1
+        self.invariants.counts["events heard"] += 1
         if payload.decode() != site.datacenter:
             raise Violation("Crosstalk", f"{site.id} heard an event of {payload.decode()}")
 
@@ -85,11 +88,11 @@ class AgentWorkload(WanWorkload):
         there = result.datacenter
         if any(instance.node.datacenter != there for instance in result.instances):
             raise Violation("Crosstalk", f"{site.id} found in {there}: {result.instances}")
-        self.borders.counts["found here" if there == site.datacenter else "found elsewhere"] += 1
+        self.invariants.counts["found here" if there == site.datacenter else "found elsewhere"] += 1
         if result.instances or not must:
             return
         name = result.query.service.service
-        for datacenter, observer in self.borders.observers.items():
+        for datacenter, observer in self.invariants.observers.items():
             if observer.offers(name, since):
                 text = f"{site.id} found no {name}, and {datacenter} has it"
                 raise Violation("Failover", text)

@@ -1,4 +1,4 @@
-"""An agent's port without the agent: it offers the methods of a `Desk`."""
+"""An agent's port without the agent: it offers the methods of a `SampleApi`."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ import trio
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._cluster.rpc.serving import Serving
-from tests.catalog.cluster.rpc.desk import Desk, serve
+from tests.catalog.cluster.rpc.sample_api import SampleApi, serve
 
 
 @pytest.fixture
-async def desk() -> Desk:
-    """A fresh desk."""
-    return Desk()
+async def api() -> SampleApi:
+    """A fresh `SampleApi`."""
+    return SampleApi()
 
 
 @pytest.fixture
-async def address(desk, nursery):
-    """The address of agent `a` of cluster `c`, which offers that desk."""
+async def address(api, nursery):
+    """The address of agent `a` of cluster `c`, which offers that API."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    handler = partial(serve, Serving(Handshake("c", "a")), desk)
+    handler = partial(serve, Serving(Handshake("c", "a")), api)
     nursery.start_soon(trio.serve_listeners, handler, [listener])
     return listener.socket.getsockname()
 

@@ -16,15 +16,15 @@ from catalog._registry.services.checks import HttpCheck, TtlCheck
 from catalog._registry.services.values import Service
 from catalog.errors import ProtocolError
 from catalog.testing import open_cluster
-from tests.catalog.cluster.rpc.desk import Desk
+from tests.catalog.cluster.rpc.sample_api import SampleApi
 
 WEB = Service("web", tags=["a"], meta={"k": "v"}, checks=[TtlCheck(5), HttpCheck("http://x/")])
-CALL = call_of(Desk.echo, (b"data", WEB), {}, "the secret", "dc2")
+CALL = call_of(SampleApi.echo, (b"data", WEB), {}, "the secret", "dc2")
 
 
 def decoded(body: bytes):
     """Return the call in a body."""
-    return codec.decode_call("Desk.echo", body, {"Desk.echo": CALL.offer})
+    return codec.decode_call("SampleApi.echo", body, {"SampleApi.echo": CALL.offer})
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def test_malformed_requests_are_refused(arguments):
 
 def test_an_agent_runs_the_validators_of_the_arguments():
     """A client that skips them cannot get an invalid value in."""
-    call = call_of(Desk.echo, (b"", evolve_unchecked(WEB, port=70_000)), {})
+    call = call_of(SampleApi.echo, (b"", evolve_unchecked(WEB, port=70_000)), {})
     with pytest.raises(ProtocolError, match="port must be"):
         decoded(codec.encode_call(call))
 
@@ -121,7 +121,7 @@ def test_equal_values_have_equal_bytes():
     """The order in which metadata was given leaves no trace."""
     services = (Service("web", meta=dict.fromkeys(keys, "")) for keys in ("ab", "ba"))
     assert 1 == len(
-        {codec.encode_call(call_of(Desk.echo, (b"", service), {})) for service in services}
+        {codec.encode_call(call_of(SampleApi.echo, (b"", service), {})) for service in services}
     )
 
 

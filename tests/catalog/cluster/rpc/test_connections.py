@@ -27,7 +27,7 @@ from catalog.errors import (
     Refused,
 )
 from quorumkit._net.versions import Versions
-from tests.catalog.cluster.rpc.desk import Desk, found, serve
+from tests.catalog.cluster.rpc.sample_api import SampleApi, found, serve
 
 HELLO = Hello("", "").to_frame().to_bytes()
 OF_0_5 = Hello("c", "old", versions=Versions(3, 3)).to_frame().to_bytes()
@@ -35,7 +35,9 @@ OF_0_5 = Hello("c", "old", versions=Versions(3, 3)).to_frame().to_bytes()
 
 def get(number: int, key: str) -> bytes:
     """Return the frame of a call."""
-    return Frame(CALL, number, "Desk.get", encode_call(call_of(Desk.get, (key,), {}))).to_bytes()
+    return Frame(
+        CALL, number, "SampleApi.get", encode_call(call_of(SampleApi.get, (key,), {}))
+    ).to_bytes()
 
 
 @pytest.fixture
@@ -68,7 +70,7 @@ async def test_many_calls_share_a_connection(connections, address):
     answers = {}
 
     async def ask(key: str) -> None:
-        answers[key] = await connections.call(address, Desk.get, key)
+        answers[key] = await connections.call(address, SampleApi.get, key)
 
     async with trio.open_nursery() as nursery:
         for key in ("none", *map(str, range(50))):
@@ -81,7 +83,7 @@ async def test_many_calls_share_a_connection(connections, address):
 
 async def test_errors_keep_their_class_and_text(connections, address, caplog):
     """An unexpected exception is logged at the agent, and the caller gets an error."""
-    fail = partial(connections.call, address, Desk.fail)
+    fail = partial(connections.call, address, SampleApi.fail)
     with pytest.raises(NoLeader, match="nobody leads"):
         await fail("outage")
     with pytest.raises(Refused, match="not today") as refused:
@@ -91,34 +93,34 @@ async def test_errors_keep_their_class_and_text(connections, address, caplog):
     with pytest.raises(QuorumError):
         await fail("type")
 
-    assert found("k") == await connections.call(address, Desk.get, "k")
+    assert found("k") == await connections.call(address, SampleApi.get, "k")
     assert ("closed", True) == (refused.value.code, isinstance(refused.value, QuorumError))
     assert "a fault of ours" in caplog.text
 
 
-async def test_cancelling_a_call_cancels_its_handler(connections, desk, address, monkeypatch):
+async def test_cancelling_a_call_cancels_its_handler(connections, api, address, monkeypatch):
     """The other end receives a cancellation, and the connection stays open."""
     monkeypatch.setattr("catalog._cluster.rpc.connections.LATE_SECONDS", 1000.0)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(connections.call, address, Desk.get, "held")
-        await desk.entered.wait()
+        nursery.start_soon(connections.call, address, SampleApi.get, "held")
+        await api.entered.wait()
         nursery.cancel_scope.cancel()
     with trio.fail_after(10):
-        await desk.cancelled.wait()
+        await api.cancelled.wait()
     before = dict(connections._open_connections)
-    await connections.call(address, Desk.get, "k")
+    await connections.call(address, SampleApi.get, "k")
 
     assert before == connections._open_connections
 
 
-async def test_a_disconnect_cancels_the_handler(desk, raw_peer):
+async def test_a_disconnect_cancels_the_handler(api, raw_peer):
     """Its connection ends without a cancellation."""
     await send_hello(raw_peer)
     await raw_peer.stream.send_all(get(1, "held"))
-    await desk.entered.wait()
+    await api.entered.wait()
     await raw_peer.stream.aclose()
     with trio.fail_after(10):
-        await desk.cancelled.wait()
+        await api.cancelled.wait()
 
 
 async def test_a_call_to_an_unresponsive_agent_times_out(connections, address, monkeypatch):
@@ -126,9 +128,9 @@ async def test_a_call_to_an_unresponsive_agent_times_out(connections, address, m
     monkeypatch.setattr("catalog._cluster.rpc.connections.LATE_SECONDS", 0.0)
     await connections.reach([address])
     with trio.move_on_after(0.05):
-        await connections.call(address, Desk.get, "held")
+        await connections.call(address, SampleApi.get, "held")
     before = dict(connections._open_connections)
-    await connections.call(address, Desk.get, "k")
+    await connections.call(address, SampleApi.get, "k")
 
     assert before != connections._open_connections
 
@@ -142,15 +144,15 @@ async def test_a_broken_connection_fails_all_pending_calls(connections, nursery)
         stream = await listener.accept()
         await listener.aclose()
         await stream.send_all(Hello("c", "a").to_frame().to_bytes())
-        while b"Desk.get" not in await stream.receive_some(65536):
+        while b"SampleApi.get" not in await stream.receive_some(65536):
             pass
         await trio.aclose_forcefully(stream)
 
     nursery.start_soon(serve_and_break)
     with pytest.raises(ConnectionLost, match="may have happened"):
-        await connections.call(address, Desk.get, "x")
+        await connections.call(address, SampleApi.get, "x")
     with pytest.raises(Unreachable, match="no agent was reached"):
-        await connections.call(address, Desk.get, "x")
+        await connections.call(address, SampleApi.get, "x")
 
 
 async def test_an_old_connection_is_replaced(connections, address, monkeypatch):
@@ -162,7 +164,7 @@ async def test_an_old_connection_is_replaced(connections, address, monkeypatch):
         await connections.wait_end(address)
     monkeypatch.undo()
 
-    assert found("k") == await connections.call(address, Desk.get, "k")
+    assert found("k") == await connections.call(address, SampleApi.get, "k")
 
 
 async def test_a_connection_to_another_cluster_is_refused(address, nursery):
@@ -180,11 +182,11 @@ async def test_an_agent_or_a_client_of_release_0_5_learns_why_it_is_refused(raw_
     assert b"upgrade agent 'old'" in refusal.body
 
 
-async def test_a_request_that_is_too_big_is_not_sent(connections, desk, address):
+async def test_a_request_that_is_too_big_is_not_sent(connections, api, address):
     """The caller's mistake does not cost the connection."""
     with pytest.raises(ProtocolError, match="the limit is"):
-        await connections.call(address, Desk.get, "x" * (2 << 20))
-    assert [] == desk.asked
+        await connections.call(address, SampleApi.get, "x" * (2 << 20))
+    assert [] == api.asked
 
 
 @pytest.mark.parametrize(
@@ -212,7 +214,7 @@ async def test_malicious_handshakes_close_only_their_own_connection(
         await raw_peer.stream.send_eof()
     frames = await read_all(raw_peer)
 
-    assert found("k") == await connections.call(address, Desk.get, "k")
+    assert found("k") == await connections.call(address, SampleApi.get, "k")
     assert [] == [frame for frame in frames if frame.kind != FAILURE]
     assert 1 == len([record for record in caplog.records if "was closed" in record.message])
 
@@ -230,22 +232,22 @@ async def test_malicious_calls_close_only_their_own_connection(
     await raw_peer.stream.send_eof()
     await read_all(raw_peer)
 
-    assert found("k") == await connections.call(address, Desk.get, "k")
+    assert found("k") == await connections.call(address, SampleApi.get, "k")
     assert 1 == len([record for record in caplog.records if "was closed" in record.message])
 
 
 async def test_invalid_requests_get_an_error_response(raw_peer):
     """An invalid call fails alone, and the connection continues."""
     await send_hello(raw_peer)
-    bad = Frame(CALL, 1, "Desk.get", b"\xff"), Frame(CALL, 2, "nonsense"), Frame(CANCEL, 77)
+    bad = Frame(CALL, 1, "SampleApi.get", b"\xff"), Frame(CALL, 2, "nonsense"), Frame(CANCEL, 77)
     await raw_peer.stream.send_all(b"".join(frame.to_bytes() for frame in bad) + get(3, "k"))
     answers = {frame.number: frame for frame in [await raw_peer.receive() for _ in range(3)]}
 
     assert ("bad-request", "bad-request") == (answers[1].label, answers[2].label)
-    assert found("k") == decode_result(call_of(Desk.get, ("k",), {}).offer, answers[3].body)
+    assert found("k") == decode_result(call_of(SampleApi.get, ("k",), {}).offer, answers[3].body)
 
 
-async def test_calls_and_connections_are_bounded(nursery, desk, address, raw_peer, monkeypatch):
+async def test_calls_and_connections_are_bounded(nursery, api, address, raw_peer, monkeypatch):
     """One too many is refused, with an error that says so, and the others go on."""
     monkeypatch.setattr(serving, "CALLS_MAX", 2)
     monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
@@ -254,26 +256,26 @@ async def test_calls_and_connections_are_bounded(nursery, desk, address, raw_pee
     busy = await raw_peer.receive()
     with pytest.raises(Unreachable, match="1 connections already"):
         await Connections(nursery, Handshake("", "")).reach([address])
-    desk.released.set()
+    api.released.set()
 
     assert (FAILURE, 2, "busy") == busy[:3]
     assert {0, 1} == {(await raw_peer.receive()).number for _ in range(2)}
 
 
 async def test_waiting_requests_are_bounded_over_all_connections(
-    connections, desk, address, raw_peer, monkeypatch
+    connections, api, address, raw_peer, monkeypatch
 ):
     """Otherwise many connections could fill the memory."""
     monkeypatch.setattr(serving, "MEMORY_BYTES_MAX", serving.CALL_BYTES)
     await send_hello(raw_peer)
     await raw_peer.stream.send_all(get(1, "held"))
-    await desk.entered.wait()
+    await api.entered.wait()
     with pytest.raises(Overloaded, match="at this agent"):
-        await connections.call(address, Desk.get, "k")
-    desk.released.set()
+        await connections.call(address, SampleApi.get, "k")
+    api.released.set()
     await raw_peer.receive()
 
-    assert found("k") == await connections.call(address, Desk.get, "k")
+    assert found("k") == await connections.call(address, SampleApi.get, "k")
 
 
 async def test_a_stream_is_handed_over_to_another_protocol_or_refused(connections, nursery):
@@ -287,7 +289,7 @@ async def test_a_stream_is_handed_over_to_another_protocol_or_refused(connection
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address, served = listener.socket.getsockname(), serving.Serving(Handshake("c", "a"))
     served.purposes["shout"] = shout
-    nursery.start_soon(trio.serve_listeners, partial(serve, served, Desk()), [listener])
+    nursery.start_soon(trio.serve_listeners, partial(serve, served, SampleApi()), [listener])
 
     async with await connections.open_stream(address, "shout", "hey") as stream:
         assert b"HEY" == await stream.receive_some()

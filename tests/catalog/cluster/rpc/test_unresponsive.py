@@ -14,7 +14,7 @@ from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import call_of
 from catalog._cluster.rpc.serving import Serving
 from catalog.errors import Indeterminate, NoServers, QuorumError
-from tests.catalog.cluster.rpc.desk import Desk, found, serve
+from tests.catalog.cluster.rpc.sample_api import SampleApi, found, serve
 
 LARGE = bytes(600_000)
 
@@ -35,7 +35,7 @@ async def test_calls_time_out_if_the_peer_reads_nothing(pair, autojump_clock):
 
     async def call() -> None:
         with pytest.raises(QuorumError) as caught:
-            await connection.call("Desk.get", LARGE)
+            await connection.call("SampleApi.get", LARGE)
         errors.append(type(caught.value))
 
     async with trio.open_nursery() as nursery:
@@ -58,7 +58,7 @@ async def test_a_connection_ends_when_pings_are_not_answered(pair, nursery, auto
 
     nursery.start_soon(answer_pings)
     with pytest.raises(ConnectionLost):
-        await connection.call("Desk.get", b"")
+        await connection.call("SampleApi.get", b"")
 
     assert 60 < trio.current_time() < 75
 
@@ -74,14 +74,14 @@ async def test_a_pause_of_this_process_does_not_end_a_connection(pair, nursery, 
         await theirs.send_all(Frame(RESULT, 1).to_bytes())
 
     nursery.start_soon(answer_after_pause)
-    await connection.call("Desk.get", b"")
+    await connection.call("SampleApi.get", b"")
 
 
 async def test_another_agent_is_dialed_while_the_first_one_hangs(connections, address, monkeypatch):
     """The request does not wait until the attempt at the hanging one has failed."""
     monkeypatch.setattr("catalog._cluster.rpc.connections.DIAL_SECONDS_MAX", 1000.0)
     (hanging,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    addresses, call = [hanging.socket.getsockname(), address], call_of(Desk.get, ("k",), {})
+    addresses, call = [hanging.socket.getsockname(), address], call_of(SampleApi.get, ("k",), {})
     async with hanging:
         with trio.fail_after(20):
             assert found("k") == await connections.send_to_any(lambda: addresses, call, 7.0)
@@ -100,7 +100,7 @@ async def test_a_slow_answer_that_makes_progress_outlasts_the_timeout(
             await theirs.send_all(answer[start : start + 30_000])
 
     nursery.start_soon(trickle)
-    assert LARGE == await connection.call("Desk.get", b"")
+    assert LARGE == await connection.call("SampleApi.get", b"")
 
 
 async def test_a_slow_request_that_makes_progress_outlasts_the_timeout(nursery, autojump_clock):
@@ -115,13 +115,13 @@ async def test_a_slow_request_that_makes_progress_outlasts_the_timeout(nursery, 
             await trio.sleep(1)
             trio.testing.memory_stream_pump(near.send_stream, far.receive_stream, max_bytes=5_000)
 
-    nursery.start_soon(serve, Serving(Handshake("c", "a")), Desk(), far)
+    nursery.start_soon(serve, Serving(Handshake("c", "a")), SampleApi(), far)
     connections = Connections(nursery, Handshake("c", "b"), open_stream=open_stream)
     await connections.reach([("127.0.0.1", 1)])
     near.send_stream.send_all_hook = None
     nursery.start_soon(trickle)
 
-    assert LARGE == await connections.call(("127.0.0.1", 1), Desk.echo, LARGE)
+    assert LARGE == await connections.call(("127.0.0.1", 1), SampleApi.echo, LARGE)
 
 
 async def test_a_client_retries_only_idempotent_requests(nursery, autojump_clock):
@@ -137,8 +137,8 @@ async def test_a_client_retries_only_idempotent_requests(nursery, autojump_clock
     connections = Connections(nursery, Handshake("c", "b"), open_stream=open_stream)
     addresses = [("127.0.0.1", 1)]
     with pytest.raises(Indeterminate):
-        await connections.send_to_any(lambda: addresses, call_of(Desk.echo, (b"",), {}), 7.0)
+        await connections.send_to_any(lambda: addresses, call_of(SampleApi.echo, (b"",), {}), 7.0)
     assert 1 == len(opened)
     with pytest.raises(NoServers, match="was lost"):
-        await connections.send_to_any(lambda: addresses, call_of(Desk.get, ("k",), {}), 7.0)
+        await connections.send_to_any(lambda: addresses, call_of(SampleApi.get, ("k",), {}), 7.0)
     assert 3 == len(opened)

@@ -19,7 +19,7 @@ from catalog._registry.services.values import Service
 from catalog.errors import Indeterminate, NoLeader, NotRegistered, QuorumError
 from catalog.limits import META_VALUE_CHARS_MAX
 from catalog.testing import open_cluster
-from tests.catalog.node.local.unreliable import Catalog, KnownAgents, registrar_for
+from tests.catalog.node.local.fake_catalog import Catalog, KnownAgents, registrar_for
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from catalog import HttpCheck, Service, Status, TcpCheck
 from catalog._cluster.callers import UNRESTRICTED as ANYONE
 from catalog._node.local.checks import CheckRunner
 from catalog.errors import NoLeader
-from tests.catalog.node.local.unreliable import Catalog, registrar_for
+from tests.catalog.node.local.fake_catalog import Catalog, registrar_for
 
 ANSWERS = {
     "/fine": b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",

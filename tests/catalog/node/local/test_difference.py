@@ -9,7 +9,7 @@ from catalog._node.local.registrations import NODE, LocalState
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState, Node, Service
-from tests.catalog.node.local.unreliable import Catalog
+from tests.catalog.node.local.fake_catalog import Catalog
 
 WEB = Service("web", checks=[TtlCheck(10, id="c")])
 

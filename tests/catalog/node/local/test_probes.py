@@ -22,7 +22,7 @@ from catalog._registry.services.checks import (
     UdpCheck,
 )
 from catalog._registry.services.values import CheckState, Instance, NodeView, Service
-from tests.catalog.node.local.unreliable import Catalog, registrar_for
+from tests.catalog.node.local.fake_catalog import Catalog, registrar_for
 
 SERVING = b"\0\0\0\0\2\x08\x01"
 """gRPC's health message: not compressed, two bytes, state 1."""

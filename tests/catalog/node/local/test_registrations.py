@@ -15,7 +15,7 @@ from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import ALIVE, Node, Service
 from catalog.errors import NotRegistered, Refused
-from tests.catalog.node.local.unreliable import Catalog
+from tests.catalog.node.local.fake_catalog import Catalog
 
 NODE = Node("n1", "10.0.0.1")
 WEB = Service("web", checks=[TtlCheck(10, id="c")])

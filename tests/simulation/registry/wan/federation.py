@@ -5,7 +5,7 @@ centres, around one, in one direction, or between single servers. Some data cent
 of their own (`chaos`), which the others must not notice.
 
 At the end all faults are removed. Then each data centre passes its own checks, and all together
-those of `borders`.
+those of `wan.invariants`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of
 from tests.simulation.registry.site import Agent, Lan, Site
-from tests.simulation.registry.wan.borders import REUNION_SECONDS, Borders
+from tests.simulation.registry.wan.invariants import REUNION_SECONDS, WanInvariants
 from tests.simulation.registry.wan.workload import WanWorkload
 from tests.simulation.registry.world import World
 
@@ -56,11 +56,11 @@ def run(
     """Run a seed, and return a report with any violation."""
     with deterministic(seed), chaos.quiet():
         federation = Federation.of(Random(seed), datacenters, users)
-        borders = federation.borders
+        invariants = federation.invariants
         report = chaos.report_of(
-            seed, federation.world, borders.observers.values(), lambda: federation.play(seconds)
+            seed, federation.world, invariants.observers.values(), lambda: federation.play(seconds)
         )
-    report.counts += borders.counts
+    report.counts += invariants.counts
     return report
 
 
@@ -105,7 +105,7 @@ class Federation:
     world: World
     trials: Mapping[str, chaos.Trial]
     """By data centre."""
-    borders: Borders
+    invariants: WanInvariants
     workload: WanWorkload
 
     @classmethod
@@ -123,12 +123,12 @@ class Federation:
             lan.datacenter: chaos.Trial.of(world, lan, observers[lan.datacenter], lan.clients)
             for lan in lans
         }
-        borders = Borders(world, observers, well=dict.fromkeys(observers, 0.0))
-        workload = users(borders)
+        invariants = WanInvariants(world, observers, well=dict.fromkeys(observers, 0.0))
+        workload = users(invariants)
         workload.install()
         for home, away in permutations(observers, 2):
             trials[away].workload.install_guests(trials[home].sites["c1"], away)
-        return cls(world, trials, borders, workload)
+        return cls(world, trials, invariants, workload)
 
     def play(self, seconds: float) -> None:
         """Run all phases."""
@@ -154,22 +154,22 @@ class Federation:
         for trial in self.trials.values():
             if random.random() < 0.3:
                 restless.append(trial)
-                self.borders.well[trial.lan.datacenter] = inf
+                self.invariants.well[trial.lan.datacenter] = inf
             else:
                 self.rest(trial)
         until = world.now + seconds
         while world.now < until:
             world.run(random.uniform(0.2, 4.0))
-            self.borders.look()
+            self.invariants.look()
             for trial in restless:
                 trial.disturb()
 
     def rest(self, trial: chaos.Trial) -> None:
         """End a data centre's own faults."""
-        if self.borders.well[trial.lan.datacenter] == inf:
+        if self.invariants.well[trial.lan.datacenter] == inf:
             trial.way.heal()
             trial.wake()
-            self.borders.well[trial.lan.datacenter] = self.world.now
+            self.invariants.well[trial.lan.datacenter] = self.world.now
 
     # WAN faults.
 
@@ -181,13 +181,13 @@ class Federation:
         ]  # fmt: skip
         link_fault = self.world.random.choice(link_faults)
         link_fault()
-        self.borders.whole = link_fault in (self.clear, self.slow_down)
-        self.borders.counts[f"links: {link_fault.__name__}"] += 1
+        self.invariants.whole = link_fault in (self.clear, self.slow_down)
+        self.invariants.counts[f"links: {link_fault.__name__}"] += 1
 
     def clear(self) -> None:
         """Let everything pass between data centres."""
-        self.borders.change_links()
-        self.borders.whole = True
+        self.invariants.change_links()
+        self.invariants.whole = True
         for source, target in permutations(self.trials, 2):
             self.world.network.ways[source, target].heal()
 
@@ -250,17 +250,19 @@ class Federation:
         for trial in self.trials.values():
             trial.wake()
         since = world.now
-        while self.borders.unknown_peers():
+        while self.invariants.unknown_peers():
             if world.now - since > REUNION_SECONDS:
-                raise Violation("Reunion", f"these do not know all: {self.borders.unknown_peers()}")
+                raise Violation(
+                    "Reunion", f"these do not know all: {self.invariants.unknown_peers()}"
+                )
             world.run(1.0)
-        self.borders.counts["seconds until all had met"] += round(world.now - since)
+        self.invariants.counts["seconds until all had met"] += round(world.now - since)
         world.run(max(0.0, chaos.CALM_SECONDS - (world.now - since)))
 
     def check(self) -> None:
         """Run the checks that need a quiet network."""
-        self.borders.look()
-        self.borders.check_marks()
+        self.invariants.look()
+        self.invariants.check_marks()
         for trial in self.trials.values():
             trial.check()
 

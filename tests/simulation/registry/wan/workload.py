@@ -1,4 +1,4 @@
-"""Users that send requests to their own and other data centres, and report to `borders`."""
+"""Users that send requests to their own and other data centres, and report to `wan.invariants`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from catalog._registry.sessions.values import SessionRecord
 from rumor._core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site
-from tests.simulation.registry.wan.borders import Borders, Fate
+from tests.simulation.registry.wan.invariants import Fate, WanInvariants
 
 __all__ = ["WanWorkload"]
 
@@ -32,14 +32,14 @@ class WanWorkload:
     REGISTRY: ClassVar[type[Registry]] = Registry
     """The replicated class of all agents."""
 
-    borders: Borders
+    invariants: WanInvariants
     stopped: bool = False
     """True once users make no more changes."""
     _numbers: count[int] = field(factory=lambda: count(1))
 
     def install(self) -> None:
         """Start users at all agents."""
-        for site in self.borders.world.sites.values():
+        for site in self.invariants.world.sites.values():
             site.scripts += [self.ask_locally]
             if site.joined:
                 site.scripts.append(self.follow_pool)
@@ -52,7 +52,7 @@ class WanWorkload:
         """Expect a prompt local answer whenever this data centre has no faults."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
-            if self.borders.is_well(agent.site) and not self.stopped:
+            if self.invariants.is_well(agent.site) and not self.stopped:
                 ask = agent.random.choice((self._write, self._read, self._lock))
                 await self._expect("Autonomy", agent.site, LOCAL_SECONDS, ask, agent)
 
@@ -61,7 +61,7 @@ class WanWorkload:
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
             there = self.elsewhere(agent)
-            if self.borders.all_well(agent.site) and not self.stopped:
+            if self.invariants.all_well(agent.site) and not self.stopped:
                 ask = agent.random.choice((self._write, self._read))
                 await self._expect("Reach", agent.site, REMOTE_SECONDS, ask, agent.at(there))
 
@@ -73,16 +73,16 @@ class WanWorkload:
         ask: Callable[[Catalog, str, str], Awaitable[None]],
         catalog: Catalog,
     ) -> None:
-        since, result = self.borders.changed_at(site, promise), "nothing"
+        since, result = self.invariants.changed_at(site, promise), "nothing"
         with trio.move_on_after(seconds):
             try:
                 await ask(catalog, f"any-{next(self._numbers)}", site.name)
             except QuorumError as error:
                 result = repr(error)
             else:
-                self.borders.counts[f"answers expected: {promise}"] += 1
+                self.invariants.counts[f"answers expected: {promise}"] += 1
                 return
-        if self.borders.changed_at(site, promise) == since:
+        if self.invariants.changed_at(site, promise) == since:
             raise Violation(promise, f"{site.id} got {result} for {ask.__name__}")
 
     async def _write(self, catalog: Catalog, name: str, _node: str) -> None:
@@ -106,21 +106,21 @@ class WanWorkload:
                 continue
             there = self.elsewhere(agent)
             mark = f"once/{there}/{next(self._numbers)}"
-            self.borders.fates[mark] = Fate.UNKNOWN
+            self.invariants.fates[mark] = Fate.UNKNOWN
             try:
                 await agent.at(there).put(mark, b"")
             except Unavailable:
-                self.borders.fates[mark] = Fate.NOTHING
+                self.invariants.fates[mark] = Fate.NOTHING
             except QuorumError:
                 pass
             else:
-                self.borders.fates[mark] = Fate.DONE
+                self.invariants.fates[mark] = Fate.DONE
 
     def elsewhere(self, agent: Agent) -> str:
         """Draw another data centre."""
         others = [
             datacenter
-            for datacenter in self.borders.observers
+            for datacenter in self.invariants.observers
             if datacenter != agent.site.datacenter
         ]
         return agent.random.choice(others)
@@ -133,4 +133,4 @@ class WanWorkload:
         async with agent.node.pool.gossip.subscribe() as events:
             async for event in events:
                 if isinstance(event, Failed):
-                    self.borders.failed(agent.site, event.member.name)
+                    self.invariants.failed(agent.site, event.member.name)

@@ -13,7 +13,7 @@ from catalog._registry.services.values import Service
 from catalog.errors import NoLeader, Refused
 
 
-class Desk:
+class SampleApi:
     """Answers what the tests ask."""
 
     def __init__(self) -> None:
@@ -53,8 +53,8 @@ def found(key: str) -> Reply[KeyValue | None]:
     return Reply(None if key == "none" else KeyValue(key, b"value"), 2)
 
 
-async def serve(serving: Serving, desk: Desk, stream: trio.abc.Stream) -> None:
+async def serve(serving: Serving, api: SampleApi, stream: trio.abc.Stream) -> None:
     """Serve one connection."""
     offers = Offers(lambda call, _needs, run: run(Caller(call.token)))
-    offers.add(desk)
+    offers.add(api)
     await serving.serve(offers.answer, offers, stream)

@@ -32,7 +32,7 @@ from tests.simulation.registry.network import address_of
 from tests.simulation.registry.site import Site
 from tests.simulation.registry.world import World
 
-__all__ = ["REUNION_SECONDS", "Borders", "Fate"]
+__all__ = ["REUNION_SECONDS", "Fate", "WanInvariants"]
 
 SETTLED_SECONDS = 15.0
 """The time after its last fault in which a data centre must elect a leader."""
@@ -53,7 +53,7 @@ class Fate(Enum):
 
 
 @define
-class Borders:
+class WanInvariants:
     """Checks the invariants between data centres."""
 
     world: World
