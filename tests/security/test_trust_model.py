@@ -55,7 +55,9 @@ ROWS = {
         "tests/catalog/cluster/config/test_tls.py::test_a_client_certificate_cannot_act"
     ),
     "a user's or client's": HERE + "a_client_is_revoked_by_removing_it",
-    "access to an agent's": "apps/agent/tests/acl/test_untrusted_callers.py::test_the_http_port_gives",
+    "access to an agent's": (
+        "apps/agent/tests/acl/test_untrusted_callers.py::test_the_http_port_gives"
+    ),
     "only network access": SECRET + "a_foreign_peer_that_trusts_any_server_gets_no_answer",
     "a web page": "apps/agent/tests/http/test_ports.py::test_requests_of_foreign_web_pages",
     "another account": HERE + "a_server_without_an_address_opens_no_port",
