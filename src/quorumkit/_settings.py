@@ -5,16 +5,29 @@ from __future__ import annotations
 import os
 import re
 import tomllib
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import NOTHING, fields
+from attrs import NOTHING, fields, fields_dict
 
 from quorumkit._text_files import read_text_file
 
 _SERVICE_LINK: Final = re.compile(r"_(PORT|SERVICE_HOST)(_|$)")
 """Kubernetes sets such variables for each service, whose name may begin like our prefix."""
+
+_RENAMED: Final = {
+    "directory": "data_dir",
+    "listen": "bind",
+    "hold": "timeout",
+    "authority": "ca",
+    "certificate": "cert",
+    "QUORUM_DIRECTORY": "QUORUM_DATA_DIR",
+    "QUORUM_LISTEN": "QUORUM_BIND",
+    "QUORUM_TLS_AUTHORITY": "QUORUM_TLS_CA",
+    "QUORUM_TLS_CERTIFICATE": "QUORUM_TLS_CERT",
+}
+"""The new names of the settings and variables of 0.9."""
 
 
 def read(
@@ -23,8 +36,10 @@ def read(
     """Return the settings from a file and from variables with `prefix`, and the sources' names.
 
     Variables override the file. `PREFIX_RAFT_HEARTBEAT` is `heartbeat` in the table `raft`.
-    Raises `error`, the caller's own class, if the file cannot be used.
+    Raises `error`, the caller's own class, if the file cannot be used or a variable is outdated.
     """
+    if outdated := [name for name in _RENAMED if name.startswith(prefix) and name in os.environ]:
+        raise error(_rename_advice("the environment", outdated))
     found = {} if path is None else _read_file(Path(path), error)
     for name, value in _read_environment(prefix, tables).items():
         both = isinstance(value, dict) and isinstance(found.get(name), dict)
@@ -42,6 +57,7 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
     known = {
         field.name: field for field in fields(kind) if field.init and field.name != "tuning"
     }  # internal
+    refuse_renamed(kind, table, where, error=error)
     if unknown := sorted(table.keys() - known.keys()):
         raise error(f"{where} has no setting {unknown[0]!r}; there are: {', '.join(known)}")
     if missing := [n for n, field in known.items() if field.default is NOTHING and n not in table]:
@@ -50,6 +66,17 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
         return kind(**table)
     except (error, TypeError, ValueError) as cause:
         raise error(f"{where}: {cause}") from cause
+
+
+def refuse_renamed(kind: Any, names: Iterable[str], where: str, *, error: type[Exception]) -> None:
+    """Raise `error` if one of `names` is the former name of a field of the attrs class `kind`."""
+    if outdated := [name for name in names if _RENAMED.get(name) in fields_dict(kind)]:
+        raise error(_rename_advice(where, outdated))
+
+
+def _rename_advice(where: str, names: Iterable[str]) -> str:
+    renames = " and ".join(f"{name} to {_RENAMED[name]}" for name in names)
+    return f"{where}: some names changed in quorumkit 0.10; rename {renames}"
 
 
 def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:

@@ -67,7 +67,7 @@ def test_the_environment_overrides_the_file(file, monkeypatch):
     raft = Config(heartbeat=0.2, read_lease=0.1, forward=True)
     assert evolve(SETTINGS, name="n2", bind="[fd00::2]:8300", raft=raft) == found
 
-    for name, value in {"CLUSTER": "shop", "DIRECTORY": "d", "MEMBERS": "n2=h:1, n3=h:2"}.items():
+    for name, value in {"CLUSTER": "shop", "DATA_DIR": "d", "MEMBERS": "n2=h:1, n3=h:2"}.items():
         monkeypatch.setenv(f"QUORUM_{name}", value)
     assert {"n2": "h:1", "n3": "h:2"} == load_settings().members
 
@@ -131,7 +131,7 @@ async def test_an_initial_voter_knows_its_peers_addresses(tmp_path):
         ("read_lease = 0.1", "tail_entries = 1e3", r"tail_entries is 1000.0, must be a whole num"),
         ("read_lease = 0.1", "tuning = 1", r"has no setting 'tuning'"),
         ("10.0.0.1:8300", "10.0.0.1", r"members.n1 must be host:port: '10.0.0.1'"),
-        ("[raft]", "[tls]\nkey = 'k'\n[raft]", r"shop.toml: tls: certificate is missing"),
+        ("[raft]", "[tls]\nkey = 'k'\n[raft]", r"shop.toml: tls: ca is missing"),
         ("[raft]", "tls = 1\n[raft]", r"members.tls must be host:port: '1'"),
         ("name", "tls = 1\nname", r"shop.toml: tls must be a table"),
         ("[members]", "[members", r"shop.toml is not valid TOML"),

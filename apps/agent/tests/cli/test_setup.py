@@ -109,6 +109,7 @@ def test_a_json_log_line_has_the_fields_of_its_event():
     [
         ('retry_join = ["10.0.0.1:8300"]', "addresses belong in join"),
         ('bind_addr = "10.0.0.1"', "did you mean 'bind'"),
+        ("hold = 3", "did you mean 'timeout'"),
         ("log_jsn = true", "did you mean 'log_json'"),
         ("http = 8500", "http must be a string"),
         ('[dns_settings]\nrecursor_timeout = "2s"', "without quotes or a unit"),

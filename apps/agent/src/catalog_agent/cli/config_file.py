@@ -47,7 +47,7 @@ TYPES: Final[Mapping[str, tuple[tuple[type, ...], str]]] = {
     "Mapping[str, str]": ((dict,), "a table"),
 }
 """For a field's annotation, the TOML values that fit it and their description."""
-CONSUL_NAMES: Final = {
+OTHER_NAMES: Final = {
     "node_name": "name",
     "node_meta": "meta",
     "bind_addr": "bind",
@@ -57,7 +57,9 @@ CONSUL_NAMES: Final = {
     "ca_file": "tls_ca",
     "cert_file": "tls_cert",
     "key_file": "tls_key",
+    "hold": "timeout",
 }
+"""Our names for the settings of Consul and of quorumkit 0.9, to suggest in errors."""
 RELOADED: Final = ("log_level", "services", "service_tokens")
 """The settings that a reload applies."""
 
@@ -268,7 +270,7 @@ def _suggest_name(unknown: str, names: set[str]) -> str:
     listing = f"there are: {', '.join(sorted(names))}"
     if unknown in TOP_LEVEL:
         return f"if it is meant for the agent, move it above the first [table]; {listing}"
-    similar = get_close_matches(CONSUL_NAMES.get(unknown, unknown), names, n=1)
+    similar = get_close_matches(OTHER_NAMES.get(unknown, unknown), names, n=1)
     return f"did you mean {similar[0]!r}?" if similar else listing
 
 
