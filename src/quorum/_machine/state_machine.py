@@ -372,6 +372,15 @@ def result_or_raise(result: Any) -> Any:
     raise error_of(result)
 
 
+def dry_run_failure(error: Exception, version: int, details: bytes = b"") -> CommandFailed:
+    """Return the error of an upgrade whose dry run has raised this exception."""
+    return CommandFailed(
+        f"{type(error).__name__}: {error}; the migration to version {version} has changed "
+        f"nothing: correct the data or the migration, then upgrade again",
+        details=details,
+    )
+
+
 def error_of(result: Failed | WithoutResult) -> QuorumError:
     """Return the error that a result represents."""
     if isinstance(result, SessionEnded):

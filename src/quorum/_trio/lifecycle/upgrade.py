@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from quorum._core.events import NO_DRY_RUN
-from quorum._objects.failures import as_original_type, details_of
+from quorum._machine.state_machine import dry_run_failure
 from quorum._trio.loop import Loop
 from quorum.errors import ChangeRefused, CommandFailed, NotLeader, QuorumError
 from quorumkit._behaviours import INITIAL_LIBRARY_VERSION, NEWEST_LIBRARY_VERSION
@@ -60,11 +60,9 @@ async def _attempt_upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> N
             # This ends the pause of the writes early. If it fails, the pause times out.
             with suppress(QuorumError):
                 await pending.upgrade(loop.applier.version, is_bootstrap=is_bootstrap).wait()
-            text = (
-                f"{type(error).__name__}: {error}; the migration to version {version} has changed "
-                f"nothing: correct the data or the migration, then upgrade again"
-            )
-            raise as_original_type(CommandFailed(text, details=details_of(error))) from error
+            if isinstance(error, CommandFailed):
+                raise error
+            raise dry_run_failure(error, version) from error
     await pending.upgrade(version, dry_run_index, is_bootstrap=is_bootstrap).wait()
 
 
