@@ -15,17 +15,13 @@ from tests.compatibility.write_samples import SAMPLES
 @pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A copy of the samples of one release."""
-    return unpacked(request.param, tmp_path)
+    copy = Path(shutil.copytree(SAMPLES / request.param, tmp_path / request.param))
+    for path in [*copy.rglob("*.gz")]:
+        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
+        path.unlink()
+    return copy
 
 
 @pytest.fixture(scope="session")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
     return unpack_release(tmp_path_factory.mktemp("old"))
-
-
-def unpacked(release: str, folder: Path) -> Path:
-    copy = Path(shutil.copytree(SAMPLES / release, folder / release))
-    for path in [*copy.rglob("*.gz")]:
-        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
-        path.unlink()
-    return copy

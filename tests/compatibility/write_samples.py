@@ -136,7 +136,7 @@ def main() -> None:
     parser.add_argument("release", help="for example 0.5")
     release = parser.parse_args().release
     if not release.replace(".", "", 1).isdigit():
-        parser.error("a release is two numbers, such as 0.5")
+        parser.error("a release is two numbers, such as 0.9")
     folder = SAMPLES / release
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)

@@ -72,7 +72,7 @@ def test_a_database_path_that_is_overwritten_or_deleted_fails(tmp_path):
 
 
 def test_a_directory_that_is_moved_aside_leaves_no_local_database(tmp_path):
-    """Programs of 0.4 open the directory, and the runbooks move it while these run."""
+    """Programs may open the directory, and the runbooks move it while these run."""
     directory = tmp_path / "data"
     with quorum_sqlite.serve(data_dir=directory, bind=f"127.0.0.1:{free_ports(1)[0]}"):
         assert run_python(IMPORT + CREATE, directory) == ""

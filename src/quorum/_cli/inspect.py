@@ -33,7 +33,7 @@ from quorum._core.messages import Entry, Kind
 from quorum._machine.session_requests import MAGIC, Request
 from quorum._objects.as_json import to_json
 from quorum._objects.logged_calls import calls_in
-from quorum._objects.replicated_object import RELEASE_ENTRIES
+from quorum._objects.replicated_object import NEW_LIBRARY_VERSION
 from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage._disk import Disk, RealDisk, Source
 from quorum.storage._journal_files import STATE_FOLDER, first_segment_header, read_segments
@@ -218,7 +218,7 @@ def _describe_calls(entry: Entry) -> list[dict[str, Any]]:
     return [
         {**position, "command": name, "arguments": _redact(arguments)}
         for name, arguments in calls_in(payload) or [("<opaque>", {"bytes": len(payload)})]
-        if name not in RELEASE_ENTRIES
+        if name != NEW_LIBRARY_VERSION
     ]
 
 

@@ -205,8 +205,8 @@ async def test_a_registration_covers_numpy_annotations(autojump_clock):
     )
 
 
-def test_a_mapping_loads_that_was_stored_despite_its_registration():
-    """0.8 stored its items. Read as a list of pairs, the key "ab" would become one item."""
+def test_a_mapping_loads_that_was_stored_before_its_registration():
+    """If its items were read as a list of pairs, the key "ab" would become one item."""
     hashed = hash_ordered(Mapping)
     register_type(hashed, list[tuple[str, str]], lambda it: sorted(it.items()), hashed)
     form = Form(hashed[str, str])

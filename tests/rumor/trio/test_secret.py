@@ -10,7 +10,7 @@ from tests.rumor.trio.recording_cluster import open_cluster
 
 
 async def test_only_holders_of_the_secret_join(autojump_clock, tmp_path, monkeypatch):
-    """A second line is accepted, for rotation. The variable is ignored, as in 0.7."""
+    """A second line is accepted, for rotation. The variable is ignored."""
     secret, file = new_secret(), tmp_path / "site.key"
     file.write_text(f"{new_secret()}\n{secret}\n")
     monkeypatch.setenv("QUORUM_SECRET", secret)

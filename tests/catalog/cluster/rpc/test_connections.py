@@ -30,7 +30,7 @@ from quorumkit._net.versions import Versions
 from tests.catalog.cluster.rpc.sample_api import SampleApi, found, serve
 
 HELLO = Hello("", "").to_frame().to_bytes()
-OF_0_5 = Hello("c", "old", versions=Versions(3, 3)).to_frame().to_bytes()
+OUTDATED_HELLO = Hello("c", "old", versions=Versions(3, 3)).to_frame().to_bytes()
 
 
 def get(number: int, key: str) -> bytes:
@@ -175,7 +175,7 @@ async def test_a_connection_to_another_cluster_is_refused(address, nursery):
 
 async def test_an_agent_or_a_client_of_release_0_5_learns_why_it_is_refused(raw_peer):
     """It can read the frame."""
-    await raw_peer.stream.send_all(MAGIC + OF_0_5)
+    await raw_peer.stream.send_all(MAGIC + OUTDATED_HELLO)
     (refusal,) = await read_all(raw_peer)
 
     assert (FAILURE, "bad-request") == (refusal.kind, refusal.label)

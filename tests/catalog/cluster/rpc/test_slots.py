@@ -78,8 +78,7 @@ async def test_programs_and_agents_have_separate_limits_at_the_port(autojump_clo
         assert await agent.register(Service("web"))
 
 
-def test_a_relayed_stream_differs_only_by_a_field_that_release_0_6_ignores():
-    """Release 0.6 reads the first four fields."""
+def test_a_relayed_stream_differs_only_by_a_trailing_field():
     own = Hello("c", "agent", "id", "registry", "dc2")
     relayed = evolve(own, is_relayed=True)
 

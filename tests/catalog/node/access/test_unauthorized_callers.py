@@ -81,6 +81,5 @@ async def test_only_a_caller_with_a_write_permission_gets_a_session(agent, monke
             await sessions.do(Sessions.destroy, UNKNOWN)
         assert not new_id.called
 
-        # A client of 0.6 learns in this way that its session has ended.
         assert await sessions.with_token(writer.secret).do(Sessions.renew, UNKNOWN) is None
         assert new_id.called
