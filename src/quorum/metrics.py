@@ -105,7 +105,7 @@ class ServerCollector(Collector):
         """See `prometheus_client.registry.Collector.collect`."""
         yield from _statistics_metrics(self._server.statistics())
         text = "Version of quorumkit's own replicated code in use; 0 for a low-level state machine."
-        yield _gauge("library_version", text, self._server.id, self._server.library_version)
+        yield _gauge("library_version", text, self._server.id, self._server.library_version or 0)
         yield from _counter_metrics(self._server.id, self._server.counters())
         yield from _call_metrics(self._server.id, call_meters(self._server))
         if expiry := certificate_expiry(self._server):

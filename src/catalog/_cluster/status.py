@@ -148,7 +148,7 @@ class AgentStatus:
         That is the version in use (0 if the server is not running), the newest supported version
         and, on a leader, the members that run another release.
         """
-        if (server := self.server) is None:
+        if (server := self.server) is None or server.library_version is None:
             return 0, NEWEST_LIBRARY_VERSION, ()
         return server.library_version, NEWEST_LIBRARY_VERSION, server.statistics().other_releases
 

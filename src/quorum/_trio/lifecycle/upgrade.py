@@ -20,14 +20,14 @@ UPGRADE_TIMEOUTS: Final = 4
 """Election timeouts for which a request that was refused is repeated."""
 
 
-async def wait_for_library_switch(loop: Loop, library_version: Callable[[], int]) -> None:
+async def wait_for_library_switch(loop: Loop, library_version: Callable[[], int | None]) -> None:
     """Let the leader raise the library version before an operator's upgrade runs migrations.
 
     If another release holds that version back, the leader will refuse the migrations too, and name
     the member.
     """
     await poll_until(
-        lambda: not 0 < library_version() < NEWEST_LIBRARY_VERSION,
+        lambda: library_version() in (None, NEWEST_LIBRARY_VERSION),
         seconds=UPGRADE_TIMEOUTS * loop.config.election_timeout,
         interval=loop.config.heartbeat,
     )
