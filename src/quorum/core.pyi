@@ -69,5 +69,6 @@ from quorum._core.messages import TimeoutNow as TimeoutNow
 from quorum._core.messages import VoteReply as VoteReply
 from quorum._core.messages import read_version as read_version
 from quorum._core.raft import Raft as Raft
+from quorum._core.raft import ReplicaInfo as ReplicaInfo
 from quorum._core.raft import Statistics as Statistics
 from quorum._core.state import Divergence as Divergence
