@@ -18,7 +18,10 @@ from quorum.storage._journal_files import first_segment_header, read_segments
 from quorum.storage._recovery import recover
 from quorumkit._durable_files import absolute_path, write_durably
 
-INIT_FILE: Final = "found-a-cluster"
+INIT_FILE: Final = "bootstrap-requested"
+
+_INIT_FILES: Final = (INIT_FILE, "found-a-cluster")
+"""The second name is in directories that 0.9 has prepared."""
 
 
 def init(data_dir: str | Path) -> None:
@@ -39,19 +42,20 @@ def init(data_dir: str | Path) -> None:
     RealDisk().make_directory(path)
     if not is_new(path):
         _discard_unused_journal(path)
-    write_durably(path / INIT_FILE, b"The next server in this directory founds a cluster.\n")
+    write_durably(path / INIT_FILE, b"The next server in this directory bootstraps a cluster.\n")
 
 
 def is_bootstrap_requested(directory: Path) -> bool:
     """Return whether `init` has been called for the next start."""
     # Unlike `Path.exists`, this leaves it to the storage to report a lack of permissions.
-    return os.path.exists(directory / INIT_FILE)  # noqa: PTH110
+    return any(os.path.exists(directory / name) for name in _INIT_FILES)  # noqa: PTH110
 
 
 def remove_init_file(directory: Path) -> None:
     """Delete the file, once it has had its effect or is not needed."""
     if is_bootstrap_requested(directory):
-        (directory / INIT_FILE).unlink()
+        for name in _INIT_FILES:
+            (directory / name).unlink(missing_ok=True)
 
 
 def is_new(directory: Path) -> bool:

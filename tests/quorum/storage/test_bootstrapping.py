@@ -39,6 +39,16 @@ async def start_alone(site, name):
     return site.running[name].server.statistics().cluster_id
 
 
+@pytest.mark.parametrize("name", ["bootstrap-requested", "found-a-cluster"])
+async def test_the_marker_of_this_release_or_of_0_9_bootstraps_once(site, name):
+    marker = site.home / "n1" / name
+    marker.parent.mkdir(exist_ok=True)
+    marker.touch()
+    async with serve(site, "n1") as counter:
+        assert 1 == await counter.do(Counter.add, 1)
+    assert not marker.exists()
+
+
 @pytest.mark.long
 async def test_all_servers_have_the_same_join_setting_and_one_is_initialized(site, caplog):
     """The operator learns of `init` after the first start, and runs it on too many machines."""
