@@ -24,6 +24,7 @@ from sphinx.util.inspect import stringify_signature
 
 sys.path.append(str(Path(__file__).parent))  # for the extension name_links
 gc.set_threshold(1_000_000)  # with the default, the build takes about a quarter longer
+PAGES = runpy.run_path(str(Path(__file__).with_name("reference_pages.py")))
 
 project = "quorumkit"
 suppress_warnings = ["ref.python"]  # names that quorum, quorum.aio and quorum.blocking share
@@ -56,6 +57,9 @@ def as_written(_: Sphinx, what: str, name: str, of: Any, *_rest: Any) -> tuple[s
     """Show a function's annotations as they are in the source. Autodoc garbles `P.args`."""
     if what == "class" and re.search(r"\.(aio|blocking)\.", name):
         return "", ""  # users never call the constructor of a facade
+    module, _dot, short = name.rpartition(".")
+    if f"{short}()" in PAGES["listed"](module, "private_parts"):
+        return "", ""
     if what not in ("function", "method") or not inspect.isfunction(of):
         return None
     text = stringify_signature(inspect.signature(of), unqualified_typehints=True)
@@ -127,7 +131,7 @@ def write_root_page(app: Sphinx, _error: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     """See Sphinx."""
-    runpy.run_path(str(Path(app.confdir, "reference_pages.py")))["write_pages"]()
+    PAGES["write_pages"]()
     app.connect("autodoc-process-docstring", as_rst)
     app.connect("autodoc-process-signature", as_written)
     app.connect("source-read", as_page)

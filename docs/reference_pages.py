@@ -1,6 +1,7 @@
 """Writes a page into `docs/reference/` for each module that `reference/api.md` lists.
 
-`conf.py` does that before each build. A page has the names in its module's `__all__`.
+`conf.py` does that before each build. A page has the names in its module's `__all__`, in the order
+of `reference/names.toml`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import inspect
 import re
 import sys
 import textwrap
+import tomllib
 from functools import cache
 from importlib import import_module
 from itertools import pairwise
@@ -20,6 +22,15 @@ DOCS = Path(__file__).resolve().parent
 MODULES: list[str] = re.findall(
     r"(?m)^   ([\w.]+)$", (DOCS / "reference" / "api.md").read_text("utf-8")
 )
+NAMES: dict[str, dict[str, list[str]]] = tomllib.loads(
+    (DOCS / "reference" / "names.toml").read_text("utf-8")
+)
+PROVISIONAL = ":doc:`Provisional <api>`"
+
+
+def listed(module: str, kind: str) -> list[str]:
+    """Return one of a module's lists in `names.toml`."""
+    return NAMES.get(module, {}).get(kind, [])
 
 
 def public_names(module: str) -> dict[str, object]:
@@ -43,22 +54,48 @@ def homes() -> dict[str, dict[str, str]]:
 
 def page(module: str, names: dict[str, str]) -> str:
     """Return a module's page as reStructuredText; `names` has the home of each of its names."""
-    own = {name: value for name, value in public_names(module).items() if names[name] == module}
-    constants = [name for name, value in own.items() if is_constant(value)]
-    members = ", ".join(name for name in own if name not in constants)
-    shared = ", ".join(f"`~{home}.{name}`" for name, home in names.items() if home != module)
     parts = [f"{module}\n{'=' * len(module)}", f".. automodule:: {module}"]
-    if members:
-        parts[-1] += f"\n   :members: {members}"
-    if module.endswith((".aio", ".blocking")):  # these inherit from classes that are not public
-        excluded = ", ".join(["callers", "inner", *constants, *sorted(names.keys() - own.keys())])
-        parts[-1] += f"\n   :inherited-members: Catalog\n   :exclude-members: {excluded}"
-    for name in constants:
-        text = textwrap.indent(describe_constant(name, own[name]), "   ")
-        parts.append(f".. py:data:: {name}\n\n{text}")
-    if shared:
+    parts += [entry(module, name) for name in listed(module, "stable")]
+    if shared := ", ".join(f"`~{home}.{name}`" for name, home in names.items() if home != module):
         parts.append(f"This module also exports {shared}.")
+    if provisional := listed(module, "provisional"):
+        parts.append("Provisional names\n-----------------")
+        parts += [entry(module, name) for name in provisional]
     return "\n\n".join(parts) + "\n"
+
+
+def entry(module: str, name: str) -> str:
+    """Return the directive that describes a name, and says what is provisional about it."""
+    value = getattr(import_module(module), name)
+    if is_constant(value):
+        directive, lines = "py:data", ["", describe_constant(name, value)]
+    elif inspect.isclass(value):
+        directive = "autoexception" if issubclass(value, BaseException) else "autoclass"
+        lines = class_options(module, name)
+    else:
+        directive, lines = "autofunction", []
+    if name in listed(module, "provisional"):
+        lines += ["", f"{PROVISIONAL}: this may change in any release."]
+    elif parts := parts_of(module, name, "provisional_parts"):
+        lines += ["", f"{PROVISIONAL}: {', '.join(f'``{part}``' for part in parts)}."]
+    return f".. {directive}:: {name}\n" + textwrap.indent("\n".join(lines), "   ")
+
+
+def class_options(module: str, name: str) -> list[str]:
+    """Return the options that make autodoc show the public members of a class."""
+    options = [":members:"]
+    hidden = [part.split(".")[1] for part in parts_of(module, name, "private_parts") if "." in part]
+    if module.endswith((".aio", ".blocking")):  # these inherit from classes that are not public
+        options.append(":inherited-members: Catalog")
+        hidden += ["callers", "inner"]
+    if hidden:
+        options.append(f":exclude-members: {', '.join(hidden)}")
+    return options
+
+
+def parts_of(module: str, name: str, kind: str) -> list[str]:
+    """Return the members and parameters of a name that `names.toml` lists under `kind`."""
+    return [part for part in listed(module, kind) if part.startswith((f"{name}.", f"{name}("))]
 
 
 def is_constant(value: object) -> bool:

@@ -1,6 +1,8 @@
 """The registry's limits, and validators and converters for the fields of arguments and rows.
 
 Each error names the field, its value and what is allowed.
+
+This module is provisional, and may change in any release.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Agent internals, for programs that add an interface or a feature.
 
 The `catalog` command is such a program: it adds HTTP, DNS, prepared queries, history and restores.
-A program that registers services or adds tables needs nothing from here. These names follow the
-implementation closely, so they change more often than those of the other modules.
+A program that registers services or adds tables needs nothing from here.
+
+The agent itself offers `Registrar` and `Lookups`, as in `await catalog.call(Registrar.checks)`.
+
+This module is provisional, and may change in any release.
 """
 
 from quorumkit._lazy import lazy_names

@@ -3,7 +3,6 @@
 The methods of `Catalog` cover the common calls. For the others, pass a part's method directly:
 
     await catalog.do(Services.register_node, Node("db", "10.0.0.9"))
-    await catalog.call(Registrar.checks)  # the agent itself offers `Registrar` and `Lookups`
 
 The functions here help you write commands and queries for your own parts. Constants such as
 `LOCKED` and `UNKNOWN_KEY` are the values of `Refused.code` that these parts add to `Refusal`.

@@ -2,6 +2,8 @@
 
 Each connection carries one request, of which only the request line is parsed. All endpoints are
 read-only.
+
+This module is provisional, and may change in any release.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Recover from permanent quorum loss in Python. Operators use the `quorum recover` command."""
+"""Recover from permanent quorum loss in Python. Operators use the `quorum recover` command.
+
+This module is provisional, and may change in any release.
+"""
 
 from __future__ import annotations
 

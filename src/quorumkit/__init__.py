@@ -4,6 +4,8 @@ Daemons and adapters, like the ones in `apps/`, can use them to handle signals, 
 listeners, files and retries as the library does, and to expose trio code to asyncio and threads
 through the same bridge (`Portal`). Applications that just use Raft, gossip or the registry do not
 need this module.
+
+This module is provisional, and may change in any release.
 """
 
 from quorumkit._lazy import lazy_names

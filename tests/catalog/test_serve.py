@@ -5,8 +5,10 @@ import sys
 from dataclasses import dataclass, field
 
 import pytest
+from attrs import evolve
 
 import catalog
+import rumor
 from catalog._serve import _load_config, _parser
 from catalog.blocking import open_catalog
 from quorum import blocking
@@ -195,3 +197,11 @@ def test_an_application_runs_with_a_warning_without_the_encryption_extra(
     monkeypatch.setitem(sys.modules, "cryptography", None)
     assert config_of("-- web", tmp_path).secret is None
     assert "every account on this machine" in caplog.text
+
+
+def test_a_table_of_settings_changes_only_what_it_names(tmp_path):
+    """The WAN preset also differs from the default in private settings."""
+    (file := tmp_path / "fleet.toml").write_text("[gossip_wan]\nprobe_interval = 6.0")
+    config = config_of(f"--config {file}", tmp_path)
+
+    assert config.gossip_wan == evolve(rumor.Config.wan(), probe_interval=6.0)

@@ -12,6 +12,11 @@ import pytest
 from docs.reference_pages import MODULES, homes, page, public_names
 
 ROOT = Path(__file__).resolve().parents[2]
+PRIVATE_ERRORS = {
+    *("AlreadyBootstrapped", "CallRefused", "DiskStalled", "ServerRemoved"),
+    *("ForeignCluster", "NoCommonVersion", "NotAuthentic", "Replayed"),
+}
+"""Callers catch these by their base classes."""
 
 
 def test_each_public_name_is_described_once():
@@ -19,8 +24,7 @@ def test_each_public_name_is_described_once():
     described = [
         (name, id(public_names(module)[name]))
         for module, names in homes().items()
-        for listed in re.findall(r"(?::members:|py:data::) (.*)", page(module, names))
-        for name in listed.split(", ")
+        for name in re.findall(r"(?m)^\.\. (?!automodule)\S+:: (.*)", page(module, names))
     ]
     public = {
         (name, id(value)) for module in MODULES for name, value in public_names(module).items()
@@ -67,7 +71,7 @@ def test_each_error_is_in_the_reference():
         for name, value in vars(import_module(package)).items()
         if isinstance(value, type) and issubclass(value, Exception)
         if value.__module__ != "quorumkit._errors"  # these only add the outcome to a message
-        if name != "CallRefused"  # callers catch it as `Refused`
+        if name not in PRIVATE_ERRORS
     }
     for owner in public.values():
         for value in [owner, *(vars(owner).values() if isinstance(owner, type) else ())]:

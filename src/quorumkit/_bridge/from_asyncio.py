@@ -268,7 +268,7 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
 
 
 class AsyncOpening(AbstractAsyncContextManager[T]):
-    """A context manager that also has `open` and `close`; see `quorumkit._bridge.opening`."""
+    """An async context manager that also has `open` and `close`, for code without a block."""
 
     def __init__(self, make: Callable[[AsyncOpening[T]], AbstractAsyncContextManager[T]]) -> None:
         self._manager = make(self)

@@ -1,4 +1,7 @@
-"""The gossip wire format: its codec and size limits."""
+"""The gossip wire format: its codec and size limits.
+
+This module is provisional, and may change in any release.
+"""
 
 from quorumkit._lazy import lazy_names
 
