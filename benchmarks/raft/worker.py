@@ -35,7 +35,7 @@ async def work(settings: dict[str, Any]) -> None:
 def start_under_server(settings: dict[str, Any]) -> None:
     """Become the server, whose application is this program."""
     members = ",".join(map("=".join, settings["members"].items()))
-    options = [f"--name={settings['name']}", f"--data-dir={settings['directory']}"]
+    options = [f"--name={settings['name']}", f"--data-dir={settings['data_dir']}"]
     server = ["-m", "quorum", "serve", "benchmarks.raft.store:Store", f"--members={members}"]
     os.execv(sys.executable, [sys.executable, *server, *options, "--", *sys.orig_argv])
 

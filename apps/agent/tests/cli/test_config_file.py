@@ -85,7 +85,7 @@ def test_a_file_can_contain_all_settings():
     [
         ("", "name"),
         ("name = 'a'\nnmae = 'b'", "no setting 'nmae'"),
-        ("name = 'a'\nhold = 'x'", "the file"),
+        ("name = 'a'\ntimeout = 'x'", "the file"),
         ("name = 'a'\nlog_level = 'loud'", "log_level must be one of"),
         ("name = 'a'\nservice = 7", r"write \[\[service\]\]"),
         ("name = 'a'\n[autopilot]\nspeed = 1", r"\[autopilot\] has no setting 'speed'"),

@@ -31,7 +31,8 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     key, expires = Path("c1.key").read_bytes(), config.check_certificate()
 
     assert 0 == create("client c1")
-    assert config.check_certificate() > expires
+    assert expires is not None
+    assert (config.check_certificate() or expires) > expires
     assert key == Path("c1.key").read_bytes()
     assert {0o600} == {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.key")}
     for line in ("user ca", "user server.dc1.catalog", "user a --host server.dc1.catalog", "user"):
