@@ -56,6 +56,10 @@ class Kind(ABC):
     def edit(self, code: Path, release: int) -> str:
         """Add something to the program in this folder. Return a command that uses it."""
 
+    @abstractmethod
+    def flood(self, machine: Machine, run: Run) -> str:
+        """Write as much as possible for some seconds, and return the counts of the outcomes."""
+
     def add_command(self, code: Path, release: int) -> str:
         """Like `edit`, but store nothing that the former release could not read."""
         return self.edit(code, release)
@@ -79,6 +83,10 @@ class Kind(ABC):
 
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:  # noqa: B027 - optional
         """Run a troublesome program. All machines do so at once, and share the empty folder."""
+
+    def subscribe_during(self, incident: Callable[[], None], machines: list[Machine]) -> None:
+        """Cause an incident. If this kind has subscriptions, many must survive it."""
+        incident()
 
 
 def serve_options(machine: Machine) -> str:

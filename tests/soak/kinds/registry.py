@@ -8,12 +8,15 @@ from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
+import trio
+
 import catalog.blocking
 from catalog import Service
 from catalog.operator import AccessServer, AgentStatus
 from quorum import Denied, ProposalError
 from quorum.blocking import connect
 from tests.soak.kinds.kind import ROOT, Kind, Run, replace_once, uvicorn_command
+from tests.soak.kinds.subscribers import subscribe_during
 from tests.soak.load import Batch, Orders
 from tests.soak.machines import SECRET, WORKERS, Machine
 from tests.soak.waiting import Failure, NotYet
@@ -92,6 +95,13 @@ class Registry(Kind):
             raise Failure(f"{machine} denies the application's token: {error}") from None
         except ProposalError as error:
             raise NotYet(f"{machine} does not answer: {error}") from None
+
+    def flood(self, machine: Machine, run: Run) -> str:
+        program = Path(__file__).with_name("flood.py")
+        return run(machine, f"python -P {program} registry {machine.address}")
+
+    def subscribe_during(self, incident: Callable[[], None], machines: list[Machine]) -> None:
+        trio.run(subscribe_during, incident, machines, MANAGEMENT_TOKEN)
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         # The other kinds must run without the balancer, which this program imports.

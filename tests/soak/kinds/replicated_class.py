@@ -53,6 +53,10 @@ class ReplicatedClass(Kind):
         run(machine, f"python -P {program} {machine} {machine.address} {folder}")
         run(machine, f"python -P {program.with_name('customers.py')} {machine.address}")
 
+    def flood(self, machine: Machine, run: Run) -> str:
+        program = Path(__file__).with_name("flood.py")
+        return run(machine, f"python -P {program} class {machine.address}")
+
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         try:
             with connect(machine.address, secret=SECRET) as shop:

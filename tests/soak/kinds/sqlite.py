@@ -35,9 +35,37 @@ with sqlite3.connect(os.environ["SHOP_DATABASE"], timeout=60) as db:
     db.execute("INSERT INTO reports VALUES ('slow')")
 """
 
+MANY_WRITERS = """\
+import os, sqlite3, time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+def keep_writing(writer):
+    db, outcomes = sqlite3.connect(os.environ["SHOP_DATABASE"], isolation_level=None), Counter()
+    while time.monotonic() < deadline:
+        try:
+            db.execute("CREATE TABLE IF NOT EXISTS carts (writer INTEGER PRIMARY KEY, content)")
+            db.execute("REPLACE INTO carts VALUES (?, randomblob(100000))", [writer])
+            outcomes["answered"] += 1
+        except sqlite3.OperationalError as error:
+            outcomes[str(error)] += 1
+    return outcomes
+
+deadline = time.monotonic() + 10
+with ThreadPoolExecutor(80) as pool:
+    outcomes = sum(pool.map(keep_writing, range(80)), Counter())
+print(dict(outcomes))
+assert outcomes["answered"]
+"""
+
 
 def database_of(machine: Machine) -> Path:
     return machine.folder / "shop.sqlite3"
+
+
+def _run_python(code: str, machine: Machine, run: Run) -> str:
+    program = f"python -c {shlex.quote(code)}"
+    return run(machine, f"quorum-sqlite run --database {database_of(machine)} -- {program}")
 
 
 class Sqlite(Kind):
@@ -66,8 +94,10 @@ class Sqlite(Kind):
         run(machine, "python -m django migrate")
 
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:
-        program = f"python -c {shlex.quote(SLOW_WRITER)}"
-        run(machine, f"quorum-sqlite run --database {database_of(machine)} -- {program}")
+        _run_python(SLOW_WRITER, machine, run)
+
+    def flood(self, machine: Machine, run: Run) -> str:
+        return _run_python(MANY_WRITERS, machine, run)
 
     def stored_orders(self, machine: Machine, run: Run) -> Orders:
         file = machine.folder / "export.sqlite3"
