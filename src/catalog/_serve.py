@@ -51,7 +51,7 @@ from catalog._cluster.data_directory import stored_name
 from catalog._cluster.log import log_event
 from catalog._registry.base import BaseRegistry
 from catalog.errors import ConfigError, QuorumError
-from quorum.program import add_application, add_bind, load_object, run_program
+from quorum.program import add_application, load_object, run_program
 from quorumkit._bridge.user_functions import UserLoop, in_thread, is_async
 from quorumkit._collector import short_collections
 from quorumkit._durable_files import absolute_path
@@ -224,7 +224,9 @@ def _parser() -> ArgumentParser:
     add("registry", metavar="MODULE:CLASS", help="the registry class, or a factory for it")
     add("--data-dir", help="this server's data directory")
     add("--name", help="unique in the cluster; by default the stored name, or else HOSTNAME-PORT")
-    add_bind(serve_parser, "TCP and UDP; by default 127.0.0.1:8300")
+    serve_parser.add_argument(
+        "--bind", metavar="HOST:PORT", help="TCP and UDP; by default 127.0.0.1:8300"
+    )
     add("--advertise", metavar="HOST:PORT", help="where others reach this server, if not at --bind")
     add("--join", action="append", metavar="HOST:PORT,...", help="the servers to join")
     add("--bootstrap-expect", type=int, metavar="N", help="the initial cluster size: 1, 3 or 5")

@@ -1,4 +1,4 @@
-"""A setting, variable or flag of 0.9 causes an error that gives its new name."""
+"""A flag of 0.9 is refused; the error for a setting or variable also gives its new name."""
 
 from __future__ import annotations
 
@@ -72,15 +72,21 @@ def test_load_settings_refuses_an_old_keyword_even_if_it_is_none():
 
 
 @pytest.mark.parametrize(
-    ("command", "arguments", "new_flag"),
+    ("command", "arguments", "named_flag"),
     [
-        (quorum_command, [*SERVE, "--listen", "a:1"], "--bind"),
-        (catalog_command, ["serve", "catalog:Registry", "--listen=a:1"], "--bind"),
+        (quorum_command, [*SERVE, "--listen", "a:1"], "--listen"),
+        (quorum_command, [*SERVE, "--listen", "a:1", "--", "true"], "--listen"),
+        (catalog_command, ["serve", "catalog:Registry", "--listen=a:1"], "--listen"),
+        (
+            catalog_command,
+            ["serve", "catalog:Registry", "--listen", "a:1", "--", "true"],
+            "--listen",
+        ),
         (quorum_command, [*SERVE, "--tls", "a", "b", "c"], "--tls-cert"),
         (quorum_command, ["status", "a:1", "--tls", "a", "b", "c"], "--tls-cert"),
     ],
 )
-def test_a_command_refuses_an_old_flag(command, arguments, new_flag, capsys):
+def test_a_command_refuses_an_old_flag(command, arguments, named_flag, capsys):
     with pytest.raises(SystemExit, match="2"):
         command(arguments)
-    assert new_flag in capsys.readouterr().err.partition("error:")[2]
+    assert named_flag in capsys.readouterr().err.partition("error:")[2]

@@ -29,7 +29,7 @@ from typing import Final
 import trio
 
 from quorum import QuorumError, Server
-from quorum.program import add_application, add_bind, run_program
+from quorum.program import add_application, run_program
 from quorum.settings import Settings, load_settings
 from quorum_sqlite.names import declare
 from quorum_sqlite.ordinary_files import export_file, import_file
@@ -121,7 +121,9 @@ def _parser() -> ArgumentParser:
     add("--data-dir", help="this server's data directory")
     add("--database", type=Path, metavar="FILE", help="the file name that the application opens")
     add("--name", help="server name; by default the stored name, or the member at --bind")
-    add_bind(serving, "the peer address; by default from --members")
+    serving.add_argument(
+        "--bind", metavar="HOST:PORT", help="the peer address; by default from --members"
+    )
     add("--members", metavar="NAME=HOST:PORT,...", help="initial members; never change the names")
     add("--join", action="append", metavar="HOST:PORT,...", help="join these servers' cluster")
     add("--secret-file", metavar="FILE", help="from `quorum secret`; or set QUORUM_SECRET_FILE")
