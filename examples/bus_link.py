@@ -120,7 +120,7 @@ class BusLink:
     def __init__(
         self, name: str, cluster: str, carrier: Carrier, frame_bytes: int = 60_000
     ) -> None:
-        self.id, self.cluster, self.carrier = name, cluster, carrier
+        self.name, self.cluster, self.carrier = name, cluster, carrier
         longest_hello = len(wire.encode_hello(wire.Hello(cluster, name))) + 64  # with two IDs
         self.room = frame_bytes - HEAD.size - longest_hello
         if self.room < 1:
@@ -143,7 +143,7 @@ class BusLink:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(put, frame)
 
-        async with self.carrier(self.id, arrived) as publish, trio.open_nursery() as nursery:
+        async with self.carrier(self.name, arrived) as publish, trio.open_nursery() as nursery:
             self.publish, self.nursery = publish, nursery
             task_status.started()
             async for frame in frames:
@@ -172,12 +172,12 @@ class BusLink:
         """Do nothing, because the carrier finds peers by name."""
 
     def _hello(self) -> wire.Hello:
-        return wire.Hello(self.cluster, self.id, identity=self.receiver.identity)
+        return wire.Hello(self.cluster, self.name, identity=self.receiver.identity)
 
     def _warn(self, what: str, error: Exception) -> None:
         if trio.current_time() >= self.next_warning:
             self.next_warning = trio.current_time() + 60
-            logging.getLogger(__name__).warning("%s %s: %r", self.id, what, error)
+            logging.getLogger(__name__).warning("%s %s: %r", self.name, what, error)
 
     # Frames.
 

@@ -45,10 +45,10 @@ class QuorumHandle:
     async def hand_over(self, name: str) -> bool:
         """See `Handle.hand_over`. This needs a replica."""
         server = self.store.server
-        if server.is_leader and server.id != name:
+        if server.is_leader and server.name != name:
             with suppress(QuorumError):  # the benchmark asks again
                 await server.transfer_leadership(name)
-        return bool(server.is_leader and server.id == name)
+        return bool(server.is_leader and server.name == name)
 
 
 @asynccontextmanager

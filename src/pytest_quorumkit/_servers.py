@@ -80,7 +80,7 @@ class Servers:
             while True:
                 for server in list(self._adapter.raft_servers()):
                     if await _is_confirmed_leader(server):
-                        return server.id
+                        return server.name
                 await trio.sleep(POLL_SECONDS)
         raise TimeoutError(f"there is no leader after {LEADER_SECONDS_MAX:g} s: restart, or heal")
 

@@ -70,7 +70,7 @@ def check(statistics: Statistics) -> Readiness:
     return Readiness(
         ready=not (reason := _not_ready_reason(statistics, behind)),
         why=reason,
-        server=statistics.id,
+        server=statistics.name,
         role=statistics.role.value,
         leader=statistics.leader,
         term=statistics.term,
@@ -98,8 +98,8 @@ def _not_ready_reason(statistics: Statistics, behind: int) -> str:
     if behind > BEHIND_MAX and not statistics.keeps_up:
         return f"catching up: {behind} entries behind, {BEHIND_MAX} are allowed"
     members = statistics.members
-    is_joining = statistics.promotes_learners or statistics.id in members.joining
-    is_observer = statistics.id in members.learners and not is_joining
+    is_joining = statistics.promotes_learners or statistics.name in members.joining
+    is_observer = statistics.name in members.learners and not is_joining
     if not (statistics.vote_counts or is_observer):
         return NO_VOTE
     return NOT_COMPARED if statistics.awaits_agreement else ""

@@ -105,11 +105,11 @@ class ServerCollector(Collector):
         """See `prometheus_client.registry.Collector.collect`."""
         yield from _statistics_metrics(self._server.statistics())
         text = "Version of quorumkit's own replicated code in use; 0 for a low-level state machine."
-        yield _gauge("library_version", text, self._server.id, self._server.library_version or 0)
-        yield from _counter_metrics(self._server.id, self._server.counters())
-        yield from _call_metrics(self._server.id, call_meters(self._server))
+        yield _gauge("library_version", text, self._server.name, self._server.library_version or 0)
+        yield from _counter_metrics(self._server.name, self._server.counters())
+        yield from _call_metrics(self._server.name, call_meters(self._server))
         if expiry := certificate_expiry(self._server):
-            yield _certificate_metrics(self._server.id, expiry)
+            yield _certificate_metrics(self._server.name, expiry)
 
 
 @contextmanager
@@ -120,7 +120,7 @@ def exported(server: Server | ServerFacade[Any], registry: CollectorRegistry) ->
 
 
 def _statistics_metrics(statistics: Statistics) -> Iterator[Metric]:
-    server = statistics.id
+    server = statistics.name
     for name, text in GAUGES.items():
         yield _gauge(name, text, server, getattr(statistics, name))
     yield _gauge(

@@ -32,7 +32,7 @@ async def recover(storage: Storage, members: Members, *, first_index: Index | No
 
     """
     try:
-        found, node = await storage.load(), getattr(storage, "node", None)
+        found, node = await storage.load(), getattr(storage, "name", None)
         await storage.persist([begin_recovery(found, node, members, first_index)])
     finally:
         with trio.CancelScope(shield=True):

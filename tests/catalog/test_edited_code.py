@@ -113,7 +113,7 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
         last = next(node for node in cluster.nodes.values() if node.raft.is_leader)
         raft, add = last.raft, OLD.add
         assert raft is not None
-        others = sorted(cluster.nodes.keys() - {raft.id})
+        others = sorted(cluster.nodes.keys() - {raft.name})
         for name in others:
             await stop_cleanly(cluster, name)
             await last.do(add, name)
@@ -124,8 +124,8 @@ async def test_the_last_server_with_the_right_state_completes_a_rollout(
             with trio.move_on_after(0.1):
                 await last.do(add, "unanswered")
             await last.hand_over()
-            await stop_cleanly(cluster, raft.id)
-        await cluster.start(raft.id, CHECKED)
+            await stop_cleanly(cluster, raft.name)
+        await cluster.start(raft.name, CHECKED)
         await trio.sleep(30)
         for node in cluster.nodes.values():
             assert await node.is_ready()

@@ -230,7 +230,7 @@ class World:
 
     async def do(self, command, *arguments):
         leader = await self.raft.leader()
-        await self.raft.replicas[leader.id].do(command, *arguments)
+        await self.raft.replicas[leader.name].do(command, *arguments)
 
     async def wait(self, seconds):
         for _ in range(seconds):
@@ -252,7 +252,7 @@ class World:
             assert not is_connected, f"{worker.name} was evicted while alive and connected"
             self.evicted.append(worker)
 
-        name, term = leader.server.id, leader.server.term
+        name, term = leader.server.name, leader.server.term
         if name not in self._majority(self._without_gossip):
             self._seconds_dead.clear()
         self._seconds_dead.update((worker, term) for worker in set(busy) - self.workers)

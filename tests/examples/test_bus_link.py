@@ -108,7 +108,7 @@ class Topics:
         self.published += 1
         assert self.published < 10_000, "the links answer each other without end"
         for link, arrived in self.subscribers:
-            if link.id == to and not self.loses(sender, link, frame):
+            if link.name == to and not self.loses(sender, link, frame):
                 arrived(frame)
 
 

@@ -18,7 +18,7 @@ def unknown_initial_voter_not_awaited(patch):
     find_cluster = TcpLinks.find_cluster
 
     async def mutated(links, initial_voters):
-        known = {links.id, *links.peer_addresses}
+        known = {links.name, *links.peer_addresses}
         return await find_cluster(links, [name for name in initial_voters if name in known])
 
     patch.setattr(TcpLinks, "find_cluster", mutated)

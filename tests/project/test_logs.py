@@ -25,8 +25,10 @@ async def test_a_log_record_has_a_message_and_structured_fields(autojump_clock, 
         async with open_cluster(Counter) as cluster:
             leader = await cluster.leader()
     elected = next(record for record in caplog.records if getattr(record, "role", "") == "leader")
-    assert ("announced", leader.id, leader.term) == (elected.event, elected.server, elected.term)
-    assert f"Raft: node {leader.id} is leader, term {leader.term} (elected)" == elected.getMessage()
+    assert ("announced", leader.name, leader.term) == (elected.event, elected.server, elected.term)
+    assert (
+        f"Raft: node {leader.name} is leader, term {leader.term} (elected)" == elected.getMessage()
+    )
 
 
 def field_names(call, source):

@@ -48,7 +48,7 @@ def cluster():
     network, config = MemoryNetwork(), Config(heartbeat=0.02, election_timeout=0.75)
     return {
         name: {
-            "id": name,
+            "name": name,
             "machine": Sessions(Counter()),
             "storage": MemoryStorage(members=Members(voters=NAMES)),
             "links": network.link(name),
@@ -68,7 +68,7 @@ def test_the_blocking_facade_runs_servers():
             for name, options in settings.items()
         }
         leader = servers[servers["ann"].wait_leader()]
-        assert (True, leader.id, leader.id) == (leader.is_leader, leader.id, leader.leader)
+        assert (True, leader.name, leader.name) == (leader.is_leader, leader.name, leader.leader)
         assert [40, 42] == [leader.propose(b"40"), leader.propose_many([b"2"])[0]]
         with pytest.raises(CommandFailed):
             leader.propose(b"x")

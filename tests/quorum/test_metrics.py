@@ -48,19 +48,21 @@ async def test_servers_export_their_gauges_and_counters(autojump_clock, cluster)
         for server in cluster.servers.values():
             statistics = server.statistics()
             for name in GAUGES:
-                assert getattr(statistics, name) == found[f"quorum_{name}", server.id]
+                assert getattr(statistics, name) == found[f"quorum_{name}", server.name]
             for name in COUNTERS:
-                assert getattr(server.counters(), name) == found[f"quorum_{name}_total", server.id]
-            assert 1 == found["quorum_has_leader", server.id]
-            assert 3 == found["quorum_voters", server.id]
-            assert (server is leader) == found["quorum_role", *sorted((server.id, "leader"))]
-            assert 4 == found["quorum_entries_applied_total", server.id]
-            assert 4 == found["quorum_entries_written_total", server.id]
-            assert 1 == found["quorum_leader_changes_total", server.id]
-            assert found["quorum_messages_received_total", server.id] > 1
-            assert found["quorum_messages_sent_total", server.id] > 1
+                assert (
+                    getattr(server.counters(), name) == found[f"quorum_{name}_total", server.name]
+                )
+            assert 1 == found["quorum_has_leader", server.name]
+            assert 3 == found["quorum_voters", server.name]
+            assert (server is leader) == found["quorum_role", *sorted((server.name, "leader"))]
+            assert 4 == found["quorum_entries_applied_total", server.name]
+            assert 4 == found["quorum_entries_written_total", server.name]
+            assert 1 == found["quorum_leader_changes_total", server.name]
+            assert found["quorum_messages_received_total", server.name] > 1
+            assert found["quorum_messages_sent_total", server.name] > 1
         for follower in cluster.followers(leader):
-            assert 4 == found["quorum_match_index", *sorted((leader.id, follower.id))]
+            assert 4 == found["quorum_match_index", *sorted((leader.name, follower.name))]
     assert {} == samples(registry)
 
 
@@ -118,17 +120,17 @@ async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):
     cluster.config = tuned(cluster.config, snapshot_entries=10, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
-    laggard = cluster.followers(leader)[0].id
+    laggard = cluster.followers(leader)[0].name
     await cluster.stop(laggard)
     for number in range(20):
         await leader.propose(b"%d" % number)
-    original = cluster.links[leader.id].send_snapshot
+    original = cluster.links[leader.name].send_snapshot
 
     async def fail_once(to, message, snapshot):
-        cluster.links[leader.id].send_snapshot = original
+        cluster.links[leader.name].send_snapshot = original
         raise OSError("cut")
 
-    cluster.links[leader.id].send_snapshot = fail_once
+    cluster.links[leader.name].send_snapshot = fail_once
     await cluster.start(laggard)
     await cluster.agree()
     counted = leader.counters()

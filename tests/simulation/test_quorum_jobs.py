@@ -86,7 +86,7 @@ class Copy:
     """One process, with the methods of a replica that `every` uses."""
 
     def __init__(self, name: str, model: Model) -> None:
-        self.server, self.model = SimpleNamespace(id=name), model
+        self.server, self.model = SimpleNamespace(name=name), model
         self.cut_off_until = self.frozen_until = 0.0
         self.may_stop, self.has_stopped, self.scope = trio.Event(), trio.Event(), trio.CancelScope()
 
@@ -186,7 +186,7 @@ class World:
             self.start_copy(name)
 
     def wall_clock(self) -> float:
-        error = self.clock_errors.get(current_copy.get().server.id, 0.0)
+        error = self.clock_errors.get(current_copy.get().server.name, 0.0)
         return self.start.timestamp() + trio.current_time() + error
 
     def start_copy(self, name: str) -> None:
@@ -224,7 +224,7 @@ class World:
             attempt.ended = trio.current_time()
         run.token.check()
         attempt.is_complete = True
-        if copy.server.id == self.broken or (not self.broken and self.random.random() < 0.05):
+        if copy.server.name == self.broken or (not self.broken and self.random.random() < 0.05):
             attempt.has_failed = True
             raise OSError("the database is down")
 
@@ -246,7 +246,7 @@ class World:
         copy.cut_off_until = inf
         copy.scope.cancel()
         await self._disrupt(self.random.uniform(0, 5))
-        self.start_copy(copy.server.id)
+        self.start_copy(copy.server.name)
 
     async def freeze(self, copy: Copy) -> None:
         hours = self.random.uniform(0, 5)
@@ -273,9 +273,9 @@ class World:
             await trio.sleep(HOUR)
 
     async def break_machine(self, copy: Copy) -> None:
-        self.broken, before = copy.server.id, len(self.attempts["hourly"])
+        self.broken, before = copy.server.name, len(self.attempts["hourly"])
         await trio.sleep(10 * HOUR)
-        machines = [attempt.copy.server.id for attempt in self.attempts["hourly"][before:]]
+        machines = [attempt.copy.server.name for attempt in self.attempts["hourly"][before:]]
         assert machines.count(self.broken) <= 1, "a job leaves a broken machine"
         self.broken = ""
 
@@ -291,7 +291,7 @@ class World:
     async def step_clock(self, copy: Copy) -> None:
         """Make this clock wrong until the next step, which corrects it."""
         error = self.random.choice((-1, 1)) * self.random.choice((3 * HOUR, DAY, 365 * DAY))
-        self.clock_errors = {} if self.clock_errors else {copy.server.id: error}
+        self.clock_errors = {} if self.clock_errors else {copy.server.name: error}
 
 
 def true_due_times(name: str, start: datetime) -> list[float]:

@@ -97,7 +97,9 @@ class Autopilot:
                 await self._agents.wait_change()
             if (problem := self._describe_quorum_loss()) and problem != last_logged:
                 text = "%(server)s reports that %(reason)s"
-                log_event(ERROR, "autopilot_blocked", text, server=self._server.id, reason=problem)
+                log_event(
+                    ERROR, "autopilot_blocked", text, server=self._server.name, reason=problem
+                )
             last_logged = problem
 
     async def _ask_why_excluded(self) -> None:
@@ -107,7 +109,7 @@ class Autopilot:
         """
         while True:
             await trio.sleep(QUORUM_LOSS_CHECK_SECONDS)
-            me, reason = self._server.id, ""
+            me, reason = self._server.name, ""
             for name in list(self._agents.servers):
                 if self._server.leader is None and not reason and name != me:
                     reason = await self._call_server(name, AgentStatus.why_excluded, me) or ""
@@ -131,7 +133,7 @@ class Autopilot:
             if not remaining.voters:
                 raise ValueError(f"{name} is the only voter: a cluster has at least one")
             text = "%(server)s removes %(peer)s at the request of an operator"
-            log_event(WARNING, "peer_removed", text, server=self._server.id, peer=name)
+            log_event(WARNING, "peer_removed", text, server=self._server.name, peer=name)
             return await self._change_members(remaining)
 
     async def transfer(self, to: str | None = None) -> str:
@@ -160,7 +162,7 @@ class Autopilot:
                 await self.transfer()
             except QuorumError as error:
                 text = "%(server)s could not transfer leadership: %(error)s"
-                log_event(INFO, "transfer_failed", text, server=self._server.id, error=str(error))
+                log_event(INFO, "transfer_failed", text, server=self._server.name, error=str(error))
 
     def successor(self) -> str | None:
         """Return the live voter with the right state and the longest log, to lead next."""
@@ -212,8 +214,8 @@ class Autopilot:
         self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
     ) -> ServerHealth:
         now, since = trio.current_time(), self._tracker.since(name)
-        match = {**dict(statistics.match), self._server.id: statistics.last_index}
-        contact_times = {**dict(statistics.contacts), self._server.id: now}
+        match = {**dict(statistics.match), self._server.name: statistics.last_index}
+        contact_times = {**dict(statistics.contacts), self._server.name: now}
         if problem and self._is_dead_voter(name):
             problem = _describe_dead_voter(name)
         return ServerHealth(
@@ -283,7 +285,7 @@ class Autopilot:
 
     def _why_cannot_vote(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
-        status = GossipStatus.ALIVE if name == self._server.id else self._gossip_status(name)
+        status = GossipStatus.ALIVE if name == self._server.name else self._gossip_status(name)
         match status:
             case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
                 return NO_RESPONSE if name in self._server.statistics().silent else ""
@@ -345,7 +347,7 @@ class Autopilot:
         return problems
 
     async def _probe_readiness(self, name: str) -> str:
-        if name == self._server.id:
+        if name == self._server.name:
             return self._own_status.why_not_ready()
         reason = await self._call_server(name, AgentStatus.ready, name)
         return NO_RESPONSE if reason is None else reason
@@ -431,7 +433,9 @@ class Autopilot:
         return name in self._servers and self._servers[name].alive
 
     def _is_dead_voter(self, name: str) -> bool:
-        return name in self._members.voters and name != self._server.id and not self._is_alive(name)
+        return (
+            name in self._members.voters and name != self._server.name and not self._is_alive(name)
+        )
 
     def _address(self, name: str) -> str:
         known = self._agents.known.get(name)

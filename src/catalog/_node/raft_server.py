@@ -56,7 +56,7 @@ class RunningServer:
             lambda _: route, QueryCache(nursery.start_soon), registry_type, None
         )
         """Calls this replica with the server's own authority, which needs no token."""
-        full = f"server {self.raft.id} has {CLIENTS_MAX} clients already"
+        full = f"server {self.raft.name} has {CLIENTS_MAX} clients already"
         self.client_slots: Slots = Slots(CLIENTS_MAX, full)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving: bool = False
@@ -169,10 +169,10 @@ class RunningServer:
             "catching up, or its disk is stalled; subscriptions and blocking queries go elsewhere"
         )
         if self.is_behind:
-            log_event(WARNING, "behind", text, server=self.raft.id)
+            log_event(WARNING, "behind", text, server=self.raft.name)
         else:
             text = "server %(server)s is current again"
-            log_event(WARNING, "current_again", text, server=self.raft.id)
+            log_event(WARNING, "current_again", text, server=self.raft.name)
 
 
 class _ReplicaRoute(Route):

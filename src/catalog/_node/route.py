@@ -144,6 +144,6 @@ class HomeRoute(Route):
     def _other_servers(self) -> list[Address]:
         """Return the other servers that take part in Raft, or else those that can say why not."""
         agents, server = self._agents, self._server()
-        if server is not None and server.raft.leader not in (None, server.raft.id):
+        if server is not None and server.raft.leader not in (None, server.raft.name):
             return agents.bootstrapped or agents.failed_servers  # Raft heals before gossip does
         return agents.bootstrapped or ([] if self._config.server else [*agents.servers.values()])

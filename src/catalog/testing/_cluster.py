@@ -212,7 +212,7 @@ class Cluster:
         for server in self.servers:
             if (divergence := server.raft.statistics().last_divergence) is not None:
                 raise AssertionError(
-                    f"{server.raft.id} reports different states: {divergence}. A command uses a "
+                    f"{server.raft.name} reports different states: {divergence}. A command uses a "
                     f"clock, random numbers, the order of a set, or state outside the registry"
                 )
 

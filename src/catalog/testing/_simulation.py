@@ -126,7 +126,7 @@ class _Target:
     run: Run
 
     def leaders(self) -> Sequence[str]:
-        return [server.raft.id for server in self.cluster.servers if server.raft.is_leader]
+        return [server.raft.name for server in self.cluster.servers if server.raft.is_leader]
 
     async def crash(self, name: str) -> None:
         await self.cluster.crash(name)

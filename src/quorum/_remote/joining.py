@@ -114,13 +114,13 @@ class Joiner:
         answers = await self._ask(KnownCluster(self._seeds))
         directory = directory_of(loop_of(self._server).storage)
         own = _replies_from_own_cluster(statistics.members, answers, directory)
-        return len(own) == len(answers) or any(reply.server != statistics.id for reply in own)
+        return len(own) == len(answers) or any(reply.server != statistics.name for reply in own)
 
     async def _ask(self, cluster: KnownCluster) -> HelloReplies:
         return await handshake_with_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
 
     async def _poll_seed(self, seed: str) -> None:
-        outage, name = Outage(), self._server.id
+        outage, name = Outage(), self._server.name
         while True:
             statistics = self._server.statistics()
             self._has_been_member |= bool(statistics.members.cluster_id)
@@ -147,7 +147,7 @@ class Joiner:
             raise ConnectionError(hello_reply)
         self._is_copy[seed] = is_copy(hello_reply.members.cluster_id)
         has_cluster = bool(hello_reply.members.cluster_id)
-        if hello_reply.server == self._server.id and (cluster.id or not has_cluster):
+        if hello_reply.server == self._server.name and (cluster.id or not has_cluster):
             return  # all machines may have the same seeds
         if not hello_reply.server or not has_cluster:
             raise ConnectionError("that server belongs to no cluster yet")
@@ -162,7 +162,7 @@ class Joiner:
                 self._has_been_member = True
 
     async def _add_itself(self, seed: str, address: str) -> None:
-        name = self._server.id
+        name = self._server.name
         async with connect(seed, tls=self._links.tls) as client:
             members = (await client.status()).members
             if name in members.everyone:

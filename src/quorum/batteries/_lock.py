@@ -541,7 +541,7 @@ def check_ttl(ttl: float) -> None:
 async def _hold(
     lock: TrioLock, name: str | None, holder: str, ttl: float, *, wait: bool
 ) -> AsyncIterator[Token]:
-    holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
+    holder = holder or ("client" if isinstance(lock, Client) else lock.server.name)
     reference = _LockReference(lock, name, holder, ttl)
     try:
         number, lease_holder = await (_acquire(reference) if wait else _try_acquire(reference))

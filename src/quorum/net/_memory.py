@@ -79,7 +79,7 @@ class MemoryLink(FindsCluster):
     """One server's end of a `MemoryNetwork`."""
 
     def __init__(self, network: MemoryNetwork, name: NodeId) -> None:
-        self.id = name
+        self.name = name
         self.receiver: Receiver | None = None
         """The server at this end, while it runs."""
         self._network = network
@@ -119,7 +119,7 @@ class MemoryLink(FindsCluster):
 
     def _reachable_peer(self, name: NodeId) -> MemoryLink | None:
         """Return the peer's link, unless it is unreachable or belongs to another cluster."""
-        peer = self._network.reach(self.id, name)
+        peer = self._network.reach(self.name, name)
         if peer is None or peer.identity.cluster_id == self.identity.cluster_id:
             return peer
         accepted = [link.accepts(other) for link, other in ((self, peer), (peer, self))]
@@ -128,12 +128,14 @@ class MemoryLink(FindsCluster):
     def accepts(self, peer: MemoryLink) -> bool:
         """Return True if the other end may belong to the same cluster; if not, log why, once."""
         try:
-            check_clusters(self.identity, peer.identity, peer.id)
+            check_clusters(self.identity, peer.identity, peer.name)
         except WrongCluster as error:
             if peer.identity not in self._refused_identities:
                 self._refused_identities.add(peer.identity)
                 text = "%(server)s refuses messages from %(peer)s: %(error)s"
-                log_event(WARNING, "refused", text, server=self.id, peer=peer.id, error=str(error))
+                log_event(
+                    WARNING, "refused", text, server=self.name, peer=peer.name, error=str(error)
+                )
             return False
         return True
 
@@ -143,7 +145,7 @@ class MemoryLink(FindsCluster):
             self.contacts.add(send.to)
             peer = self._reachable_peer(send.to)
             if peer is not None and not self._network.loses():
-                peer.deliver((Received(self.id, send.message, self.identity),))
+                peer.deliver((Received(self.name, send.message, self.identity),))
 
     def deliver(self, events: Iterable[Received]) -> None:
         """Deliver these messages after the network's delay."""
@@ -163,13 +165,13 @@ class MemoryLink(FindsCluster):
         peer = self._reachable_peer(to)
         if peer is None or peer.receiver is None:
             raise ConnectionError(f"{to} cannot be reached")
-        peer.receiver.received((Received(self.id, message, self.identity),))
+        peer.receiver.received((Received(self.name, message, self.identity),))
         receiver = peer.receiver
         incoming = await receiver.receive_snapshot(message.mark)
         try:
             for offset in range(0, snapshot.size, CHUNK_BYTES):
                 await incoming.write(await snapshot.read(offset, CHUNK_BYTES))
-            await receiver.snapshot_received(self.id, message, incoming)
+            await receiver.snapshot_received(self.name, message, incoming)
         except QuorumError as error:  # the receiver's error must not stop the sender
             raise ConnectionError(f"{to} could not take the snapshot: {error}") from error
         finally:
@@ -183,14 +185,15 @@ class MemoryLink(FindsCluster):
         As with `TcpLinks`, an unreachable initial voter does not block bootstrap, but any other
         server does.
         """
-        if any(peer.id not in initial_voters for peer in self._network.callers(self.id)):
+        if any(peer.name not in initial_voters for peer in self._network.callers(self.name)):
             await trio.sleep(BOOTSTRAP_WAIT)
-        for peer in self._network.callers(self.id):
+        for peer in self._network.callers(self.name):
             is_reachable = (
-                peer.id not in initial_voters or self._network.reach(peer.id, self.id) is not None
+                peer.name not in initial_voters
+                or self._network.reach(peer.name, self.name) is not None
             )
             if peer.identity.cluster_id and is_reachable:
-                return peer.id, peer.identity.cluster_id
+                return peer.name, peer.identity.cluster_id
         return None
 
     def learn(self, peer: NodeId, address: str) -> None:

@@ -150,7 +150,7 @@ class TcpLinks(FindsCluster):
             given = {name: parse_address(text) for name, text in (addresses or {}).items()}
         except ValueError as error:
             raise ConfigError(f"TcpLinks of {name}: {error}") from error
-        self.id = name
+        self.name = name
         self.cluster = cluster
         self.tls: BaseTls | None = choose_tls(tls, secret, secret_file)
         check_own_role(self.tls)
@@ -222,7 +222,7 @@ class TcpLinks(FindsCluster):
 
     def look_for(self, peer: NodeId, address: Address) -> None:
         """Add a fallback address, as if it had been passed in the constructor's `addresses`."""
-        if peer != self.id:
+        if peer != self.name:
             self._peer(peer).given = address
 
     def _peer(self, name: NodeId) -> Peer:
@@ -311,7 +311,7 @@ class TcpLinks(FindsCluster):
         await trio.sleep(self._bootstrap_wait if len(initial_voters) == 1 else 0)
         async with trio.open_nursery() as nursery:
             awaited = initial_voters if self._awaits_initial_voters else ()
-            for name in sorted({*self.peer_addresses, *awaited} - {self.id}):
+            for name in sorted({*self.peer_addresses, *awaited} - {self.name}):
                 nursery.start_soon(ask, name)
         return found
 
@@ -382,7 +382,7 @@ class TcpLinks(FindsCluster):
             return
         if hello.identity.server_id and hello == self._hello(hello.purpose):
             return  # this server has called itself, at an address that a peer had before
-        if hello.sender == self.id:
+        if hello.sender == self.name:
             raise ProtocolError("it has our own name: give each server a unique name")
         if hello.purpose is Purpose.SNAPSHOT:
             await self._receive_snapshot(stream, reader, hello)
@@ -396,7 +396,7 @@ class TcpLinks(FindsCluster):
         level = WARNING if caller or self._refusals.failed(reason, trio.current_time()) else DEBUG
         peer = caller or f"an unknown peer at {host}"
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
-        log_event(level, "connection_closed", text, server=self.id, peer=peer, error=reason)
+        log_event(level, "connection_closed", text, server=self.name, peer=peer, error=reason)
 
     async def _accept_handshake(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello()
@@ -419,7 +419,7 @@ class TcpLinks(FindsCluster):
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"
         identity, announcement = self._receiver.identity, self.announcer.announcement
-        return Hello(self.cluster, self.id, purpose, identity, announcement=announcement)
+        return Hello(self.cluster, self.name, purpose, identity, announcement=announcement)
 
     def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
         assert self._receiver is not None, "the server runs"
@@ -500,10 +500,10 @@ class TcpLinks(FindsCluster):
         """
         text = "%(server)s is connected to %(peer)s"
         if peer.outage.ended():
-            log_event(WARNING, "reconnected", f"{text} again", server=self.id, peer=peer.name)
+            log_event(WARNING, "reconnected", f"{text} again", server=self.name, peer=peer.name)
         else:
             level = INFO if has_cluster or peer.name not in self._peers_ever_connected else DEBUG
-            log_event(level, "connected", text, server=self.id, peer=peer.name)
+            log_event(level, "connected", text, server=self.name, peer=peer.name)
         if len(self._peers_ever_connected) < CONNECTIONS_MAX:
             self._peers_ever_connected.add(peer.name)
 
@@ -556,7 +556,7 @@ class TcpLinks(FindsCluster):
         """Log why a peer cannot be reached, unless the log has said so lately."""
         if peer.outage.failed(error, monotonic()):
             text = "%(server)s cannot reach %(peer)s: %(error)s"
-            log_event(WARNING, "unreachable", text, server=self.id, peer=peer.name, error=error)
+            log_event(WARNING, "unreachable", text, server=self.name, peer=peer.name, error=error)
 
     def _log_unknown(self, name: NodeId) -> None:
         """Log once that a server has neither a connection nor a known address."""

@@ -187,7 +187,7 @@ class JournalStorage:
         layout = Layout(path, name, cluster, sync, segment_bytes, fill_bytes)
         metadata = LogMetadata(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
-        self.node: NodeId = name
+        self.name: NodeId = name
         self.cluster: str = cluster
         self.state_directory: Path | None = (
             layout.directory / STATE_FOLDER if disk is None else None
@@ -228,7 +228,7 @@ class JournalStorage:
                 "%(server)s has cut %(bytes)d bytes of an incomplete write off its journal, which "
                 "now ends at entry %(index)d. After a crash that is normal. Otherwise check the "
                 "disk: it has damaged the last write, which only the other servers have now",
-                server=self.node,
+                server=self.name,
                 bytes=self.report.dropped_bytes,
                 index=recovered.entries.last,
             )

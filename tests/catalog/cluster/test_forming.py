@@ -316,7 +316,9 @@ async def test_servers_that_all_diverge_adopt_the_state_that_an_operator_chooses
     async def are_repaired() -> bool:
         found = [server.server.statistics() for server in servers.values()]
         repaired = [
-            stats.id for stats in found if stats.last_divergence.is_decided and not stats.divergence
+            stats.name
+            for stats in found
+            if stats.last_divergence.is_decided and not stats.divergence
         ]
         return repaired == ["s1", "s3"] and (await servers["s1"].call(Operator.health)).healthy
 

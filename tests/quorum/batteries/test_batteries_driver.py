@@ -57,15 +57,15 @@ async def test_a_lock_provides_mutual_exclusion(apps: list[Replica[App]], networ
         while len(tokens) < 40:
             try:
                 async with hold(lock, ttl=3.0) as token:
-                    inside.append(app.server.id)
+                    inside.append(app.server.name)
                     tokens.append(token)
                     try:
                         assert 1 == len(inside)
                         await trio.sleep(5.0)
                     finally:
-                        inside.remove(app.server.id)
+                        inside.remove(app.server.name)
             except LeaseLost:
-                lost.append(app.server.id)
+                lost.append(app.server.name)
 
     async with trio.open_nursery() as workers:
         for app in apps:
@@ -140,7 +140,7 @@ async def test_another_candidate_takes_over_when_the_leader_loses_its_lease(
 
     async def campaign(app):
         election = app.part(lambda app: app.lock)
-        async with leading(election, partial(work, app.server.id), ttl=3.0):
+        async with leading(election, partial(work, app.server.name), ttl=3.0):
             await trio.sleep_forever()
 
     async with trio.open_nursery() as nursery:

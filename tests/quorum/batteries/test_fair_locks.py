@@ -27,7 +27,7 @@ async def test_contenders_that_lock_in_a_loop_take_turns(autojump_clock):
     async def work(lock):
         while len(turns) < 9:
             async with hold(lock):
-                turns.append(lock.server.id)
+                turns.append(lock.server.name)
                 await trio.sleep(0.1)
 
     async with open_cluster(Lock, network=MemoryNetwork(delay=0.001)) as cluster:

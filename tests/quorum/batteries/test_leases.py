@@ -61,12 +61,12 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
     """A new leader continues the TTL instead of starting it again. The clock is virtual."""
     async with open_cluster(Leases[str]) as cluster:
         leader = await cluster.leader()
-        leases = cluster.replicas[cluster.followers(leader)[0].id]
+        leases = cluster.replicas[cluster.followers(leader)[0].name]
         began = trio.current_time()
         version = await leases.do(Leases.put, "key", "value", 20.0)
         await trio.sleep(18)
         if failover:
-            await cluster.stop(leader.id)
+            await cluster.stop(leader.name)
 
         assert await anext(Changes(leases, after=version)) == Change(2, "expired", "key", "value")
         late = trio.current_time() - began - 20
@@ -76,7 +76,7 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
 async def test_a_revision_from_another_cluster_is_refused(autojump_clock):
     """The watcher would silently skip all changes up to that revision."""
     async with open_cluster(Leases[int]) as cluster:
-        leases = cluster.replicas[(await cluster.leader()).id]
+        leases = cluster.replicas[(await cluster.leader()).name]
         await leases.do(Leases.put, "key", 1)
         changes = Changes(leases, after=50)
         for _ in range(2):
@@ -89,7 +89,7 @@ async def test_a_revision_that_a_lagging_server_lacks_is_not_refused(autojump_cl
     """The watcher waits through the outage, although its read times out."""
     async with open_cluster(Leases[int]) as cluster, trio.open_nursery() as nursery:
         leader = await cluster.leader()
-        leases, lagging = cluster.replicas[leader.id], cluster.followers(leader)[0].id
+        leases, lagging = cluster.replicas[leader.name], cluster.followers(leader)[0].name
         cluster.network.isolate(lagging)
         after = await leases.do(Leases.put, "seen", 1)
         await leases.do(Leases.put, "new", 2)
@@ -106,7 +106,7 @@ async def test_a_revision_that_a_lagging_server_lacks_is_not_refused(autojump_cl
 async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
     """Changes of other keys do not push a waiting watcher out of the history."""
     async with open_cluster(Leases[int]) as cluster, trio.open_nursery() as nursery:
-        leases = cluster.replicas[(await cluster.leader()).id]
+        leases = cluster.replicas[(await cluster.leader()).name]
         waiting, idle = Changes(leases, "mine", 0), Changes(leases, "mine", 0)
 
         async def write():

@@ -30,9 +30,9 @@ async def test_a_refused_try_lock_leaves_no_waiter(autojump_clock, kind, name):
 async def test_try_lock_in_an_outage_times_out_without_acquiring(autojump_clock):
     """An outage is not reported as another holder."""
     async with open_cluster(Lock) as cluster:
-        lock = cluster.replicas[(await cluster.leader()).id]
+        lock = cluster.replicas[(await cluster.leader()).name]
         await attempt(lock)
-        cluster.network.isolate(lock.server.id)
+        cluster.network.isolate(lock.server.name)
         with pytest.raises(Indeterminate):
             await attempt(lock)
         cluster.network.heal()

@@ -72,9 +72,9 @@ async def test_a_lock_release_is_retried_through_an_outage(autojump_clock):
     """The others need not wait for the end of a long lease."""
     async with open_cluster(Lock) as cluster:
         leader = await cluster.leader()
-        lock = cluster.replicas[leader.id]
+        lock = cluster.replicas[leader.name]
         async with hold(lock, ttl=3600):
-            cluster.network.isolate(leader.id)
+            cluster.network.isolate(leader.name)
         await trio.sleep(2)
         cluster.network.heal()
         await trio.sleep(3)
@@ -102,9 +102,9 @@ async def test_an_item_taken_by_a_timed_out_call_is_requeued_after_an_outage(aut
     """The call has timed out long before its command is applied."""
     async with open_cluster(Queue[int]) as cluster:
         leader = await cluster.leader()
-        queue = cluster.replicas[leader.id]
+        queue = cluster.replicas[leader.name]
         await queue.do(Queue.put, 7)
-        cluster.network.isolate(leader.id)
+        cluster.network.isolate(leader.name)
         with pytest.raises(Indeterminate, match="undone"):
             await wait_item(queue)
         await trio.sleep(30)

@@ -16,11 +16,11 @@ async def test_a_stale_read_includes_all_writes_older_than_its_reported_age(auto
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()
         follower, other = cluster.followers(leader)
-        name = leader.id if leads else follower.id
+        name = leader.name if leads else follower.name
         await trio.sleep(10)
         cluster.network.isolate(name)
         cut = trio.current_time()
-        await cluster.replicas[other.id].do(Counter.add)
+        await cluster.replicas[other.name].do(Counter.add)
         await trio.sleep(10)
         total, age = await cluster.replicas[name].read_stale_with_age(Counter.get)
         assert total == 0

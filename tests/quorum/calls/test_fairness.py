@@ -31,7 +31,7 @@ async def test_concurrent_first_callers_are_served_fairly(
         nursery.cancel_scope.cancel()
 
     async with open_cluster(Counter, config=Config.wan()) as cluster:
-        replica = cluster.replicas[(await cluster.leader()).id]
+        replica = cluster.replicas[(await cluster.leader()).name]
         async with trio.open_nursery() as nursery:
             for number in range(tasks):
                 nursery.start_soon(write, number)

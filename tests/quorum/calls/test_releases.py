@@ -319,7 +319,7 @@ async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clo
     await cluster.names()
     leader = cluster.replicas[await cluster.replicas["ann"].server.wait_leader()].server
     await trio.sleep(0.2)
-    await cluster.start(Old, next(name for name in NAMES if name != leader.id))
+    await cluster.start(Old, next(name for name in NAMES if name != leader.name))
     with pytest.raises(ChangeRefused):
         await leader.upgrade(2)
 

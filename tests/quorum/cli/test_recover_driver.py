@@ -25,7 +25,7 @@ async def test_a_sole_survivor_is_recovered_and_joined_by_new_servers(real_clust
         leader = await cluster.leader()
         await leader.propose_many([b"%d" % number for number in range(20)])
         expected = await cluster.agree()
-        survivor = cluster.followers(leader)[0].id
+        survivor = cluster.followers(leader)[0].name
         for name in tuple(cluster.servers):
             await cluster.stop(name)
         for name in members.voters:

@@ -165,7 +165,7 @@ class Group:
         """Return the leader of the newest term."""
         leading = [n for n in self.nodes.values() if n.statistics().role is Role.LEADER]
         newest = max(leading, key=lambda node: node.statistics().term, default=None)
-        return newest.statistics().id if newest else None
+        return newest.statistics().name if newest else None
 
     def propose(self, name: NodeId, *commands: bytes) -> int:
         """Propose at a node, without delivering anything; return the tag."""

@@ -43,7 +43,7 @@ def test_there_is_at_most_one_leader_in_a_term(make_group):
         for node in group.nodes.values():
             statistics = node.statistics()
             if statistics.role is Role.LEADER:
-                assert leaders.setdefault(statistics.term, statistics.id) == statistics.id
+                assert leaders.setdefault(statistics.term, statistics.name) == statistics.name
 
     assert len(leaders) >= 3
 

@@ -699,10 +699,10 @@ async def test_a_cluster_over_tcp_survives_its_leader(real_cluster):
     with trio.fail_after(20):
         leader = await cluster.leader()
         assert [1, 2] == await leader.propose_many([b"a", b"b"])
-        await cluster.stop(leader.id)
+        await cluster.stop(leader.name)
         successor = await cluster.leader()
         assert 3 == await successor.propose(b"c")
-        await start_over_tcp(cluster, addresses, leader.id)
+        await start_over_tcp(cluster, addresses, leader.name)
         assert [b"a", b"b", b"c"] == await cluster.agree()
 
 
@@ -714,7 +714,7 @@ async def test_a_lagging_follower_gets_a_snapshot_over_tcp(real_cluster):
     await start_over_tcp(cluster, addresses, "ann", "bob", "cem")
     with trio.fail_after(20):
         leader = await cluster.leader()
-        laggard = cluster.followers(leader)[0].id
+        laggard = cluster.followers(leader)[0].name
         await cluster.stop(laggard)
         for number in range(30):
             await leader.propose(b"%d" % number)
@@ -744,7 +744,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
 
     with trio.fail_after(30):
         leader = await cluster.leader()
-        laggard = cluster.followers(leader)[0].id
+        laggard = cluster.followers(leader)[0].name
         await cluster.stop(laggard)
         commands = [b"%d " % number + bytes(200_000).hex().encode() for number in range(11)]
         for command in commands:

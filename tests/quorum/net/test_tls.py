@@ -318,7 +318,7 @@ async def test_a_cluster_runs_over_tls(real_cluster, issuer):
     with trio.fail_after(20):
         leader = await cluster.leader()
         assert [1, 2] == await leader.propose_many([b"a", b"b"])
-        await cluster.stop(leader.id)
+        await cluster.stop(leader.name)
         successor = await cluster.leader()
         assert 3 == await successor.propose(b"c")
 

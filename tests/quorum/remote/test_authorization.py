@@ -246,12 +246,12 @@ async def test_a_lagging_server_enforces_a_revocation(autojump_clock):
     """It has not applied that entry when the call arrives."""
     async with open_cluster(new_vault) as cluster:
         leader = await cluster.leader()
-        behind = cluster.replicas[cluster.followers(leader)[0].id]
+        behind = cluster.replicas[cluster.followers(leader)[0].name]
         await behind.with_token(EVA).do(Vault.sign)
         gate = Authorizer(behind.server, behind._session.machine)
         write = Write((), command_of(Vault.sign), (), {}, caller_of(EVA))
         async with trio.open_nursery() as nursery, loop_of(behind.server).paused():
-            await cluster.replicas[leader.id].with_token(EVA).do(Vault.leave)
+            await cluster.replicas[leader.name].with_token(EVA).do(Vault.leave)
             nursery.start_soon(is_denied, behind.with_token(EVA).do, Vault.sign)
             nursery.start_soon(is_denied, gate.check_session, write)
             await trio.sleep(0.1)
@@ -306,10 +306,10 @@ async def test_a_lagging_server_denies_writes_once_authorization_is_enabled(auto
 
     async with open_cluster(Door) as cluster:
         leader = await cluster.leader()
-        behind = cluster.replicas[cluster.followers(leader)[0].id]
+        behind = cluster.replicas[cluster.followers(leader)[0].name]
         await behind.with_token(BO).do(Door.enter)
         async with trio.open_nursery() as nursery, loop_of(behind.server).paused():
-            await cluster.replicas[leader.id].do(Door.lock)
+            await cluster.replicas[leader.name].do(Door.lock)
             nursery.start_soon(enter, behind)
             await trio.sleep(0.1)
         await is_denied(behind.with_token(EVA).do, Door.enter)

@@ -69,8 +69,8 @@ async def lagging(cluster, name, *, needs_snapshot=True):
     """Add 1 to the counter, and keep that from a follower until the block ends."""
     leader = await cluster.leader()
     with pytest.MonkeyPatch.context() as patch:
-        withhold(cluster.links[leader.id], [name], patch)
-        await cluster.replicas[leader.id].do(Counter.add)
+        withhold(cluster.links[leader.name], [name], patch)
+        await cluster.replicas[leader.name].do(Counter.add)
         if needs_snapshot:
             await leader.take_snapshot(keep_tail=False)
         with trio.fail_after(8):
@@ -84,7 +84,7 @@ async def a_follower(cluster):
     await until(
         lambda: all(check(server.statistics()).ready for server in cluster.servers.values())
     )
-    return cluster.followers(await cluster.leader())[0].id
+    return cluster.followers(await cluster.leader())[0].name
 
 
 CALLS = {

@@ -47,7 +47,7 @@ async def test_a_holder_learns_that_its_own_pause_has_lost_the_lease(autojump_cl
             autojump_clock.jump(4)
 
     async with open_cluster(Lock) as cluster:
-        lock = cluster.replicas[(await cluster.leader()).id]
+        lock = cluster.replicas[(await cluster.leader()).name]
         async with hold(lock, ttl=3) as released:
             pass
         with pytest.raises(LeaseLost, match=r"this process was computing.*`ttl=`"):

@@ -47,7 +47,7 @@ async def test_a_faulty_leader_is_rolled_back_without_losing_an_order(nursery, t
         return check(shop.servers[name].statistics()).why
 
     await shop.run(OLD)
-    await shop.add((await shop.leader()).id, *range(100))
+    await shop.add((await shop.leader()).name, *range(100))
     await shop.end("canary", kill=False)
     await shop.run(FAULTY, "canary")
     await wait_until(lambda: not any(map(why_not_ready, shop.servers)))

@@ -93,7 +93,7 @@ async def test_a_removed_server_stays_out(site, monkeypatch):
 
         async def ask_and_tell(joiner, seed):
             await ask(joiner, seed)
-            if joiner._server.id == "n3":
+            if joiner._server.name == "n3":
                 has_asked.set()
 
         monkeypatch.setattr(joining.Joiner, "_join_through", ask_and_tell)
@@ -142,12 +142,12 @@ async def test_concurrent_membership_changes_are_serialized(cluster, autojump_cl
     moving, leaving = cluster.followers(leader)
     await trio.sleep(1)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(moving.replace_member, moving.id, moving.id, "10.0.0.2:7000")
+        nursery.start_soon(moving.replace_member, moving.name, moving.name, "10.0.0.2:7000")
         nursery.start_soon(moving.add_member, "new", "10.0.0.4:7000")
-        nursery.start_soon(leader.remove_member, leaving.id)
+        nursery.start_soon(leader.remove_member, leaving.name)
     members = leader.statistics().members
-    assert {leader.id, moving.id, "new"} == set(members.everyone)
-    assert "10.0.0.2:7000" == dict(members.addresses)[moving.id]
+    assert {leader.name, moving.name, "new"} == set(members.everyone)
+    assert "10.0.0.2:7000" == dict(members.addresses)[moving.name]
 
 
 def test_an_unset_variable_as_seed_bootstraps_no_cluster():

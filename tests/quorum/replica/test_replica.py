@@ -211,7 +211,7 @@ async def test_a_command_is_applied_once_when_leaders_fail(nursery, autojump_clo
             await trio.sleep(0.3)
             await replicas["ann"].server.wait_leader()
             for replica in replicas.values():
-                if replica.server.is_leader and replica.server.id != "cem":
+                if replica.server.is_leader and replica.server.name != "cem":
                     await replica.server.transfer_leadership("cem")
             cluster.scopes["cem"].cancel()
             await trio.sleep(0.3)

@@ -118,7 +118,7 @@ async def test_a_development_server_grows_into_a_cluster_and_keeps_its_stored_na
         await site.wait_converged(site.members)
         await site.stop("n2")
         async with serve(site, "n2") as second:
-            assert (first.server.id, second.server.id) == ("n1", "n2")
+            assert (first.server.name, second.server.name) == ("n1", "n2")
             assert await second.do(Counter.add, 1) == 42
 
 

@@ -17,14 +17,14 @@ async def test_a_test_cluster_survives_injected_faults(autojump_clock):
     async with open_cluster(Journal, network=network) as cluster:
         first = await cluster.leader()
         await first.propose(b"one")
-        network.isolate(first.id)
-        others = [server.id for server in cluster.followers(first)]
+        network.isolate(first.name)
+        others = [server.name for server in cluster.followers(first)]
         second = await cluster.leader(among=others)
         await second.propose(b"two")
         network.heal()
-        await cluster.stop(second.id)
+        await cluster.stop(second.name)
         await (await cluster.leader()).propose(b"three")
-        await cluster.start(second.id)
+        await cluster.start(second.name)
         network.loss = 0.0
 
         machines = await cluster.settle()

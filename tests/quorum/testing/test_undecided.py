@@ -191,7 +191,7 @@ async def test_a_registry_that_ends_without_a_quorum_is_still_compared(autojump_
 async def test_the_last_command_is_compared(autojump_clock):
     async def diverge():
         async with open_cluster(Cell) as cluster:
-            leader = cluster.replicas[(await cluster.leader()).id]
+            leader = cluster.replicas[(await cluster.leader()).name]
             await leader.do(Cell.set, 1)
             await trio.sleep(3)
             await leader.do(Cell.diverge)

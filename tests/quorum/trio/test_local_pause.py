@@ -28,7 +28,7 @@ async def test_waiting_for_a_silent_leader_is_not_a_local_pause(autojump_clock):
     """The followers have nothing to do meanwhile, but their time counts."""
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()
-        cluster.network.isolate(leader.id)
+        cluster.network.isolate(leader.name)
         await trio.sleep(2 * cluster.config.election_timeout)
 
         assert not leader.is_leader
@@ -41,7 +41,7 @@ async def test_a_leader_that_fails_during_a_pause_is_replaced_within_a_timeout(a
     async with open_cluster(Counter) as cluster:
         leader = await cluster.leader()
         await trio.sleep(0.12)
-        cluster.network.isolate(leader.id)
+        cluster.network.isolate(leader.name)
         autojump_clock.jump(7)
         await trio.sleep(cluster.config.election_timeout)
 

@@ -58,7 +58,7 @@ async def test_the_loss_of_most_disks_is_named_with_its_remedy(cluster, autojump
     """The survivor's health and log name the servers, and no server is ready."""
     await cluster.start()
     leader = await cluster.leader()
-    lost = [server.id for server in cluster.followers(leader)]
+    lost = [server.name for server in cluster.followers(leader)]
     for name in lost:
         await cluster.stop(name)
         del cluster.storages[name]
@@ -177,7 +177,7 @@ async def test_a_replaced_server_votes_until_its_successor_does(
     """Another server may fail during the replacement, even if the successor does not start."""
     await cluster.start()
     leader = await cluster.leader()
-    names = [server.id for server in (leader, *cluster.followers(leader))]
+    names = [server.name for server in (leader, *cluster.followers(leader))]
     old, other = names[0 if replaces_leader else 1], names[2]
     await leader.replace_member(old, "typo")
     await leader.replace_member("typo", "dan")
@@ -196,7 +196,7 @@ async def test_a_removal_that_would_stop_the_cluster_is_refused(cluster, autojum
     """One of three servers is down. It can be removed, but not a healthy one in its place."""
     await cluster.start()
     leader = await cluster.leader()
-    down, healthy = (server.id for server in cluster.followers(leader))
+    down, healthy = (server.name for server in cluster.followers(leader))
     await cluster.stop(down)
     await trio.sleep(1)
 

@@ -24,7 +24,7 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
     with trio.fail_after(20):
         await cluster.start()
         leader = await cluster.leader()
-        if leader.id == "ann":
+        if leader.name == "ann":
             while not cluster.servers["bob"].statistics().vote_counts:  # noqa: ASYNC110 - no event
                 await trio.sleep(0.01)
             await leader.transfer_leadership("bob")
@@ -51,7 +51,7 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
             await trio.sleep(0.01)
         assert 21 == await leader.propose(b"new")
         assert 21 == len(await cluster.agree())
-        await cluster.stop(leader.id)
+        await cluster.stop(leader.name)
         leader = await cluster.leader()
         assert 22 == await leader.propose(b"newer")
 
@@ -61,14 +61,14 @@ async def test_a_new_machine_takes_over_the_name_of_a_lost_one(cluster, autojump
     await cluster.start()
     leader = await cluster.leader()
     await leader.propose(b"x")
-    name = cluster.followers(leader)[0].id
+    name = cluster.followers(leader)[0].name
     await cluster.stop(name)
     del cluster.storages[name]
 
     await leader.replace_member(name, name, "10.0.0.9:8300")
     await cluster.start(name)
     await trio.sleep(3)
-    await cluster.stop(leader.id)
+    await cluster.stop(leader.name)
 
     with trio.fail_after(10):
         successor = await cluster.leader()
@@ -83,7 +83,7 @@ async def test_a_new_disk_is_ready_only_when_another_server_may_stop(cluster, au
     leader = await cluster.leader()
     await leader.propose(b"x")
     await trio.sleep(3)
-    name = cluster.followers(leader)[0].id
+    name = cluster.followers(leader)[0].name
     await cluster.stop(name)
     del cluster.storages[name]
     await cluster.start(name)
@@ -92,6 +92,6 @@ async def test_a_new_disk_is_ready_only_when_another_server_may_stop(cluster, au
 
     assert (name, now.server_id) in now.members.server_ids
     assert now.members_index <= now.commit
-    await cluster.stop(leader.id)
+    await cluster.stop(leader.name)
     with trio.fail_after(10):
         await (await cluster.leader()).propose(b"y")

@@ -67,8 +67,8 @@ class BreakingLink:
 async def transferring(cluster, limit):
     """Begin to send 1.2 MB to a follower. After the block, check that it catches up."""
     name, leader = await miss(cluster, [b"x" * 1_200_000]), await cluster.leader()
-    link = BreakingLink(cluster, leader.id, limit)
-    cluster.links[leader.id].send_snapshot = link.send_snapshot
+    link = BreakingLink(cluster, leader.name, limit)
+    cluster.links[leader.name].send_snapshot = link.send_snapshot
     await cluster.start(name)
     await until(lambda: link.snapshots)
     follower = cluster.servers[name]
@@ -136,17 +136,17 @@ async def test_an_empty_server_does_not_miss_the_leader_whose_snapshot_it_receiv
     """It warns only once that leader is gone."""
     async with open_cluster(Journal, config=CONFIG) as cluster:
         name, leader = await miss(cluster, [b"x"]), await cluster.leader()
-        cluster.links[leader.id].send_snapshot = lambda *_: trio.Event().wait()  # type: ignore[method-assign]
+        cluster.links[leader.name].send_snapshot = lambda *_: trio.Event().wait()  # type: ignore[method-assign]
         del cluster.storages[name]
         await cluster.start(name)
         await trio.sleep(25)
         assert "has had no leader" not in caplog.text
 
-        await cluster.stop(leader.id)
+        await cluster.stop(leader.name)
         await trio.sleep(25)
         assert f"{name} has had no leader" in caplog.text
 
-        await cluster.start(leader.id)
+        await cluster.start(leader.name)
         await until(lambda: check(cluster.servers[name].statistics()).ready)
 
 
@@ -154,7 +154,7 @@ async def test_a_lost_receipt_causes_no_second_transfer(autojump_clock, monkeypa
     """The follower's replies show that it has the snapshot."""
     async with open_cluster(Journal, config=CONFIG) as cluster:
         name = await miss(cluster, [b"x"])
-        link = cluster.links[(await cluster.leader()).id]
+        link = cluster.links[(await cluster.leader()).name]
         send = link.send_snapshot
 
         async def lose_receipt(*arguments):

@@ -331,7 +331,7 @@ async def test_a_snapshot_that_is_replaced_before_it_is_restored_is_skipped(
     cluster.config = CONFIG
     await cluster.start()
     leader = await cluster.leader()
-    name = cluster.followers(leader)[0].id
+    name = cluster.followers(leader)[0].name
     open_now, gate = cluster.storages[name].open_snapshot, trio.Event()
 
     async def open_late(mark):
@@ -359,9 +359,9 @@ async def test_a_leader_that_steps_down_aborts_its_snapshot_transfers(cluster, a
     async def hang(*_):
         await trio.sleep_forever()
 
-    cluster.links[leader.id].send_snapshot = hang
-    await leave_behind(cluster, leader, behind.id)
+    cluster.links[leader.name].send_snapshot = hang
+    await leave_behind(cluster, leader, behind.name)
 
-    await leader.transfer_leadership(successor.id)
+    await leader.transfer_leadership(successor.name)
     assert 50 == len(await cluster.agree())
     assert 1 == leader.counters().snapshots_failed

@@ -59,7 +59,7 @@ async def counters(make_link=None, **options):
             await replica.do(Counter.add, 0)
         replicas.sort(key=lambda replica: not replica.server.is_leader)
         try:
-            yield replicas, [disks[replica.server.id] for replica in replicas]
+            yield replicas, [disks[replica.server.name] for replica in replicas]
         except BaseException:
             for disk in disks.values():  # otherwise a failed test could hang while a server stops
                 disk.hangs = False
@@ -141,7 +141,7 @@ async def test_a_client_with_short_deadlines_fails_over_from_a_stalled_server():
         return quorum.lowlevel.TcpLinks(name, "test", bind=("127.0.0.1", ports[name]), addresses=at)
 
     async with counters(link, config=config) as (replicas, disks):
-        servers = [at[replica.server.id] for replica in reversed(replicas)]
+        servers = [at[replica.server.name] for replica in reversed(replicas)]
         async with quorum.connect(servers, timeout=60) as client:
             await client.do(Counter.add, 0)
             disks[-1].hangs, total = True, 0

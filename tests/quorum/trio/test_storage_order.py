@@ -33,7 +33,7 @@ async def start(cluster):
     await leader.propose(b"x")
     await cluster.agree()
     follower = cluster.followers(leader)[0]
-    storage = cluster.storages[follower.id]
+    storage = cluster.storages[follower.name]
     storage.persist_nowait = lambda _: False
     return leader, follower, storage
 
@@ -57,8 +57,8 @@ async def test_newer_snapshots_do_not_displace_one_whose_reset_is_slow(cluster, 
     leader, follower, storage = await start(cluster)
     released = hold(storage, "persist")
     for _ in range(SPARE_SNAPSHOTS_MAX + 1):
-        await leave_behind(cluster, leader, follower.id)
-        cluster.network.isolate(follower.id)
+        await leave_behind(cluster, leader, follower.name)
+        cluster.network.isolate(follower.name)
         await trio.sleep(10)  # until the leader keeps no entries for it
     cluster.network.heal()
     released.set()
@@ -88,7 +88,7 @@ async def test_a_reset_is_retried_after_a_full_disk(nursery, autojump_clock, tmp
         await persist(batch)
 
     storage.persist = fail_at_reset
-    await leave_behind(cluster, leader, follower.id)
+    await leave_behind(cluster, leader, follower.name)
     await leader.propose(b"x")
 
     assert storage.persist is persist

@@ -42,7 +42,7 @@ async def check_failover(nursery, make_link, make_twins_link, seed: int) -> None
     await first.start("cem")
     await trio.sleep(3 * Config().election_timeout)
 
-    leader = (await first.leader()).statistics().id
+    leader = (await first.leader()).statistics().name
     await first.stop(leader)
     assert 3 == await second.replicas["cem"].do(Counter.add, 1)
 

@@ -100,7 +100,7 @@ async def test_a_server_that_is_too_old_stops_at_the_version_switch(
     cluster.make_machine = release(2)
     await cluster.start()
     leader = await cluster.leader()
-    old = cluster.followers(leader)[0].id
+    old = cluster.followers(leader)[0].name
     await leader.propose(b"a")
     await leader.read_barrier()
     await cluster.stop(old)
@@ -132,7 +132,7 @@ async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     await leader.propose_many([b"b"] * 10)
     await cluster.agree()
     await trio.sleep(0.01)  # for the followers to save their snapshots
-    name = cluster.followers(leader)[0].id
+    name = cluster.followers(leader)[0].name
     await cluster.stop(name)
     links, storage = cluster.network.link(name), cluster.storages[name]
     with pytest.raises(MachineTooOld, match="this server stops"):

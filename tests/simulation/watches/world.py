@@ -90,7 +90,7 @@ class World:
 
     def _replica(self, server: str) -> Any:
         return next(
-            (node.replica for node in self._cluster.servers if node.raft.id == server), None
+            (node.replica for node in self._cluster.servers if node.raft.name == server), None
         )
 
     async def open_stream(self, address: str) -> trio.abc.Stream:

@@ -41,7 +41,7 @@ async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.N
             announcer.dial_members()
         if has_addresses and statistics.leader is not None and statistics.caught_up:
             announcer.probe_members(nursery)
-            if statistics.members.everyone == (statistics.id,):
+            if statistics.members.everyone == (statistics.name,):
                 announcer.probe_itself(nursery, statistics.server_id)
             address = announcer.new_own_address()
             if (
@@ -63,13 +63,13 @@ async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.N
 def _may_store_address(statistics: Statistics) -> bool:
     """Return whether this data directory owns the server's name, and no change is under way."""
     return (
-        statistics.vote_counts or statistics.id in statistics.members.learners
+        statistics.vote_counts or statistics.name in statistics.members.learners
     ) and not statistics.members.joint
 
 
 async def _store_address(loop: Loop, statistics: Statistics, address: str) -> None:
     # The leader keeps the other members' addresses.
-    new_members = evolve(statistics.members, addresses=[(statistics.id, address)])
+    new_members = evolve(statistics.members, addresses=[(statistics.name, address)])
     await loop.pending.change(new_members, statistics.members_index).wait()
     text = "%(server)s has told the cluster that its address is now %(address)s"
-    log_event(INFO, "address_changed", text, server=statistics.id, address=address)
+    log_event(INFO, "address_changed", text, server=statistics.name, address=address)

@@ -63,7 +63,7 @@ def _is_only_serving_member(statistics: Statistics) -> bool:
     """Return whether this server is the only voter, or all other members have diverged."""
     members = statistics.members
     serving_members = set(members.everyone).difference(statistics.diverged)
-    return members.voters == (statistics.id,) or serving_members == {statistics.id}
+    return members.voters == (statistics.name,) or serving_members == {statistics.name}
 
 
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:

@@ -46,7 +46,7 @@ class Worker:
 
     def __init__(self, schedules: Any) -> None:
         self.schedules = schedules
-        machine = socket.gethostname() if isinstance(schedules, Client) else schedules.server.id
+        machine = socket.gethostname() if isinstance(schedules, Client) else schedules.server.name
         self.process_name = f"{machine}/{os.getpid()}"
         """The process's display name."""
         self.id = f"{machine}-{_machine_id()}/{uuid.uuid4().hex[:12]}"

@@ -33,7 +33,7 @@ class Scene:
 
         def note(watches, key, query, *rest):
             if query.path in (("keys",), ("services",)):
-                self._waited_at = watches.runner.server.id
+                self._waited_at = watches.runner.server.name
             return wait(watches, key, query, *rest)
 
         monkeypatch.setattr(Watches, "wait", note)

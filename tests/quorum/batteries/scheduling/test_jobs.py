@@ -391,7 +391,7 @@ def test_a_unit_test_can_construct_a_job_run():
 
 def test_cloned_machines_vote_separately_on_the_time(monkeypatch):
     """They have the same name and process ID. The clone with the wrong clock has most workers."""
-    vote, replica = ClockVote(), SimpleNamespace(server=SimpleNamespace(id="box"))
+    vote, replica = ClockVote(), SimpleNamespace(server=SimpleNamespace(name="box"))
     for boot, clock in [("a", 30)] * 3 + [("b", 0), ("c", 0)]:
         monkeypatch.setattr(job_worker, "_machine_id", lambda boot=boot: boot)
         worker = job_worker.Worker(replica).id

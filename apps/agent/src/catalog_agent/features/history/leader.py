@@ -25,7 +25,7 @@ async def record_leaders(server: RunningServer, wall_clock: Callable[[], float])
     async def record() -> float:
         nonlocal recorded, recorded_offset
         members, now = raft.statistics().members, wall_clock()
-        term, leader = raft.term, Leader(raft.id, members.voters, members.learners)
+        term, leader = raft.term, Leader(raft.name, members.voters, members.learners)
         offset = now - trio.current_time()
         if (term, leader) != recorded or abs(offset - recorded_offset) > CLOCK_STEP_SECONDS:
             with suppress(ValueError):  # another server lacks the history
