@@ -67,9 +67,9 @@ JOIN_SECONDS: Final = 365 * 86400.0
 """The default of `retry_join`. Machines may boot in any order, so a server does not give up."""
 
 TABLES: Final = ("acl", "autopilot", "raft", "gossip", "gossip_wan")
-"""The settings that are tables in the file."""
+"""The settings that are tables in the file, and have defaults."""
 
-SHARING_SETTINGS: Final = frozenset({"bind", "bind_wan", "join", "tls_cert", "encrypt", "insecure"})
+SHARING_SETTINGS: Final = frozenset({"bind", "bind_wan", "join", "tls", "encrypt", "insecure"})
 """With one of these, the user expects other callers besides the application."""
 
 
@@ -147,6 +147,8 @@ def _load_config(options: Namespace) -> AgentConfig:
             )
             # A preset's private settings stay in effect.
             settings[name] = evolve(default, **{key: getattr(table, key) for key in default_fields})
+    if "tls" in settings:
+        settings["tls"] = from_table(quorum.Tls, settings["tls"], "tls", error=ConfigError)
     host, _, port = str(settings.get("bind", defaults.bind)).rpartition(":")
     is_alone = "join" not in settings and is_loopback(host.strip("[]"))
     usual_settings = {

@@ -22,6 +22,9 @@ _RENAMED: Final = {
     "hold": "timeout",
     "authority": "ca",
     "certificate": "cert",
+    "tls_ca": "tls.ca",
+    "tls_cert": "tls.cert",
+    "tls_key": "tls.key",
     "QUORUM_DIRECTORY": "QUORUM_DATA_DIR",
     "QUORUM_LISTEN": "QUORUM_BIND",
     "QUORUM_TLS_AUTHORITY": "QUORUM_TLS_CA",
@@ -70,7 +73,8 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
 
 def refuse_renamed(kind: Any, names: Iterable[str], where: str, *, error: type[Exception]) -> None:
     """Raise `error` if one of `names` is the former name of a field of the attrs class `kind`."""
-    if outdated := [name for name in names if _RENAMED.get(name) in fields_dict(kind)]:
+    former = {old for old, new in _RENAMED.items() if new.partition(".")[0] in fields_dict(kind)}
+    if outdated := [name for name in names if name in former]:
         raise error(_rename_advice(where, outdated))
 
 

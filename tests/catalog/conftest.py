@@ -14,6 +14,7 @@ import trustme
 from attrs import define, field
 
 import catalog
+import quorum
 import rumor
 from catalog import AgentConfig, BaseRegistry, Registry
 from quorumkit import free_ports
@@ -130,10 +131,10 @@ def issue(tmp_path: Path) -> Callable[..., dict[str, Any]]:
         directory = tmp_path / f"{authority}-{'-'.join(names)}"
         directory.mkdir(exist_ok=True)
         issued = authorities[authority].issue_cert(*names)
-        files = {name: directory / f"{name}.pem" for name in ("tls_ca", "tls_cert", "tls_key")}
-        authorities[authority].cert_pem.write_to_path(files["tls_ca"])
-        issued.private_key_pem.write_to_path(files["tls_key"])
-        files["tls_cert"].write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
-        return {**files, "encrypt": base64.b64encode(bytes(range(32))).decode()}
+        files: dict[str, Any] = {name: directory / f"{name}.pem" for name in ("ca", "cert", "key")}
+        authorities[authority].cert_pem.write_to_path(files["ca"])
+        issued.private_key_pem.write_to_path(files["key"])
+        files["cert"].write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
+        return {"tls": quorum.Tls(**files), "encrypt": base64.b64encode(bytes(range(32))).decode()}
 
     return issue

@@ -9,6 +9,7 @@ import pytest
 import trustme
 from cryptography import x509
 
+import quorum
 from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.agent import AgentConfig
 from quorumkit._tls.certificates import CertificateExpiry, Certificates
@@ -61,7 +62,9 @@ def test_a_renewal_is_found_after_a_change_of_the_working_directory(tmp_path, mo
 def test_the_files_of_an_agent_do_not_move_with_the_working_directory(tmp_path, monkeypatch):
     """They are opened later than the settings are made."""
     monkeypatch.chdir(tmp_path)
+    issue(tmp_path, trustme.CA(), datetime(2040, 1, 1, tzinfo=UTC))
     acl = AccessConfig(audit_log="audit.log")
-    config = AgentConfig("c1", tls_ca="ca.pem", tls_cert="own.pem", tls_key="own.pem", acl=acl)
+    config = AgentConfig("c1", tls=quorum.Tls(ca="ca.pem", cert="own.pem", key="own.pem"), acl=acl)
 
-    assert (tmp_path / "ca.pem", tmp_path / "audit.log") == (config.tls_ca, config.acl.audit_log)
+    assert config.tls is not None
+    assert (tmp_path / "ca.pem", tmp_path / "audit.log") == (config.tls.ca, config.acl.audit_log)

@@ -21,7 +21,6 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token
 from catalog.operator import Wan
 from examples.gpus import Gpus, Worker
-from quorum import Tls
 
 ACCESS = AccessConfig(
     enabled=True, default_policy="deny", initial_management="root", primary_datacenter="dc1"
@@ -52,7 +51,7 @@ async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue,
         await root.do(Tokens.set_policy, policy)
         await root.do(Tokens.set_token, Token(str(uuid4()), "ml", policies=["gpus"]))
         files = issue("user.dc1.catalog")
-        tls = Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"])
+        tls = files["tls"]
         user = await stack.enter_async_context(connect(agent.address, Gpus, tls=tls))
         here, there = user.with_token("ml"), user.with_token("ml").at("dc2")
 

@@ -369,14 +369,11 @@ class RegistryUser:
 @asynccontextmanager
 async def open_registry(name: str, servers: dict[str, str], _version: int):
     addresses, files = list(servers.values()), [Path("ca.pem"), *[Path(f"{name}.pem")] * 2]
-    tls: Any = {
-        "tls_ca": files[0],
-        "tls_cert": files[1],
-        "tls_key": files[2],
-        "encrypt": GOSSIP_KEY,
-    }
-    if "QUORUM_SECRET" in os.environ:
-        tls = {}
+    tls: dict[str, Any] = {} if "QUORUM_SECRET" in os.environ else {"encrypt": GOSSIP_KEY}
+    if tls and IS_PREVIOUS:
+        tls |= {"tls_ca": files[0], "tls_cert": files[1], "tls_key": files[2]}
+    elif tls:
+        tls["tls"] = quorum.Tls(ca=files[0], cert=files[1], key=files[2])
     if name.endswith("client"):
         options = keywords(timeout=60) | credentials(name)
         if IS_PREVIOUS and options.pop("tls", None):

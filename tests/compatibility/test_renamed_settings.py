@@ -61,9 +61,9 @@ def test_a_server_refuses_its_old_file(text, advice, capsys):
 
 
 def test_a_registry_refuses_its_old_file(capsys):
-    Path("old.toml").write_text("data_dir = 'data'\nhold = 3")
+    Path("old.toml").write_text("data_dir = 'data'\nhold = 3\ntls_ca = 'a'")
     assert catalog_command(["serve", "catalog:Registry", "--config=old.toml"]) == 1
-    assert "rename hold to timeout" in capsys.readouterr().err
+    assert "rename hold to timeout and tls_ca to tls.ca" in capsys.readouterr().err
 
 
 def test_load_settings_refuses_an_old_keyword_even_if_it_is_none():

@@ -219,7 +219,7 @@ async def test_the_credentials_in_a_leaked_directory_are_revoked(agents, tmp_pat
 async def test_files_are_private_and_contain_no_credential(agents, issue, tmp_path, has_secret):
     """They contain tokens, but neither the cluster secret nor a private key."""
     settings = {"secret": new_secret()} if has_secret else issue("s1", ROLE)
-    credential = settings.get("secret") or settings["tls_key"].read_text().splitlines()[1]
+    credential = settings.get("secret") or settings["tls"].key.read_text().splitlines()[1]
     agents.directory = home = tmp_path / "home"
     home.mkdir()
     (home / "audit").touch(0o644)  # as 0.9 left it

@@ -29,7 +29,6 @@ from catalog.testing import open_cluster
 from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog_balancer.connection import AgentAccess
 from catalog_balancer.discovery import follow_service
-from quorum import Tls
 
 LONG_WAIT = BalancerConfig(wait=TEST_TIMEOUT)
 
@@ -314,14 +313,14 @@ def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_pat
         Balancers()
     files = issue("user.dc1.catalog")
     (tmp_path / "token").write_text("secret\n")
-    monkeypatch.setenv("CATALOG_TLS_CA", str(files["tls_ca"]))
+    monkeypatch.setenv("CATALOG_TLS_CA", str(files["tls"].ca))
     with pytest.raises(ConfigError, match="set all of CATALOG_TLS_CA"):
         Balancers()
-    monkeypatch.setenv("CATALOG_TLS_CERT", str(files["tls_cert"]))
-    monkeypatch.setenv("CATALOG_TLS_KEY", str(files["tls_key"]))
+    monkeypatch.setenv("CATALOG_TLS_CERT", str(files["tls"].cert))
+    monkeypatch.setenv("CATALOG_TLS_KEY", str(files["tls"].key))
 
     access = AgentAccess(None, None, None)
-    assert Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"]) == access.tls
+    assert files["tls"] == access.tls
     assert ("secret", "other") == (access.token, AgentAccess(None, None, "other").token)
 
 

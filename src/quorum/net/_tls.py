@@ -20,7 +20,6 @@ import re
 import ssl
 from collections.abc import Iterable
 from logging import WARNING
-from os import PathLike
 from pathlib import Path
 
 import trio
@@ -30,6 +29,7 @@ from quorum._log import log_event
 from quorum.errors import ConfigError, ProtocolError
 from quorum.net._connection import disable_nagle, read_magic
 from quorum.net._framing import MAGIC
+from quorumkit._durable_files import absolute_path
 from quorumkit._net.streams import TlsStream
 from quorumkit._tls.certificates import (
     TLS_HANDSHAKE,
@@ -134,19 +134,20 @@ class Tls(BaseTls):
 
     """
 
-    ca: str | PathLike[str]
+    ca: Path = field(converter=absolute_path)
     """The certificate of the CA that signs the certificates of all servers and clients."""
-    cert: str | PathLike[str]
+    cert: Path = field(converter=absolute_path)
     """The certificate to present, followed by any intermediate certificates.
 
     A server's must contain its name, and the role of all its peers, such as `server.dc1.catalog`.
     """
-    key: str | PathLike[str]
+    key: Path = field(converter=absolute_path)
     """The certificate's unencrypted private key. Only its owner should be able to read it."""
     clients: tuple[str, ...] = field(default=(), converter=_names)
     """The certificate names accepted from clients (`quorum.connect`), besides the server role.
 
-    A client may run any command and change the membership.
+    A client may run any command and change the membership. `catalog.AgentConfig` refuses this
+    setting, because agents admit callers by their roles.
     """
     _certificates: _CertificatesWithRoles = field(init=False, repr=False, eq=False)
 

@@ -225,7 +225,9 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
     servers, key = Servers(nursery), base64.b64encode(bytes(32)).decode()
     for name in "ab":
         own = issue(name, "server.dc1.catalog")
-        servers.start(name, bootstrap_expect=2, tls_ca=ca, tls_cert=own, tls_key=own, encrypt=key)
+        servers.start(
+            name, bootstrap_expect=2, tls=quorum.Tls(ca=ca, cert=own, key=own), encrypt=key
+        )
     seeds = [f"server.dc1.catalog={servers.addresses['a']}"]
     user, unauthorized = issue("user.dc1.catalog"), issue("b", "server.dc2.catalog")
 

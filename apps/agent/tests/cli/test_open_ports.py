@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import pytest
+import trustme
 
 from catalog._cluster.config.open_ports import agent_warnings
 from catalog_agent.cli.config_file import parse_settings
 from catalog_agent.cli.interfaces import interface_warnings
 from quorumkit._tls.secret import new_secret
 
-TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
+TLS = 'tls = {ca = "ca.pem", cert = "ca.pem", key = "ca.key"}\n'
 KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'
 DENY = '[acl]\nenabled = true\ndefault_policy = "deny"\n'
 HTTP = 'http = "0.0.0.0:8500"\n'
@@ -21,7 +22,7 @@ DNS = 'dns = "10.0.0.1:53"\n'
     ("text", "remedies"),
     [
         ('bind = "[::1]:1"\nhttp = "unix:///a"\ndns = "localhost:53"', []),
-        ('bind = "10.0.0.1:1"', ["tls_cert", "set encrypt"]),
+        ('bind = "10.0.0.1:1"', ["set tls", "set encrypt"]),
         (TLS + KEY + 'bind = "10.0.0.1:1"', []),
         (TLS + KEY + 'server = true\ndata_dir = "d"\nbind_wan = "10.0.0.1:2"', ["encrypt_wan"]),
         (HTTP, ["enabled = true"]),
@@ -36,8 +37,12 @@ DNS = 'dns = "10.0.0.1:53"\n'
         (DNS + DENY + '[dns_settings]\nrecursors = ["10.0.0.2:53"]', ["remove recursors"]),
     ],
 )
-def test_each_open_port_has_a_warning_with_its_remedy(text, remedies):
+def test_each_open_port_has_a_warning_with_its_remedy(text, remedies, tmp_path, monkeypatch):
     """Ports on loopback, and those that require a certificate or a token, have none."""
+    monkeypatch.chdir(tmp_path)
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path("ca.pem")
+    authority.private_key_pem.write_to_path("ca.key")
     file = parse_settings('name = "a"\n' + text)
 
     warnings = [*agent_warnings(file.config), *interface_warnings(file)]

@@ -12,6 +12,7 @@ import pytest
 import trio
 import trustme
 
+import quorum
 from catalog import Agent, AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog_agent.cli import main
@@ -178,9 +179,7 @@ async def test_commands_use_tls(
         server=True,
         bootstrap_expect=1,
         bind="127.0.0.1:0",
-        tls_ca=files["ca"],
-        tls_cert=files["cert"],
-        tls_key=files["key"],
+        tls=quorum.Tls(ca=files["ca"], cert=files["cert"], key=files["key"]),
     )
     flags = [part for name in files for part in (f"--tls-{name}", str(files[name]))]
     async with open_agent(config) as agent:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import quorum
 from apps.agent.tests.cli.parsing import parse
 from catalog import AgentConfig, ConfigError
 from catalog.operator import HealthReport, ServerHealth
@@ -24,10 +25,10 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
     """Keys are private and survive a renewal; the CA is never overwritten."""
     monkeypatch.chdir(tmp_path)
     create = lambda line: main(["tls", "create", *line.split()])
-    config = AgentConfig("c1", tls_ca="ca.pem", tls_cert="c1.pem", tls_key="c1.key")
     assert [1, 0, 1, 0] == [
         create(arguments) for arguments in ("client c1", "ca", "ca", "client c1 --days 1")
     ]
+    config = AgentConfig("c1", tls=quorum.Tls(ca="ca.pem", cert="c1.pem", key="c1.key"))
     key, expires = Path("c1.key").read_bytes(), config.check_certificate()
 
     assert 0 == create("client c1")
@@ -45,6 +46,24 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
         config.load_tls()
 
 
+def test_validate_checks_the_certificate_if_it_is_there(tmp_path, monkeypatch, capsys):
+    """A file is often written on another machine than the agent's."""
+    monkeypatch.chdir(tmp_path)
+    Path("c1.toml").write_text('name = "c1"\n[tls]\nca = "ca.pem"\ncert = "c1.pem"\nkey = "c1.key"')
+    for created, report in (("ca", "this machine: c1.pem, c1.key"), ("client c1", "valid until")):
+        assert 0 == main(["tls", "create", *created.split()])
+        capsys.readouterr()
+        assert 0 == main(["validate", "c1.toml"])
+        assert report in capsys.readouterr().out
+
+
+def test_a_command_refuses_the_former_tls_settings(tmp_path, capsys):
+    """It must not fall back to cleartext."""
+    (file := tmp_path / "c1.toml").write_text('name = "c1"\ntls_ca = "ca.pem"')
+    assert 1 == main(["members", "--config", str(file)])
+    assert "rename tls_ca to tls.ca" in capsys.readouterr().err
+
+
 def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):
     """Flags come before the environment, and that before the installed file."""
     monkeypatch.setattr(connection, "DIRECTORY", tmp_path)
@@ -54,7 +73,7 @@ def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):
         return options.agent, options.tls_ca
 
     assert ("127.0.0.1:8300", None) == found()
-    (tmp_path / "s1.toml").write_text('name = "s1"\nbind = "0.0.0.0:1"\ntls_ca = "/ca"')
+    (tmp_path / "s1.toml").write_text('name = "s1"\nbind = "0.0.0.0:1"\n[tls]\nca = "/ca"')
     (tmp_path / "web.toml").write_text('[[service]]\nname = "web"')
     assert ("127.0.0.1:1", Path("/ca")) == found()
     assert ("127.0.0.1:1", Path("/mine")) == found("--tls-ca", "/mine")
@@ -110,7 +129,10 @@ def test_a_json_log_line_has_the_fields_of_its_event():
     [
         ('retry_join = ["10.0.0.1:8300"]', "addresses belong in join"),
         ('bind_addr = "10.0.0.1"', "did you mean 'bind'"),
-        ("hold = 3", "did you mean 'timeout'"),
+        ("hold = 3", "rename hold to timeout"),
+        ("tls_key = 'a'", "rename tls_key to tls.key"),
+        ("tls.cert = 'a'", "lacks the setting 'ca'"),
+        ("tls.clients = ['a']", "no setting 'clients'"),
         ("log_jsn = true", "did you mean 'log_json'"),
         ("http = 8500", "http must be a string"),
         ('[dns_settings]\nrecursor_timeout = "2s"', "without quotes or a unit"),

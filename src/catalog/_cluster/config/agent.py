@@ -229,13 +229,9 @@ class AgentConfig:
     insecure: bool = field(default=False, kw_only=True, validator=_check_flag)
     """Allow listening beyond loopback without a secret, or without TLS and a gossip key. Any
     program that can reach the port can then modify the data. Equivalent to `QUORUM_INSECURE=1`."""
-    tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The CA certificate (PEM) that signs all agent and user certificates. Set `tls_ca`, `tls_cert`
-    and `tls_key` together; without them or a secret there is no TLS."""
-    tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The agent's certificate (PEM), with its name and role; `catalog tls create` generates it."""
-    tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
-    """The unencrypted private key (PEM) for `tls_cert`."""
+    tls: quorum.Tls | None = field(default=None, kw_only=True)
+    """The certificate files; without them or a secret there is no TLS. The certificate needs the
+    agent's name and role; `catalog tls create` generates it."""
     encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
     """The gossip encryption key, the same on all agents: 32 random bytes as base64. After
     `catalog keyring` has changed the keys, the keys saved in `data_dir` take precedence until you
@@ -288,9 +284,11 @@ class AgentConfig:
             )
         if self.serverless and (self.server or self.acl.enabled):
             raise ConfigError("a serverless agent can neither be a server nor use access control")
-        given = [file is not None for file in (self.tls_ca, self.tls_cert, self.tls_key)]
-        if any(given) and not all(given):
-            raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
+        if self.tls is not None and self.tls.clients:
+            raise ConfigError(
+                f"an agent admits callers by their roles: leave tls.clients out, and give them "
+                f"certificates with the name {role_name('user', self.datacenter)}"
+            )
         if self.connections_per_host_max < 1:
             raise ConfigError("connections_per_host_max must be at least 1")
         if self.raft.command_bytes_max < RAFT_COMMAND_BYTES_MIN:
@@ -338,7 +336,7 @@ class AgentConfig:
 
     def read_secret(self) -> str | None:
         """Return the secret from the settings or the environment, or raise `ConfigError`."""
-        has_files = self.tls_cert is not None
+        has_files = self.tls is not None
         secret = read_secret(
             self.secret, self.secret_file, has_certificates=has_files, error=ConfigError
         )
@@ -355,15 +353,15 @@ class AgentConfig:
         return tls
 
     def check_certificate(self) -> datetime | None:
-        """Return when `tls_cert` expires, if it is set; raise `ConfigError` if it is unusable."""
+        """Return when `tls.cert` expires, if it is set; raise `ConfigError` if it is unusable."""
         tls = self._load_tls_files()
         return None if tls is None else check_own_certificate(tls, self.certificate_names)
 
     def _load_tls_files(self) -> quorum.Tls | None:
-        if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
+        if self.tls is None:
             return None
         clients = [role_name(role, self.datacenter) for role in ("user", *AGENT_ROLES)]
-        return quorum.Tls(ca=self.tls_ca, cert=self.tls_cert, key=self.tls_key, clients=clients)
+        return evolve(self.tls, clients=clients)  # this reads the files again
 
     @classmethod
     def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:

@@ -19,7 +19,7 @@ def check_protection(config: AgentConfig) -> None:
         for warning in agent_warnings(config):
             log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
         return
-    if config.tls_cert is not None:
+    if config.tls is not None:
         if problem := next(agent_warnings(config), None):
             raise ConfigError(
                 f"this agent has not started, because {problem} on all agents. If you trust the "
@@ -45,14 +45,14 @@ def agent_warnings(config: AgentConfig) -> Iterator[str]:
             yield (
                 "access control does not restrict programs that have the cluster secret: they can "
                 "pose as a server and read every token. Unless you trust them all, replace the "
-                "secret with certificates (tls_ca, tls_cert, tls_key) and a gossip key (encrypt)"
+                "secret with certificates (tls) and a gossip key (encrypt)"
             )
         return
     ports = (("", config.bind, config.encrypt), ("_wan", config.bind_wan, config.encrypt_wan))
     for suffix, bind, key in ports:
-        if config.tls_cert is None:
+        if config.tls is None:
             risk = (
-                "they can connect without a certificate: set tls_ca, tls_cert and tls_key, or "
+                "they can connect without a certificate: set tls (ca, cert and key), or "
                 "just secret_file (see `quorum secret --help`)"
             )
             yield from if_reachable(f"bind{suffix}", bind, risk)

@@ -61,7 +61,6 @@ def test_an_invalid_address_is_refused(text):
         ({"meta": {"a": 1}}, "str to str"),
         ({"timeout": 0}, "timeout must be a number of seconds"),
         ({"cluster": ""}, "cluster must have"),
-        ({"tls_cert": "x"}, "belong together"),
         ({"encrypt": "AAAA"}, "32 random bytes"),
         ({"encrypt": "?"}, "32 random bytes"),
         ({"connections_per_host_max": 0}, "at least 1"),

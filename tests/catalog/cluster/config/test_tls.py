@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 import trio
+from attrs import evolve
 
 import quorum
 import rumor
@@ -37,7 +38,8 @@ def unchecked(monkeypatch):
 
 def tls_of(settings) -> quorum.Tls:
     """Return the TLS settings of a user with such a certificate."""
-    return quorum.Tls(ca=settings["tls_ca"], cert=settings["tls_cert"], key=settings["tls_key"])
+    tls: quorum.Tls = settings["tls"]
+    return tls
 
 
 @pytest.mark.long
@@ -126,8 +128,8 @@ async def test_a_client_certificate_cannot_act_as_a_server(
 )
 def test_a_server_checks_its_own_certificate(issue, names, authority, says):
     """Otherwise only the logs of other servers would say what is wrong with it."""
-    settings = {**issue(*names, authority=authority), "tls_ca": issue(USER)["tls_ca"]}
-    server = AgentConfig("s1", server=True, bootstrap_expect=1, **settings)
+    tls = evolve(tls_of(issue(*names, authority=authority)), ca=tls_of(issue(USER)).ca)
+    server = AgentConfig("s1", server=True, bootstrap_expect=1, tls=tls)
     with pytest.raises(ConfigError, match=says):
         server.load_tls()
 
@@ -187,16 +189,16 @@ async def test_a_plain_text_connection_is_closed(agents, issue, magic):
 
 def test_mismatched_tls_files_are_named(issue, tmp_path):
     """The error comes before anything is started."""
-    files = issue("s1", ROLE)
-    other = issue("s2", ROLE)
-    for spoilt in (
-        {**files, "tls_key": other["tls_key"]},
-        {**files, "tls_ca": tmp_path / "none.pem"},
-    ):
+    own, other = issue("s1", ROLE)["tls"], issue("s2", ROLE)["tls"]
+    for spoilt in ({"key": other.key}, {"ca": tmp_path / "none.pem"}):
         with pytest.raises(ConfigError, match="TLS cannot be used with ca"):
-            AgentConfig("s1", **spoilt).load_tls()
-    with pytest.raises(ConfigError, match="belong together"):
-        AgentConfig("s1", tls_ca=files["tls_ca"])
+            AgentConfig("s1", tls=evolve(own, **spoilt))
+
+
+def test_an_agent_refuses_a_list_of_clients(issue):
+    """The list would seem to keep other users out."""
+    with pytest.raises(ConfigError, match=f"tls.clients out.*{USER}"):
+        AgentConfig("s1", tls=evolve(tls_of(issue("s1", ROLE)), clients=["web"]))
 
 
 async def test_certificates_are_renewed_while_it_runs(agents, issue):
@@ -214,11 +216,11 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
 
     assert ("s1", ROLE) == await names()
     renewed = issue("s1", "renewed", ROLE)
-    files["tls_cert"].write_bytes(renewed["tls_cert"].read_bytes())
+    files["tls"].cert.write_bytes(renewed["tls"].cert.read_bytes())
     with pytest.raises(ConfigError, match="TLS cannot be used"):
         server.renew_certificates()
     assert ("s1", ROLE) == await names()
-    files["tls_key"].write_bytes(renewed["tls_key"].read_bytes())
+    files["tls"].key.write_bytes(renewed["tls"].key.read_bytes())
     server.renew_certificates()
     assert ("s1", "renewed", ROLE) == await names()
 

@@ -84,7 +84,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     """It uses a client of quorum and the agent's channel, with the certificate of a user."""
     agent = await start(agents, "deny", **issue("n1", "server.dc1.catalog"))
     files, model = issue("user.dc1.catalog"), Model([], "deny")
-    tls = quorum.Tls(ca=files["tls_ca"], cert=files["tls_cert"], key=files["tls_key"])
+    tls = files["tls"]
     listed = [call for call, _ in World.CASES] + cases.FOR_SERVERS
     permitted = [call for call, needs in World.CASES if model.permits(needs)]
     permitted = [call for call in permitted if call.method not in NO_OPS]

@@ -29,7 +29,7 @@ def create_authority(directory: Path, days: int) -> None:
         raise ValueError(f"{path} exists: use another --directory")
     directory.mkdir(parents=True, exist_ok=True)
     key = _load_or_create_key(directory / "ca.key")
-    # The names of two authorities differ, so that tls_ca can contain both during a change.
+    # The names of two authorities differ, so that tls.ca can contain both during a change.
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest.hex()
     name = _subject(f"catalog authority {identifier}")
     usage = x509.KeyUsage(

@@ -20,7 +20,8 @@ from catalog.parts import Check, ServiceAddress, Weights
 from catalog_agent.addresses import UNIX
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.settings import HttpSettings
-from quorumkit import read_text_file
+from quorum import Tls
+from quorumkit import read_text_file, refuse_renamed
 
 JOIN_SECONDS: Final = 30.0
 """Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
@@ -54,14 +55,25 @@ OTHER_NAMES: Final = {
     "advertise_addr": "advertise",
     "client_addr": "http",
     "start_join": "join",
-    "ca_file": "tls_ca",
-    "cert_file": "tls_cert",
-    "key_file": "tls_key",
-    "hold": "timeout",
+    "ca_file": "tls",
+    "cert_file": "tls",
+    "key_file": "tls",
 }
-"""Our names for the settings of Consul and of quorumkit 0.9, to suggest in errors."""
+"""Our names for the settings of Consul, to suggest in errors."""
 RELOADED: Final = ("log_level", "services", "service_tokens")
 """The settings that a reload applies."""
+
+
+@frozen
+class TlsTable:
+    """The `[tls]` table. Unlike `Tls`, it can be checked on a machine that lacks the files."""
+
+    ca: Path
+    """The CA certificate (PEM) that signs all agent and user certificates."""
+    cert: Path
+    """The agent's certificate (PEM), with its name and role; `catalog tls create` generates it."""
+    key: Path
+    """The unencrypted private key (PEM) for `cert`."""
 
 
 @frozen
@@ -142,15 +154,15 @@ OWN: Final = tuple(
 TOP_LEVEL: Final = {*OWN, "service", *(field.name for field in fields(AgentConfig))} - {"tuning"}
 
 
-def load_settings(path: Path) -> Settings:
-    """Read a configuration file.
+def load_settings(path: Path, *, with_tls: bool = True) -> Settings:
+    """Read a configuration file. Unless `with_tls` is true, `[tls]` is checked but left out.
 
     Raises:
         ConfigError: the file is unreadable or invalid.
 
     """
     try:
-        return parse_settings(read_text_file(path))
+        return parse_settings(read_text_file(path), with_tls=with_tls)
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:  # includes ConfigError, TOMLDecodeError and UnicodeDecodeError
@@ -179,9 +191,13 @@ def load_services(path: Path) -> tuple[Service, ...]:
     return services
 
 
-def parse_settings(text: str) -> Settings:
+def parse_settings(text: str, *, with_tls: bool = True) -> Settings:
     """Read the text of a configuration file; raise `ValueError` if it is invalid."""
     table = tomllib.loads(text)
+    refuse_renamed(AgentConfig, table, FILE, error=ConfigError)
+    if "tls" in table:
+        files = _from_table(TlsTable, table["tls"], "[tls]")
+        table["tls"] = Tls(**asdict(files)) if with_tls else None
     for name, usual in TABLES.items():
         if name in table:
             table[name] = _with_overrides(usual, table[name], f"[{name}]")

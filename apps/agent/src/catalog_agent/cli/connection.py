@@ -25,7 +25,7 @@ from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorum import Tls
-from quorumkit import address_list, first_error, read_text_file
+from quorumkit import address_list, first_error, read_text_file, refuse_renamed
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
 CONFIG_VARIABLE: Final = "CATALOG_CONFIG"
@@ -121,10 +121,11 @@ class Local:
         """Return these flags, completed from the environment and the agent's configuration file."""
         agent, settings = self._agent_and_settings()
         host, _, port = str(settings.get("bind", DEFAULT_AGENT)).rpartition(":")
+        configured = settings | _tls_flags(settings)
         files: dict[str, Any] = {}
         for name in ("tls_ca", "tls_cert", "tls_key", "token_file"):
             given = getattr(self, name) or os.environ.get(f"CATALOG_{name.upper()}")
-            if file := given or settings.get(name):
+            if file := given or configured.get(name):
                 files[name] = Path(str(file))
         return evolve(self, agent=agent or f"{LOOPBACK.get(host, host)}:{port}", **files)
 
@@ -202,6 +203,15 @@ def _installed_settings() -> dict[str, Any]:
             USAGE,
         )
     return files[agents[0]] if agents else {}
+
+
+def _tls_flags(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the `[tls]` table of an agent's file under the names of the flags."""
+    if outdated := [name for name in settings if name.startswith("tls_")]:
+        refuse_renamed(catalog.AgentConfig, outdated, "the agent's file", error=catalog.ConfigError)
+    if not isinstance(table := settings.get("tls", {}), dict):
+        raise catalog.ConfigError("the agent's file: [tls] must be a table")
+    return {f"tls_{name}": file for name, file in table.items()}
 
 
 def _read(path: Path) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import secrets
+import tomllib
 from pathlib import Path
 from typing import Literal
 
@@ -17,6 +18,7 @@ from catalog_agent.cli.output import say
 from catalog_agent.cli.parameters import Count, Names, Seconds, at_most_one
 from catalog_agent.demo.run import Options, run
 from catalog_agent.exit_status import USAGE, Failure
+from quorumkit import read_text_file
 
 AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
 
@@ -132,11 +134,12 @@ def keygen() -> None:
 
 def validate(file: Path, /) -> None:
     """Check a configuration file and its certificate."""
-    settings = load_settings(file)
+    settings = load_settings(file, with_tls=False)
     config = settings.config
-    files = config.tls_ca, config.tls_cert, config.tls_key, config.secret_file
-    absent = [str(path) for path in files if path is not None and not path.exists()]
+    files = *tomllib.loads(read_text_file(file)).get("tls", {}).values(), config.secret_file
+    absent = [str(path) for path in files if path and not Path(path).expanduser().exists()]
     if not absent:
+        config = load_settings(file).config
         config.load_tls()  # this also checks the secret
     expires = None if absent else config.check_certificate()
     kind = "a server" if config.server else "a client"

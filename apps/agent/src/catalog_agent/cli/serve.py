@@ -176,7 +176,7 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
 def _summary(config: catalog.AgentConfig) -> str:
     has_secret = config.read_secret() is not None
     features = {
-        "TLS": has_secret or config.tls_cert,
+        "TLS": has_secret or config.tls,
         "gossip encryption": has_secret or config.encrypt,
         "access control": config.acl.enabled,
     }
