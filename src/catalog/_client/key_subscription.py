@@ -20,7 +20,8 @@ class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange
 
     def __init__(self, prefix: str, catalog: BaseCatalog) -> None:
         super().__init__(f"keys under {prefix!r}", catalog.random)
-        self.prefix, self._catalog = prefix, catalog
+        self.prefix: str = prefix
+        self._catalog = catalog
 
     @property
     def view(self) -> tuple[KeyValue, ...]:

@@ -144,7 +144,8 @@ class LocalState:
         *,
         serverless: bool = False,
     ) -> None:
-        self.node, self._serverless = node, serverless
+        self.node: Node = node
+        self._serverless = serverless
         self.registrations: dict[str, Registration] = {NODE: Registration()}
         """The registrations by service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
