@@ -16,6 +16,7 @@ from quorum import core as raft
 from quorum.pending import Pending
 from rumor import core as gossip
 from rumor import wire
+from rumor._core.messages import Gossip, Same
 
 ROOT = Path(__file__).resolve().parents[2]
 HERE, THERE = ("10.0.0.1", 1), ("10.0.0.2", 1)
@@ -69,9 +70,9 @@ runpy.run_path("examples/{example}.py", run_name="__main__")
 
 
 @pytest.mark.parametrize("core", [raft, gossip])
-def test_each_event_effect_and_message_is_exported(core):
-    """A driver needs no submodule."""
-    for union in (core.Event, core.Effect, core.Message):
+def test_each_event_and_effect_is_exported(core):
+    """A driver needs no submodule, nor does a link that encodes Raft's messages itself."""
+    for union in (core.Event, core.Effect, *([raft.Message] if core is raft else [])):
         for kind in union.__args__:
             assert kind.__name__ in core.__all__
 
@@ -100,7 +101,7 @@ FOREIGN = [
     (new_swim, "text"),
     (new_swim, raft.Persisted(1)),
     (new_swim, gossip.Received(THERE, b"not decoded")),  # type: ignore[arg-type]
-    (new_swim, gossip.Received(THERE, gossip.Gossip(), (b"item",))),  # type: ignore[arg-type]
+    (new_swim, gossip.Received(THERE, Gossip(), (b"item",))),  # type: ignore[arg-type]
     (new_swim, gossip.RequestReceived(1, b"not decoded")),  # type: ignore[arg-type]
 ]
 
@@ -132,7 +133,7 @@ def test_raft_refuses_progress_that_the_machine_cannot_have_made(event):
 
 
 @pytest.mark.parametrize(
-    "end", [gossip.RequestFailed, lambda ticket: gossip.ReplyReceived(ticket, gossip.Same())]
+    "end", [gossip.RequestFailed, lambda ticket: gossip.ReplyReceived(ticket, Same())]
 )
 def test_gossip_accepts_one_completion_per_request(end):
     """An unknown ticket is refused, and so is a second completion."""

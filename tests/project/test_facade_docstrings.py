@@ -27,7 +27,8 @@ FACADES = [
 def methods(module):
     """Return the public methods of a module's classes, each with its original for trio."""
     facade, package = import_module(module), import_module(module.partition(".")[0])
-    classes = [value for name in facade.__all__ if inspect.isclass(value := getattr(facade, name))]
+    names = [name for name in facade.__all__ if not name.endswith("Opening")]  # trio needs none
+    classes = [value for name in names if inspect.isclass(value := getattr(facade, name))]
     found = {}
     for kind in sorted(classes, key=lambda kind: len(kind.__mro__)):  # base classes come first
         for name, method in inspect.getmembers(kind, inspect.isfunction):
