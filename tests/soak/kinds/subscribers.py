@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import product
 from secrets import token_hex
 
 import trio
@@ -30,11 +31,10 @@ async def subscribe_during(
             for machine in machines * CLIENTS_PER_MACHINE
         ]
         subscribers = await stack.enter_async_context(trio.open_nursery())
-        for client in clients:
-            with trio.fail_after(TIMEOUT):
-                async with trio.open_nursery() as starting:
-                    for name in names:
-                        starting.start_soon(subscribers.start, _wait_for_instance, client, name)
+        with trio.fail_after(TIMEOUT):
+            async with trio.open_nursery() as starting:  # all at once, as when a fleet restarts
+                for client, name in product(clients, names):
+                    starting.start_soon(subscribers.start, _wait_for_instance, client, name)
 
         await trio.to_thread.run_sync(incident)
 
