@@ -15,7 +15,7 @@ from datetime import timedelta
 from fastapi import FastAPI, Response
 
 from quorum import ClusterRecovered, ProposalError, aio, command
-from quorum.batteries import Run, Schedules, every
+from quorum.batteries import Run, Schedules, every  # provisional
 
 FEE = 50
 """The fee per order, in cents."""

@@ -42,8 +42,8 @@ from quorum import QuorumError, Replica, command, serve
 from quorum.errors import NotLeader
 from quorum.health import check
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, open_replica
-from quorum.metrics import ServerCollector
-from quorum.settings import load_settings
+from quorum.metrics import ServerCollector  # provisional
+from quorum.settings import load_settings  # provisional
 
 HTTP_PORT = 8080
 """The HTTP port. The host is the same as for Raft."""

@@ -14,7 +14,7 @@ from time import monotonic
 from registry import Scheduler
 
 import quorum.aio
-from quorumkit import free_ports
+from quorumkit import free_ports  # provisional
 
 PROGRAM = Path(__file__).resolve().with_name("registry.py")
 SERVERS = ("s1", "s2", "s3")

@@ -15,8 +15,8 @@ Three machines share a secret; see `quorum secret`. Their commands differ only i
         --bootstrap-expect 3 --bind 10.0.0.2:8300 --join 10.0.0.1:8300,10.0.0.2:8300,10.0.0.3:8300
 
 The --config file accepts every field of `AgentConfig`, including tables such as [acl]. Command-line
-options override it. Unlike `quorum serve`, this command ignores QUORUM_NAME, QUORUM_BIND and
-QUORUM_JOIN. --http responds once the server has bootstrapped or joined its cluster.
+options override it. Unlike `quorum serve`, this command takes only the secret and QUORUM_INSECURE
+from the environment. --http responds once the server has bootstrapped or joined its cluster.
 """
 
 from __future__ import annotations

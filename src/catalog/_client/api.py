@@ -581,7 +581,7 @@ class Client(Catalog):
 
 @asynccontextmanager
 async def connect(
-    address: str | Iterable[str] | None = None,
+    agent: str | Iterable[str] | None = None,
     registry_type: type[BaseRegistry] = Registry,
     *,
     cluster: str | None = None,
@@ -595,7 +595,7 @@ async def connect(
     """Connect to an agent for the duration of the block, without joining its cluster.
 
     Args:
-        address: the `host:port` of any agent, or several as a list or comma-separated string.
+        agent: the `host:port` of any agent, or several as a list or comma-separated string.
             Clients spread across them. Services and sessions belong to the node of the first agent
             that responds, and fail with it; `registered` fails over to the next within 7 s. List
             the local agent first: a service without an `address` inherits its agent's, so once you
@@ -614,13 +614,13 @@ async def connect(
             starting. By default it fails immediately.
 
     Raises:
-        ConfigError: `address` is not `host:port`.
+        ConfigError: `agent` is not `host:port`.
         NoServers: no agent of `cluster` answers at this address.
 
     """
     require_trio("catalog")
-    address = os.environ.get("QUORUM_SERVERS", "") if address is None else address
-    addresses = [parse_address(given) for given in address_list(address)]
+    agent = os.environ.get("QUORUM_SERVERS", "") if agent is None else agent
+    addresses = [parse_address(given) for given in address_list(agent)]
     if not addresses:
         raise ConfigError(
             "there is no address to connect to: give host:port of an agent, or start this program "
@@ -630,8 +630,8 @@ async def connect(
     handshake = Handshake(cluster or "", "", tls=tls if secret is None else SecretTls(secret))
     async with shielded_tasks() as nursery:  # so that a cancelled block can still clean up
         connections = Connections(nursery, handshake, deltas=LOOKUP_DELTAS)
-        agent = RemoteAgent(
+        remote = RemoteAgent(
             connections, addresses, nursery, registry_type, timeout=timeout, token=token
         )
-        await agent.start(wait=wait)
-        yield Client(agent)
+        await remote.start(wait=wait)
+        yield Client(remote)

@@ -48,9 +48,9 @@ class Leased:
         self._has_expired = True
         self._ended.set()
 
-    def wait_until_over(self, seconds: float) -> None:
-        """Block this thread until the lease expires, or for at most `seconds`."""
-        end = monotonic() + seconds
+    def wait_until_over(self, timeout: float) -> None:
+        """Block this thread until the lease expires, or for at most `timeout` seconds."""
+        end = monotonic() + timeout
         while (pause := min(end - monotonic(), self.seconds_left())) > 0:
             self._ended.wait(min(pause, threading.TIMEOUT_MAX))
 
