@@ -55,7 +55,7 @@ async def test_a_value_that_a_member_lacks_is_refused_until_it_has_it_again(
     await servers.start(new, "abc")
     await restart(servers, OLD, "a")
     await write(servers, "b", new, "first", {})
-    with pytest.raises(ValueError, match=r"cannot read `one\.gpu`"):
+    with pytest.raises(ValueError, match=r"cannot read `item\.gpu`"):
         await write(servers, "b", new, "refused", {"gpu": "large"})
 
     await restart(servers, new, "a")

@@ -123,8 +123,8 @@ def test_without_a_majority_patroni_gets_the_error_that_demotes_a_primary(start)
 
 def test_a_wrong_setting_is_named(start):
     """Patroni ends with this message."""
-    with pytest.raises(PatroniFatalException, match="no setting 'data_dir'"):
-        start("a", data_dir="raft")
+    with pytest.raises(PatroniFatalException, match="no setting 'self_addr'"):
+        start("a", self_addr="127.0.0.1:1")
 
 
 def test_the_command_installs_the_module_and_checks_the_witness_file(tmp_path, monkeypatch, capsys):

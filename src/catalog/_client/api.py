@@ -21,6 +21,7 @@ from uuid import uuid4
 import trio
 from attrs import asdict
 
+import quorum
 from catalog._client.base import BaseCatalog
 from catalog._client.key_subscription import KeySubscription
 from catalog._client.locks import Held, LiveSession
@@ -57,7 +58,6 @@ from catalog._registry.standard import Registry
 from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
 from catalog.errors import ConfigError, Denied, ProtocolError, TokenNotFound
-from quorum import Tls
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -588,7 +588,7 @@ async def connect(
     timeout: float = TIMEOUT_SECONDS,
     secret: str | None = None,
     secret_file: str | Path | None = None,
-    tls: Tls | None = None,
+    tls: quorum.Tls | None = None,
     token: str = "",
     wait: bool = False,
 ) -> AsyncIterator[Client]:

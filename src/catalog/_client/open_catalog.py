@@ -13,6 +13,7 @@ from catalog._client.agent import Agent, LeaderWork, for_node
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.node_id import with_node_id
 from catalog._cluster.config.open_ports import check_protection
+from catalog._cluster.config.tls import SecretTls
 from catalog._cluster.data_directory import open_data_directory
 from catalog._cluster.sockets import open_network
 from catalog._node.compose import compose
@@ -21,7 +22,6 @@ from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
 from catalog._node.running import NodeOptions
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
-from quorum import Tls
 from quorumkit._net.addresses import format_address
 from quorumkit._system import require_trio
 
@@ -65,7 +65,7 @@ async def open_catalog(
     config, tls = with_node_id(config), config.load_tls()
     options = NodeOptions(
         on_leader=[for_node(work) for work in on_leader],
-        tls=tls if isinstance(tls, Tls) else None,
+        tls=None if isinstance(tls, SecretTls) else tls,
         wall_clock=time.time,
     )
     registry = Registry() if registry is None else registry

@@ -25,8 +25,8 @@ from typing import TypeAlias
 
 import trio
 
+import quorum
 from catalog.errors import ConfigError, ProtocolError
-from quorum import Tls
 from quorumkit._net.streams import TlsStream
 from quorumkit._tls.certificates import (
     Contexts,
@@ -58,10 +58,10 @@ class SecretTls:
         self.certificates: Contexts = secret_contexts(secret)
 
 
-AnyTls: TypeAlias = Tls | SecretTls
+AnyTls: TypeAlias = "quorum.Tls | SecretTls"  # a string, because `Tls` loads Raft's wire format
 
 
-def check_own_certificate(tls: Tls, names: Iterable[str]) -> datetime:
+def check_own_certificate(tls: quorum.Tls, names: Iterable[str]) -> datetime:
     """Validate the files of an agent that needs these names; return the certificate's expiry time.
 
     Raises:
