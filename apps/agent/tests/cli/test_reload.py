@@ -55,7 +55,7 @@ async def test_services_are_reloaded_from_the_config_file(tmp_path, eventually):
                 write(path, address, "web", more="timeout = 4.0\nlog_level = 'debug'")
                 assert (
                     "log_level is debug",
-                    "needs a restart: hold",
+                    "needs a restart: timeout",
                     "service mail is deregistered",
                 ) == await client.call(AgentControl.reload)
                 path.write_text("nonsense")
