@@ -69,7 +69,8 @@ async def fill(address: str, steps: Iterator[RegisterNode | RegisterService]) ->
         while some := list(islice(steps, PER_TRANSACTION)):
             await client.transact(some)
 
-    async with catalog.connect(address) as client, trio.open_nursery() as nursery:
+    # On a slow machine, these transactions queue for longer than the default timeout.
+    async with catalog.connect(address, timeout=60) as client, trio.open_nursery() as nursery:
         for _ in range(WRITERS):
             nursery.start_soon(write, client)
 
