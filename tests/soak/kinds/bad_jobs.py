@@ -12,25 +12,34 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 from unittest.mock import patch
 
 from quorum.batteries import Run, Schedules, every
 from quorum.blocking import connect
 
 
-def main(machine: str, server: str, folder: Path) -> None:
-    """Run until each job has a recorded failure and a success."""
+class Runs(NamedTuple):
+    failed: int
+    succeeded: int
 
-    def outcomes(job) -> tuple[int, int]:
+
+def main(machine: str, server: str, folder: Path) -> None:
+    """Run until each job has succeeded, which none does at its first attempt.
+
+    `fail_on_first_machine` usually records no failed run, because another machine retries it.
+    """
+
+    def count_runs(job) -> Runs:
         status = schedules.read(Schedules.jobs).get(f"{folder.name}.{job.__name__}")
-        return (status.failures, status.successes) if status else (0, 0)
+        return Runs(status.failures, status.successes) if status else Runs(0, 0)
 
     def hang(run: Run) -> None:
-        if not any(outcomes(hang)):
+        if not count_runs(hang).failed:
             run.token.wait(3600)
 
     def kill_worker(run: Run) -> None:
-        if not any(outcomes(kill_worker)):
+        if not count_runs(kill_worker).failed:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def fail_on_first_machine(run: Run) -> None:
@@ -43,7 +52,7 @@ def main(machine: str, server: str, folder: Path) -> None:
         schedules = shop.part(lambda it: it.schedules)
         for job in (hang, fail_on_first_machine, kill_worker):
             with every(schedules, 1, job, name=f"{folder.name}.{job.__name__}", ttl=3, timeout=5):
-                while not all(outcomes(job)):
+                while not count_runs(job).succeeded:
                     time.sleep(0.5)
 
 
