@@ -34,7 +34,7 @@ spec:
     spec:
       securityContext: {runAsNonRoot: true, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 60   # gunicorn may take 30 s, and then the server saves its state
+      terminationGracePeriodSeconds: 90   # 30 s for preStop, up to 30 s for gunicorn, and then a snapshot
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -55,6 +55,8 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 512Mi}
             limits: {memory: 512Mi}
+          lifecycle:               # outlasts DNS caches, so that this pod returns to find its peers
+            preStop: {exec: {command: [sleep, "30"]}}
           readinessProbe:          # ready once caught up and voting, so the next pod can safely stop
             httpGet: {path: /ready, port: 8000}
             periodSeconds: 5

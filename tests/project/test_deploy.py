@@ -71,6 +71,17 @@ def test_one_settings_file_serves_all_servers(monkeypatch):
         assert settings.members[name] == settings.bind
 
 
+def test_a_rollout_is_slower_than_the_dns_cache():
+    """Without the pause, `tests.systems.kubernetes` has no leader for about 15 s in each rollout."""
+    dns_ttl = gunicorn_grace = 30
+    manifest = (DEPLOY / "notes/kubernetes.yaml").read_text()
+    (pause,) = re.findall(r'preStop: .*\[sleep, "(\d+)"\]', manifest)
+    (grace,) = re.findall(r"terminationGracePeriodSeconds: (\d+)", manifest)
+
+    assert int(pause) >= dns_ttl
+    assert int(grace) > int(pause) + gunicorn_grace
+
+
 def test_the_image_copies_files_that_exist():
     """No image is built here."""
     for names in re.findall(r"(?m)^COPY (?!--from)(.*) \S+$", CONTAINERFILE):
