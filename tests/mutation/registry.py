@@ -302,7 +302,7 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
 @caught_by(named("node/servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog._cluster.turns.TURNS_PER_ROUND", sys.maxsize)
+    patch.setattr("catalog._cluster.turns.TURNS_MAX", sys.maxsize)
 
 
 @caught_by(named("cluster/rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))

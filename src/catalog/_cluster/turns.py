@@ -3,6 +3,8 @@
 trio runs every ready task before it polls timers and sockets again. If one change wakes 5,000
 readers, Raft and gossip wait behind all of them, and the leader loses its followers. Tasks that
 serve clients therefore take turns, while Raft and gossip bypass the queue.
+
+Rounds shrink while they are slow, so that this also holds for a process that is short of CPU time.
 """
 
 from __future__ import annotations
@@ -11,15 +13,17 @@ from typing import Final
 
 import trio
 
-TURNS_PER_ROUND: Final = 32
-"""Turns after which the event loop looks at timers and sockets."""
+TURNS_MIN, TURNS_MAX = 4, 32
+"""The turns in one round, after which the event loop looks at timers and sockets."""
+SLOW_ROUND_SECONDS: Final = 0.05
+"""A longer round halves the next one. Raft needs several rounds to answer a message."""
 
 
 class Turns:
     """The turns of one event loop, given in the order of arrival."""
 
     def __init__(self) -> None:
-        self._remaining = TURNS_PER_ROUND
+        self._remaining = self._round_size = TURNS_MAX
         self._waiters = trio.lowlevel.ParkingLot()
 
     async def take(self) -> None:
@@ -37,12 +41,16 @@ class Turns:
     def _consume(self, count: int) -> None:
         """Count turns. The next round is ordered early, so that a steady load rarely waits."""
         before, self._remaining = self._remaining, self._remaining - count
-        if self._remaining <= TURNS_PER_ROUND // 2 < before:
-            trio.lowlevel.current_trio_token().run_sync_soon(self._next_round)
+        if self._remaining <= self._round_size // 2 < before:
+            trio.lowlevel.current_trio_token().run_sync_soon(self._next_round, trio.current_time())
 
-    def _next_round(self) -> None:
-        self._remaining = TURNS_PER_ROUND
-        self._consume(len(self._waiters.unpark(count=TURNS_PER_ROUND)))
+    def _next_round(self, ordered_at: float) -> None:
+        if trio.current_time() - ordered_at > SLOW_ROUND_SECONDS:
+            self._round_size = max(TURNS_MIN, self._round_size // 2)
+        else:
+            self._round_size = min(TURNS_MAX, self._round_size + 1)
+        self._remaining = self._round_size
+        self._consume(len(self._waiters.unpark(count=self._remaining)))
 
 
 _TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")

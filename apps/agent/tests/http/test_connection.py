@@ -9,7 +9,7 @@ import pytest
 import trio
 from starlette.responses import Response
 
-from catalog._cluster.turns import TURNS_PER_ROUND
+from catalog._cluster.turns import TURNS_MAX
 from catalog_agent.http.connection import IDLE_SECONDS, Connection, DirectStream
 
 REQUEST = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"
@@ -53,7 +53,7 @@ async def test_a_flood_of_requests_does_not_starve_other_tasks(connect, clients,
         nursery.cancel_scope.cancel()
 
     pauses = [len(list(steps)) for kind, steps in groupby(work) if kind == "request"]
-    assert max(pauses) <= 4 * TURNS_PER_ROUND
+    assert max(pauses) <= 4 * TURNS_MAX
 
 
 async def test_slow_headers_do_not_extend_the_idle_timeout(connect, autojump_clock):
