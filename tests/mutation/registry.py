@@ -305,6 +305,12 @@ def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("catalog._cluster.turns.TURNS_MAX", sys.maxsize)
 
 
+@caught_by(named("cluster/test_turns.py::test_rounds_are_short_only_while_the_process_is_slow"))
+def slow_rounds_keep_their_size(patch: pytest.MonkeyPatch) -> None:
+    """A server that is short of CPU time serves its clients instead of answering Raft."""
+    patch.setattr("catalog._cluster.turns.SLOW_ROUND_SECONDS", sys.maxsize)
+
+
 @caught_by(named("cluster/rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The agent's port decodes CBOR tags, some of which take seconds."""

@@ -96,6 +96,24 @@ async def test_a_subscription_yields_the_full_view_and_then_each_change(
     assert view(6, 3, 4, 6) == web.view
 
 
+async def test_a_subscription_keeps_its_place_in_the_queue_of_a_busy_agent(
+    script, nursery, autojump_clock
+):
+    """If it gave up and asked again, it would never reconnect."""
+
+    async def follow(*_arguments) -> Reply[View]:
+        await trio.sleep(20)
+        return Reply(view(3, 3), 3)
+
+    web = Subscription("web", script, Random(1), follow)
+    script.say(view(3, 3), known_leader=False)
+    async with background_task(nursery, web.run):
+        await trio.sleep(10)
+        assert not web.connected
+        await trio.sleep(15)
+        assert web.connected
+
+
 async def test_changes_are_applied_in_order(script, web, autojump_clock):
     """Of those in one reply, removals come first, and the others follow as they happened."""
     script.say(view(4, 3, 4))
