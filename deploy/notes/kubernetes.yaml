@@ -34,7 +34,7 @@ spec:
     spec:
       securityContext: {runAsNonRoot: true, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 90   # 30 s for preStop, up to 30 s for gunicorn, and then a snapshot
+      terminationGracePeriodSeconds: 90   # 30 s each for preStop, gunicorn and the last snapshot
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

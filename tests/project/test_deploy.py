@@ -72,7 +72,7 @@ def test_one_settings_file_serves_all_servers(monkeypatch):
 
 
 def test_a_rollout_is_slower_than_the_dns_cache():
-    """Without the pause, `tests.systems.kubernetes` has no leader for about 15 s in each rollout."""
+    """Without the pause, `tests.systems.kubernetes` has no leader for 15 s in each rollout."""
     dns_ttl = gunicorn_grace = 30
     manifest = (DEPLOY / "notes/kubernetes.yaml").read_text()
     (pause,) = re.findall(r'preStop: .*\[sleep, "(\d+)"\]', manifest)
