@@ -1,11 +1,15 @@
-"""Client work leaves time for Raft and gossip. The work here advances a virtual clock."""
+"""A burst of calls leaves time for other tasks, such as Raft, gossip and handshakes."""
 
 from __future__ import annotations
 
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.handshake import Handshake
+from catalog._cluster.rpc.offers import call_of
 from catalog.lowlevel import take_turn
+from tests.catalog.cluster.rpc.sample_api import SampleApi
 
 
 async def calls_per_iteration(clock: MockClock, seconds_per_call: float) -> int:
@@ -32,3 +36,23 @@ async def test_rounds_are_short_only_while_the_process_is_slow(mock_clock):
     """With a tenth of a core, rounds of a fixed size kept the servers losing their leaders."""
     assert await calls_per_iteration(mock_clock, seconds_per_call=0.02) <= 16
     assert await calls_per_iteration(mock_clock, seconds_per_call=0.0001) >= 32
+
+
+async def test_retries_that_are_due_together_take_turns(nursery, mock_clock):
+    """In a slow process, they used to delay each handshake beyond its timeout."""
+    connections, attempts = Connections(nursery, Handshake("c", "b")), 0
+    call = call_of(SampleApi.get, ("k",), {})
+
+    def no_addresses() -> list[tuple[str, int]]:
+        nonlocal attempts
+        attempts += 1
+        return []
+
+    for _ in range(1000):
+        nursery.start_soon(connections.send_to_any, no_addresses, call, 60)
+    await wait_all_tasks_blocked()
+    mock_clock.jump(1)
+
+    while (before := attempts) < 2000:
+        await trio.lowlevel.checkpoint()
+        assert attempts - before <= 100

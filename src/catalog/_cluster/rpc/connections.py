@@ -36,6 +36,7 @@ from catalog._cluster.rpc.errors import ConnectionLost, Unreachable, error_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
+from catalog._cluster.turns import take_turn
 from catalog.errors import NoServers, QuorumError
 from quorumkit._dialer import Dialer, DialError, on_trio
 from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
@@ -260,6 +261,7 @@ class Connections:
                 if trio.current_time() >= deadline or self._nursery.cancel_scope.cancel_called:
                     raise NoServers(error.reason) from error.__cause__
             await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
+            await take_turn()  # or thousands of retries would starve the dial that they wait for
 
     async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
         """Return the first of these agents that is connected, or else the first that answers.
