@@ -58,6 +58,8 @@ class Peer:
     """True if the peer must be dialed once, even though there is nothing to send."""
     is_dialing: bool = False
     """True while a task connects to this peer, or uses the connection that it made."""
+    dial_scope: trio.CancelScope = field(factory=trio.CancelScope)
+    """Cancels that task's current attempt, and the pause after it."""
     crash_probes_left: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
     outage: Outage = field(factory=Outage)
@@ -86,6 +88,17 @@ class Peer:
     def candidates(self, process: PeerProcess) -> list[Address]:
         """Return the addresses that a connected server may have, the best one first."""
         return candidates(process.announcement, self.address, process.host)
+
+    def move_to(self, address: Address) -> None:
+        """Store the peer's address. If it is new, restart any attempt to connect.
+
+        The old address may be silent, and an election must not wait for that attempt's timeout.
+        """
+        is_new = address not in self.addresses
+        self.address = address
+        if is_new and self.is_dialing and not self.connections:
+            self.needs_dial = True
+            self.dial_scope.cancel()
 
     def update_membership(self, member_id: ServerId, members_index: Index) -> None:
         """Note which data directory the configuration at this index names for the peer, if any."""

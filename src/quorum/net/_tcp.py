@@ -214,7 +214,7 @@ class TcpLinks(FindsCluster):
             host, port = parse_address(address)
             if host in WILDCARDS and known.addresses and known.addresses[0][1] == port:
                 return
-            known.address = host, port
+            known.move_to((host, port))
         except ValueError as error:
             # The address comes from the log, so an invalid one must not stop the server.
             known.address = None
@@ -529,28 +529,33 @@ class TcpLinks(FindsCluster):
         the peer's process has stopped. That check must not wait for an outdated address.
         """
         while not peer.connections and (peer.outbox or peer.crash_probes_left or peer.needs_dial):
-            is_refused = peer.needs_dial = False
-            addresses = peer.addresses[:1] if peer.crash_probes_left else peer.addresses
-            try:
-                stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
-                async with stream:
-                    await self._exchange_messages(stream, reader, peer, hello)
-            except (OSError, QuorumError) as error:
-                if not peer.connections:  # the peer may have called meanwhile
-                    self._log_unreachable(peer, str(error))
-                is_refused = isinstance(error, DialError) and error.refused
-            if peer.crash_probes_left and is_refused:
-                assert self._receiver is not None
-                self._receiver.stopped(peer.name)
-                peer.crash_probes_left = 0
-            peer.clear_outbox()  # the queued frames would be outdated by the next attempt
-            if peer.crash_probes_left:
-                peer.crash_probes_left -= 1
-                await trio.sleep(CRASH_PROBE_SECONDS)
-            else:
-                pause = peer.dialer.pause()
-                await trio.sleep(min(pause, REFUSED_BACKOFF_MAX) if is_refused else pause)
+            with trio.CancelScope() as peer.dial_scope:
+                await self._dial_once(peer)
         peer.is_dialing = False
+
+    async def _dial_once(self, peer: Peer) -> None:
+        """Try to connect, use the connection until it ends, and pause before the next attempt."""
+        is_refused = peer.needs_dial = False
+        addresses = peer.addresses[:1] if peer.crash_probes_left else peer.addresses
+        try:
+            stream, hello, reader = await self._connect(peer, Purpose.MESSAGES, addresses)
+            async with stream:
+                await self._exchange_messages(stream, reader, peer, hello)
+        except (OSError, QuorumError) as error:
+            if not peer.connections:  # the peer may have called meanwhile
+                self._log_unreachable(peer, str(error))
+            is_refused = isinstance(error, DialError) and error.refused
+        if peer.crash_probes_left and is_refused:
+            assert self._receiver is not None
+            self._receiver.stopped(peer.name)
+            peer.crash_probes_left = 0
+        peer.clear_outbox()  # the queued frames would be outdated by the next attempt
+        if peer.crash_probes_left:
+            peer.crash_probes_left -= 1
+            await trio.sleep(CRASH_PROBE_SECONDS)
+        else:
+            pause = peer.dialer.pause()
+            await trio.sleep(min(pause, REFUSED_BACKOFF_MAX) if is_refused else pause)
 
     def _log_unreachable(self, peer: Peer, error: str) -> None:
         """Log why a peer cannot be reached, unless the log has said so lately."""

@@ -92,6 +92,31 @@ async def test_a_lost_connection_is_reestablished(nursery):
     assert ("ann", TimeoutNow(2)) == mailbox.messages[0]
 
 
+async def test_a_new_address_does_not_wait_for_a_silent_old_one(nursery):
+    """The message arrives. After a timeout at the old address, it would have been dropped."""
+    ann, _ = await open_links(nursery, "ann")
+    bob, mailbox = await open_links(nursery, "bob")
+    (silent,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    ann.learn("bob", format_address(silent.socket.getsockname()))
+    ann.send([Send("bob", TimeoutNow(1))])
+    async with silent, await silent.accept():
+        ann.learn("bob", bob.address)
+        await wait_until(lambda: mailbox.events)
+    assert [("ann", TimeoutNow(1))] == mailbox.messages
+
+
+async def test_a_new_address_does_not_end_a_working_connection(nursery):
+    ann, _ = await open_links(nursery, "ann")
+    bob, mailbox = await open_links(nursery, "bob")
+    ann.learn("bob", bob.address)
+    ann.send([Send("bob", TimeoutNow(1))])
+    await wait_until(lambda: mailbox.events)
+    ann.learn("bob", "127.0.0.1:1")
+    await trio.testing.wait_all_tasks_blocked()
+    ann.send([Send("bob", TimeoutNow(2))])
+    await wait_until(lambda: len(mailbox.events) == 2)
+
+
 async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
     """Both ends of a connection report it, unless the port is still open."""
     monkeypatch.setattr(links, "STABLE_SECONDS", 0.05)
