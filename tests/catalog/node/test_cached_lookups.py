@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
+
 import pytest
 import trio
 
@@ -119,6 +121,22 @@ async def test_other_lookups_go_to_a_server(agent, asked, autojump_clock):
     await agent.call(Lookups.lookup, "web", ReadOptions(after=2, max_age=60.0))
 
     assert 3 == len(asked)
+
+
+async def test_subscriptions_do_not_evict_a_cached_lookup_in_an_outage(
+    cluster, agent, monkeypatch, autojump_clock
+):
+    """Between their retries, their own entries have no reader."""
+    monkeypatch.setattr(copies, "UNUSED_MAX", 5)
+    async with AsyncExitStack() as stack:
+        for number in range(20):
+            await stack.enter_async_context(agent.subscribe(f"s{number}"))
+        await trio.sleep(2)
+        before = await agent.lookup("web", max_age=60.0)
+        await cluster.crash("s1")
+        await trio.sleep(15)
+
+        assert before.instances == (await agent.lookup("web", max_age=60.0)).instances
 
 
 @pytest.mark.long

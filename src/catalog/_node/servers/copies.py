@@ -6,6 +6,7 @@ available even if every server is down.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from copy import copy as copy_of
@@ -19,7 +20,11 @@ from catalog._node.servers.options import FAILURE_DETECTION_SECONDS
 from catalog._registry.calls import Reply
 
 UNUSED_MAX: Final = 512
-"""The maximum number of entries without a reader. The least recently used one is evicted."""
+"""The maximum number of entries without a reader. The least recently used one is evicted.
+
+It applies to each value of `linger` separately. Otherwise the subscriptions that pause in an outage
+would evict the cached reads, just when those are needed.
+"""
 
 CONTACT_SECONDS: Final = 0.5
 """The interval at which all entries are checked for contact with their servers."""
@@ -53,6 +58,8 @@ class CacheEntry:
         self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
         self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
+        self.linger = 0.0
+        """The longest time for which a reader has asked to keep the entry, in seconds."""
         self._error: Exception | None = None
         self._waiters = trio.lowlevel.ParkingLot()
 
@@ -100,8 +107,8 @@ class QueryCache:
     def __init__(self, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
         self._start = start
         self._entries: dict[Hashable, CacheEntry] = {}
-        self._idle_entries: dict[Hashable, CacheEntry] = {}
-        """The entries without a reader, the least recently used one first."""
+        self._idle_entries: dict[float, dict[Hashable, CacheEntry]] = defaultdict(dict)
+        """The entries without a reader by their `linger`, the least recently used one first."""
         self._is_monitor_running = False
 
     @property
@@ -114,8 +121,9 @@ class QueryCache:
         self, key: Hashable, source: Callable[[], Source], linger: float
     ) -> Iterator[CacheEntry]:
         """Keep an entry current during the block, and for `linger` seconds after it."""
-        self._idle_entries.pop(key, None)
         entry = self._entries.get(key) or self._add(key, source())
+        self._idle_entries[entry.linger].pop(key, None)
+        entry.linger = max(entry.linger, linger)
         entry.readers += 1
         try:
             yield entry
@@ -123,9 +131,10 @@ class QueryCache:
             entry.readers -= 1
             entry.expires_at = max(entry.expires_at, trio.current_time() + linger)
             if not entry.readers and self._entries.get(key) is entry:
-                self._idle_entries[key] = entry
-                if len(self._idle_entries) > UNUSED_MAX:
-                    self._evict(next(iter(self._idle_entries)))
+                idle = self._idle_entries[entry.linger]
+                idle[key] = entry
+                if len(idle) > UNUSED_MAX:
+                    self._evict(next(iter(idle)))
 
     def _add(self, key: Hashable, source: Source) -> CacheEntry:
         entry = self._entries[key] = CacheEntry(source)
@@ -142,8 +151,9 @@ class QueryCache:
         return entry
 
     def _evict(self, key: Hashable) -> None:
-        self._idle_entries.pop(key, None)
-        self._entries.pop(key).scope.cancel()
+        entry = self._entries.pop(key)
+        self._idle_entries[entry.linger].pop(key, None)
+        entry.scope.cancel()
 
     async def _monitor(self) -> None:
         """Detect outages, and evict unused entries unless no server is reachable."""
@@ -156,9 +166,8 @@ class QueryCache:
             for entry in waiting:
                 if entry.source.datacenter in reached:  # a queue that moves is no outage
                     entry.lost_at = trio.current_time()
-            for key, entry in list(self._idle_entries.items()):
-                if entry.expires_at <= trio.current_time() and (
-                    entry.connected or entry.reply is None
-                ):
+            for key, entry in list(self._entries.items()):
+                has_expired = not entry.readers and entry.expires_at <= trio.current_time()
+                if has_expired and (entry.connected or entry.reply is None):
                     self._evict(key)
         self._is_monitor_running = False
