@@ -185,10 +185,14 @@ class Deployment:
             [server for server in self.servers if server.node and server is not victim]
         )
         caller, outcomes = Caller(pod.name, self.ledger), []
+        raft = pod.node.raft if pod.node else None
+        term, was_leaderless = raft.term if raft else 0, False
 
         async def write() -> None:
+            nonlocal was_leaderless
             await trio.sleep(self.random.choice((0.0, 0.0, 0.05)))
             outcomes.append(await caller.write(pod, pod.release))
+            was_leaderless = raft is not None and raft.leader is None
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write)
@@ -199,6 +203,8 @@ class Deployment:
                 break
         else:
             require(False, "One server can stop", f"{pod} has no leader without {victim}")
+        if raft and was_leaderless and raft.term > term + 1:
+            return  # after a split vote, two election timeouts can exceed the command's timeout
         detail = f"{pod} has a leader again, but does not know the outcome of its command"
         require(outcomes != ["Indeterminate"], "A command outlasts its leader", detail)
 
