@@ -13,8 +13,8 @@ import trio
 
 from quorum._trio.loop import Loop
 from tests.simulation.api.__main__ import main
-from tests.simulation.api.application import Order, Shop
-from tests.simulation.api.procedures import add, at_server, bootstrap
+from tests.simulation.api.application import Order, Shop, edited
+from tests.simulation.api.procedures import add, at_server, bootstrap, wait_ready
 from tests.simulation.api.run import SCENARIOS, run
 from tests.simulation.api.world import World
 
@@ -54,19 +54,25 @@ def test_no_guarantee_is_broken():
     }
 
 
-@pytest.mark.long
-async def test_a_snapshot_is_resent_if_the_follower_loses_power_before_its_ack(
-    nursery, autojump_clock, monkeypatch, request
-):
-    """Nothing closes the transfer's connection then. The simulation has found this."""
+async def start_shop(nursery, request, *, orders):
+    """Return a world without faults, whose three servers have stored this many orders."""
     world = World(Random(0), nursery, Counter())
     stack = ExitStack()
     request.addfinalizer(stack.close)
     stack.enter_context(world.network.installed())
     nursery.start_soon(world.network.run)
     await bootstrap(world, grows=False)
-    for number in range(40):
+    for number in range(orders):
         await at_server(world.servers[0], methodcaller("do", Shop.add, Order(number)))
+    return world
+
+
+@pytest.mark.long
+async def test_a_snapshot_is_resent_if_the_follower_loses_power_before_its_ack(
+    nursery, autojump_clock, monkeypatch, request
+):
+    """Nothing closes the transfer's connection then. The simulation has found this."""
+    world = await start_shop(nursery, request, orders=40)
     spare, save = world.hosts["n4"], Loop.snapshot_received
 
     async def lose_power(*_):
@@ -78,6 +84,26 @@ async def test_a_snapshot_is_resent_if_the_follower_loses_power_before_its_ack(
     await add(world, spare)
 
     assert Loop.snapshot_received is save
+
+
+async def test_a_server_without_a_state_recovers_from_a_full_disk(
+    nursery, autojump_clock, request, caplog
+):
+    """Its write used to wait for a state, which could not arrive before the write had ended."""
+    world = await start_shop(nursery, request, orders=3)
+    host, other = (host for host in world.servers if not host.replica.server.is_leader)
+    await trio.sleep(1)
+    await host.stop(cleanly=False)
+    host.release, host.disk.space = edited(range(3)), 0
+    host.start()
+    for number in range(3, 30):
+        await at_server(other, methodcaller("do", Shop.add, Order(number)))
+    await trio.sleep(8)
+    assert f"the disk of {host.name} is full" in caplog.text
+
+    host.disk.space = None
+    await wait_ready(world, host)
+    assert [*range(30)] == await at_server(host, methodcaller("read", Shop.numbers))
 
 
 @pytest.mark.long
