@@ -13,12 +13,12 @@ def find_etcd() -> str | None:
     return shutil.which(Path(__file__).parent / "bin" / "etcd-server") or shutil.which("etcd")
 
 
-def etcd_command(name: str, members: Mapping[str, str], directory: Path, clients: str) -> list[str]:
+def etcd_command(name: str, members: Mapping[str, str], data_dir: Path, clients: str) -> list[str]:
     """Return the command for one member with default settings. All addresses are HOST:PORT."""
     return [
         str(find_etcd()),
         f"--name={name}",
-        f"--data-dir={directory}/etcd",
+        f"--data-dir={data_dir}/etcd",
         f"--initial-cluster={','.join(f'{member}=http://{at}' for member, at in members.items())}",
         f"--listen-peer-urls=http://{members[name]}",
         f"--initial-advertise-peer-urls=http://{members[name]}",

@@ -26,10 +26,12 @@ from benchmarks.hosts import obstacle
 from benchmarks.network import caller, delays
 from benchmarks.network import overview as network
 from benchmarks.network.workloads import WORKLOADS
+from benchmarks.peers.etcd_server import etcd_command
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
 from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
 from quorum._bench.cluster import Failed, Program
+from quorum._bench.load import node_parser, node_settings
 from quorum._bench.show import Bars, draw_charts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
@@ -320,6 +322,13 @@ def test_a_round_that_one_system_failed_is_left_out_of_the_ratio():
     (row,) = consul.summary(["dns-a"], figures)
 
     assert "0.50" == row["ratio_cell"]
+
+
+def test_etcd_takes_the_settings_of_our_servers():
+    """The quick runs leave out a peer that is not installed, so they would miss a renamed one."""
+    options = node_parser("").parse_args(["--id=0", "--peers=127.0.0.1:7000", "--dir=/data"])
+
+    assert "--data-dir=/data/etcd" in etcd_command(**node_settings(options), clients="127.0.0.1:1")
 
 
 def test_a_peer_is_a_name_or_a_command():
