@@ -79,7 +79,7 @@ class Serving:
         """The handlers of the streams that are not for calls."""
         self.memory = 0
         """The bytes that all calls under way take."""
-        self.local_turns = Turns()
+        self.local_turns: Turns = Turns()
         """The queue of the calls that only this agent can answer. A service would expire if its
         heartbeats waited behind thousands of subscribers."""
         self._handshakes, self._refusals = Handshakes(), Outage()
