@@ -40,6 +40,10 @@ DELAYS = 0.01, 0.075
 """Seconds from one data centre to another, one way."""
 SLOW = 0.15
 LOSS = 0.02
+LAN_SHARES = 1.0, 1.0
+"""Within a data centre, only stragglers are overtaken. Raft's real connections keep the order, and
+`Autonomy` relies on that: a follower repeats a write, with backoff, whenever the leader's
+`ForwardReply` arrives after the commit. The runs of `chaos` reorder messages freely."""
 RAFT = evolve(chaos.RAFT, heartbeat=0.3, election_timeout=1.5)
 """Slower than in a single data centre: most of the work is heartbeats."""
 PHASES = 10.0, 30.0, 100.0
@@ -119,6 +123,8 @@ class Federation:
             watchers={lan: observers[lan.datacenter] for lan in lans},
         )
         connect(world, list(observers))
+        for datacenter in observers:
+            world.network.ways[datacenter, datacenter].shares = LAN_SHARES
         trials = {
             lan.datacenter: chaos.Trial.of(world, lan, observers[lan.datacenter], lan.clients)
             for lan in lans
