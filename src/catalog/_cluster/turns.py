@@ -20,7 +20,7 @@ SLOW_ROUND_SECONDS: Final = 0.05
 
 
 class Turns:
-    """The turns of one event loop, given in the order of arrival."""
+    """A queue in one event loop. Its turns are given in the order of arrival."""
 
     def __init__(self) -> None:
         self._remaining = self._round_size = TURNS_MAX

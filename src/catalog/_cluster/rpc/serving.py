@@ -32,7 +32,7 @@ from catalog._cluster.rpc.channel import (
 from catalog._cluster.rpc.errors import failure_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, HandshakeAborted, Hello, refuse
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, Offers
-from catalog._cluster.turns import take_turn
+from catalog._cluster.turns import Turns, current_turns
 from catalog.errors import Overloaded, ProtocolError, QuorumError
 from quorumkit._errors import first_error
 from quorumkit._net.handshakes import Handshakes
@@ -79,6 +79,9 @@ class Serving:
         """The handlers of the streams that are not for calls."""
         self.memory = 0
         """The bytes that all calls under way take."""
+        self.local_turns: Turns = Turns()
+        """The queue of the calls that only this agent can answer. A service would expire if its
+        heartbeats waited behind thousands of subscribers."""
         self._handshakes, self._refusals = Handshakes(), Outage()
         self._by_purpose, self._by_host = Counter[tuple[str, bool]](), Counter[tuple[str, bool]]()
 
@@ -202,7 +205,7 @@ class _Calls:
     async def _respond(self, channel: FrameStream, frame: Frame) -> None:
         try:
             with self._in_flight[frame.number]:
-                await take_turn()
+                await self._turns_for(frame).take()
                 call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
                 if call.offer.servers_only:
                     check_role(channel.stream, ("server",))
@@ -219,6 +222,10 @@ class _Calls:
         finally:
             self._serving.memory -= CALL_BYTES + len(frame.body)
             del self._in_flight[frame.number]
+
+    def _turns_for(self, frame: Frame) -> Turns:
+        offer = self._offers.by_name.get(frame.label)
+        return self._serving.local_turns if offer and not offer.any_datacenter else current_turns()
 
     def _send_cluster_id(self, channel: FrameStream) -> None:
         """Tell the caller of a new cluster ID, so that it can decide whether to use this agent."""
