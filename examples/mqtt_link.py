@@ -8,7 +8,7 @@ import socket
 import sys
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -42,7 +42,8 @@ async def mqtt(host: str, port: int, name: str, arrived: Arrived) -> AsyncIterat
         yield lambda to, frame: client.publish(f"raft/{to}", frame)
     finally:
         client.disconnect()
-        client.loop_stop()
+        with suppress(AttributeError):  # paho 2.2 raises it if its thread ends during this call
+            client.loop_stop()
 
 
 if __name__ == "__main__":

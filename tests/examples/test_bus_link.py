@@ -191,6 +191,22 @@ async def test_the_link_works_on_mosquitto(check, mqtt_link):
 
 
 @pytest.mark.long
+async def test_the_link_closes_although_pahos_thread_ends_first(mqtt_link, monkeypatch):
+    """`loop_stop` checks that its thread exists, and then joins it without a lock."""
+    paho = pytest.importorskip("paho.mqtt.client")
+    loop_stop = paho.Client.loop_stop
+
+    def lose_the_race(client):
+        loop_stop(client)
+        raise AttributeError("'NoneType' object has no attribute 'join'")
+
+    monkeypatch.setattr(paho.Client, "loop_stop", lose_the_race)
+
+    async with running(mqtt_link, Config(), "ann"):
+        pass
+
+
+@pytest.mark.long
 async def test_a_cluster_survives_a_broker_restart(broker, mqtt_link, nursery):
     """The servers connect and subscribe again by themselves."""
     cluster = LinkCluster(mqtt_link, Config(), nursery)
