@@ -87,6 +87,28 @@ async def test_the_snapshot_that_frees_space_may_take_long(autojump_clock, monke
         await server.propose(bytes(50_000))
 
 
+@pytest.mark.parametrize("seconds", [90, 150])
+async def test_a_snapshot_frees_space_after_the_write_has_stopped_waiting(
+    autojump_clock, monkeypatch, seconds
+):
+    """It outlasts one or both of the write's waits, and the server still needs no operator."""
+    save = JournalStorage.save_snapshot
+
+    async def save_slowly(*arguments):
+        await trio.sleep(seconds)
+        await save(*arguments)
+
+    monkeypatch.setattr(JournalStorage, "save_snapshot", save_slowly)
+    async with alone(FaultyDisk(space=SPACE), Counter()) as server:
+        await server.wait_leader()
+        await server.propose(bytes(SPACE // 2))
+        server.submit(bytes(SPACE // 2))
+        await trio.sleep(seconds - 1)
+        assert server.statistics().stalled
+        await trio.sleep(3 * seconds)
+        assert await server.propose(b"") == 3
+
+
 async def test_a_snapshot_on_a_full_disk_replaces_the_whole_log(autojump_clock):
     """The server starts on that disk, and keeps no tail."""
     disk = FaultyDisk(space=SPACE)
