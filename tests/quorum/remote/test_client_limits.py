@@ -9,10 +9,11 @@ from contextlib import ExitStack, suppress
 
 import pytest
 import trio
+import trio.testing
 
 import quorum
 from quorum._calls import batches
-from quorum._remote import answers, protocol
+from quorum._remote import answers, protocol, service
 from quorum._remote.core import client as client_core
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.net import _client_port as client_port
@@ -21,6 +22,7 @@ from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX
 from quorumkit import free_ports
 from quorumkit._net.addresses import parse_address
 from quorumkit._system import allow_open_files
+from tests.quorum.disk_cluster import until
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.remote.test_client import App, Servers, current_connection
 
@@ -91,6 +93,62 @@ async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch
     assert [(await anext(changes)).key for _ in range(3)] == ["a1", "a2", "a3"]
     with pytest.raises(ValueError, match="smaller parts"):
         await leases.read(Leases.items)
+
+
+@pytest.fixture
+def room_for_ten_watches(monkeypatch):
+    for limit in ("REQUEST_BYTES_MAX", "WATCH_BYTES_MAX"):
+        monkeypatch.setattr(service, limit, 11 * service.TASK_BYTES)
+
+
+async def start_watches(tasks, client, count):
+    """Start watches that each wait for one change. Return the list that gets the new totals."""
+    watches, totals = [client.watch(App.get) for _ in range(count)], []
+
+    async def wait_for_change(watch):
+        totals.append(await anext(watch))
+
+    for watch in watches:
+        await anext(watch)
+    for watch in watches:
+        tasks.start_soon(wait_for_change, watch)
+    await trio.testing.wait_all_tasks_blocked()
+    return totals
+
+
+@pytest.mark.usefixtures("room_for_ten_watches")
+async def test_excess_watches_wait_for_room_and_block_no_other_call(servers, caplog, monkeypatch):
+    """They used to fill the memory for all requests, so that even renewals were refused."""
+    monkeypatch.setattr("quorum._remote.core.choice.QUIET_SECONDS", 0)
+    await servers.start("a")
+    async with quorum.connect(servers.at["a"]) as watcher, trio.open_nursery() as tasks:
+        totals = await start_watches(tasks, watcher, 15)
+        await until(lambda: "no room for more watches" in caplog.text)
+        async with quorum.connect(servers.at["a"], timeout=5) as writer:
+            assert await writer.read(App.get) == 0
+            async with hold(writer.part(lambda app: app.lock)):
+                await writer.do(App.add, 7)
+        await until(lambda: len(totals) == 15)
+    assert totals == [7] * 15
+
+
+@pytest.mark.usefixtures("room_for_ten_watches")
+async def test_a_server_with_many_watches_invites_no_more_clients(servers):
+    """Otherwise every client that also writes would take its watches to the leader."""
+
+    async def has_capacity():
+        async with quorum.connect(servers.at["a"]) as newcomer:
+            await newcomer.read(App.get)
+            return current_connection(newcomer).hello_reply.has_capacity
+
+    await servers.start("a")
+    async with quorum.connect(servers.at["a"]) as watcher:
+        async with trio.open_nursery() as tasks:
+            await start_watches(tasks, watcher, 6)
+            await watcher.read(App.get)  # the watches arrive before this
+            assert not await has_capacity()
+            await watcher.do(App.add, 1)
+        assert await has_capacity()
 
 
 async def test_a_connected_client_learns_of_new_members(servers, monkeypatch):
