@@ -30,6 +30,9 @@ RESOLUTION_DELAY: Final = 0.05
 ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next attempt begins although the one before it has not ended."""
 
+REPEAT_DELAY: Final = 0.75
+"""Replaces `ATTEMPT_DELAY` before another attempt at the same address; see `Dialer.tries`."""
+
 HEAD_START: Final = 1.5
 """Replaces `ATTEMPT_DELAY` before an avoided server, which would win every race if it is near. A
 handshake takes up to four round trips, and each may take 300 ms."""
@@ -91,6 +94,7 @@ class Attempt:
 
     server: Address
     address: Address
+    repetition: int = 0
 
 
 @define(eq=False)
@@ -168,6 +172,9 @@ class Dialer:
     ) -> None:
         self.seconds = seconds
         self.faults: tuple[type[Exception], ...] = (OSError, *faults)
+        self.tries = 1
+        """The attempts at each address in one race. Behind a load balancer, one attempt may reach a
+        frozen server and the next a working one."""
         self._random = random or Random()
         self._servers: list[_Server] = []
         self.missed_head_starts: dict[Attempt, float] = {}
@@ -320,11 +327,17 @@ class Race:
             for rival, started_at in self._running.items()
             if attempt.server in self._avoided and rival not in self._dialer.missed_head_starts
         ]
-        return max([self._next_attempt_at, *head_starts])
+        earlier_tries = [
+            started_at + REPEAT_DELAY
+            for rival, started_at in self._running.items()
+            if attempt.repetition and rival.address == attempt.address
+        ]
+        return max([self._next_attempt_at, *head_starts, *earlier_tries])
 
     def _untried_attempts(self) -> list[Attempt]:
         attempts = (
-            Attempt(server.address, (host, server.address[1]))
+            Attempt(server.address, (host, server.address[1]), repetition)
+            for repetition in range(self._dialer.tries)
             for server in self._servers
             for host in server.hosts
         )
