@@ -32,6 +32,7 @@ from catalog._registry.services.checks import Check as Check
 from catalog._registry.services.checks import GrpcCheck as GrpcCheck
 from catalog._registry.services.checks import ScriptCheck as ScriptCheck
 from catalog._registry.services.checks import UdpCheck as UdpCheck
+from catalog._registry.services.kept import KeptServices as KeptServices
 from catalog._registry.services.part import UNKNOWN_NODE as UNKNOWN_NODE
 from catalog._registry.services.part import Services as Services
 from catalog._registry.services.values import CheckState as CheckState

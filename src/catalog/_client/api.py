@@ -11,21 +11,24 @@ Each method is shorthand for a call to the replicated class, or to a method that
 from __future__ import annotations
 
 import os
+import socket
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Any, TypedDict, TypeVar, Unpack
+from typing import Any, Self, TypedDict, TypeVar, Unpack
 from uuid import uuid4
 
 import trio
-from attrs import asdict
+from attrs import asdict, evolve
 
 import quorum
 from catalog._client.base import BaseCatalog
+from catalog._client.kept_services import ServiceRouter
 from catalog._client.key_subscription import KeySubscription
 from catalog._client.locks import Held, LiveSession
-from catalog._client.registered import Listing, open_registration
+from catalog._client.registered import Listing
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._client.subscriptions import Subscribing, Subscription, answer_of
 from catalog._cluster.agent_info import Member
@@ -51,13 +54,15 @@ from catalog._registry.keys.values import (
     check_write,
 )
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status
+from catalog._registry.services.kept import KeptServices, Report
 from catalog._registry.services.values import Answer, NodeView, Service, View
 from catalog._registry.sessions.part import Sessions
-from catalog._registry.sessions.values import Behaviour, SessionRecord
+from catalog._registry.sessions.values import NO_AGENT, Behaviour, SessionRecord
 from catalog._registry.standard import Registry
 from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
-from catalog.errors import ConfigError, Denied, ProtocolError, TokenNotFound
+from catalog.errors import ConfigError, Denied, NotRegistered, ProtocolError, TokenNotFound
+from catalog.limits import clip
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -89,7 +94,14 @@ class Catalog(BaseCatalog):
     A registration or lock is released within a few seconds of its block exiting, even on
     cancellation. If a session or lock is lost before then, its block is cancelled and raises
     `SessionLost`.
+
+    A program that connects to the servers, and not to an agent on its machine, has *no agent*. The
+    servers then keep its services and sessions, which survive the failure of any one server; see
+    docs/tutorials/without-agents.md.
     """
+
+    _router = ServiceRouter(None)
+    """Without a connection it has no state, so all agents share it."""
 
     async def members(self) -> tuple[Member, ...]:
         """Return all known members of the gossip pool, including the agent, sorted by name."""
@@ -103,9 +115,13 @@ class Catalog(BaseCatalog):
     # Services.
 
     async def register(self, service: Service, *, keep: bool | None = None) -> int:
-        """Register a service on the agent's node, and return the log index of the registration.
+        """Register a service, and return the log index of the registration.
 
-        The agent stores the service locally first, and then keeps the catalog in sync. Even after
+        Without an agent, a service with a TTL check is removed when its TTL expires, and this
+        connection's next `heartbeat` registers it again. One without checks stays until it is
+        deregistered. After an error, repeat the call.
+
+        An agent stores the service locally first, and then keeps the catalog in sync. Even after
         `Unavailable` or `Indeterminate`, the service is therefore registered with the agent and
         will reach the catalog as soon as possible, unless you call `deregister`. The exception is
         `Overloaded` for a new service: the agent drops it, unless the message says otherwise.
@@ -117,16 +133,23 @@ class Catalog(BaseCatalog):
 
         """
         keep = self.is_remote if keep is None else keep
-        return await self.call(Registrar.register, service, keep=keep)
+        return await self._router.register(self, service, keep=keep)
 
     async def deregister(self, service_id: str) -> int:
-        """Deregister a service. If the catalog is unavailable, the agent updates it later.
+        """Deregister a service. If the catalog is unavailable, its agent updates it later.
+
+        Like `drain` and `maintain`, this also reaches any instance that has no agent. If several
+        of those have the ID, pass `NODE/ID`.
 
         Raises:
-            NotRegistered: the agent has no such service.
+            NotRegistered: neither the agent nor the servers have exactly one such service.
 
         """
-        return await self.call(Registrar.deregister, service_id)
+        at_agent = partial(self.call, Registrar.deregister, service_id)
+        at_servers = partial(self.do, KeptServices.deregister)
+        index = await self._router.change(self, service_id, at_agent, at_servers)
+        self._router.forget(service_id)
+        return index
 
     async def drain(self, service_id: str, *, terminating: bool = True) -> int:
         """Start or stop draining a service, so that it keeps its clients but gets no new ones.
@@ -134,10 +157,12 @@ class Catalog(BaseCatalog):
         Consumers see `Service.terminating`, and the instance is not healthy.
 
         Raises:
-            NotRegistered: the agent has no such service.
+            NotRegistered: there is no such service; see `deregister`.
 
         """
-        return await self.call(Registrar.drain, service_id, terminating=terminating)
+        at_agent = partial(self.call, Registrar.drain, service_id, terminating=terminating)
+        at_servers = partial(self.do, KeptServices.drain, terminating=terminating)
+        return await self._router.change(self, service_id, at_agent, at_servers)
 
     async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
         """Enable or disable maintenance mode for a service, or for the node if the ID is empty.
@@ -145,10 +170,14 @@ class Catalog(BaseCatalog):
         Consumers see a critical check with `reason` in its notes.
 
         Raises:
-            NotRegistered: the agent has no such service.
+            NotRegistered: there is no such service; see `deregister`.
 
         """
-        return await self.call(Registrar.maintain, service_id, enable=enable, reason=reason)
+        at_agent = partial(self.call, Registrar.maintain, service_id, enable=enable, reason=reason)
+        at_servers = partial(
+            self.do, KeptServices.maintain, reason=clip(reason) if enable else None
+        )
+        return await self._router.change(self, service_id, at_agent, at_servers)
 
     async def register_check(self, check: Check, service_id: str = "") -> int:
         """Register a check for one of the agent's services, or for its node if the ID is empty.
@@ -157,6 +186,11 @@ class Catalog(BaseCatalog):
             NotRegistered: the agent has no such service.
 
         """
+        if self._router.claims_on(service_id):
+            raise NotRegistered(
+                f"service {service_id!r} has no agent that could run this check: register it again "
+                f"with a `TtlCheck` in its `checks`, or connect to an agent on this machine"
+            )
         return await self.call(Registrar.register_check, check, service_id)
 
     async def deregister_check(self, check_id: str) -> int:
@@ -174,10 +208,12 @@ class Catalog(BaseCatalog):
         """Report a status to all TTL checks of a service.
 
         Raises:
-            NotRegistered: the agent has no such service, or it has no TTL check.
+            NotRegistered: there is no such service, or it has no TTL check.
+            Unavailable, Indeterminate: without an agent, a heartbeat needs a majority of the
+                servers. The TTL is paused meanwhile, so just send the next heartbeat.
 
         """
-        await self.call(Registrar.heartbeat, service_id, status, output)
+        await self._router.heartbeat(self, service_id, Report(status, clip(output)))
 
     def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
         """Keep a service registered for the duration of the block.
@@ -193,8 +229,13 @@ class Catalog(BaseCatalog):
         Exiting takes at most two seconds. If the agent is unreachable at that point, or if the last
         process is killed, the service stays registered but becomes critical immediately. To have it
         removed, add a TTL check with `deregister_critical_after`.
+
+        Without an agent, the servers keep a service that has an `address` and no checks other than
+        TTL checks. They remove it within three seconds if its last process is killed, and when its
+        TTL expires; the next `heartbeat` then registers it again. If it has no TTL check, the block
+        sends the heartbeats itself, for a TTL of 10 s.
         """
-        return open_registration(self, service)
+        return self._router.registered(self, service)
 
     async def lookup(
         self,
@@ -437,23 +478,29 @@ class Catalog(BaseCatalog):
             lock_delay: how long a lost session's keys cannot be acquired, in seconds. If this is at
                 least `ttl`, the session also ends as soon as its node fails.
             behaviour: what happens to the session's keys when it is invalidated.
-            service_checks: IDs of checks on the agent's node. The session is invalidated if any
-                becomes critical, which detects a killed process sooner than the TTL does. A holder
-                that is cut off then stops in time only if `lock_delay` is at least `ttl`.
+            service_checks: IDs of checks on the agent's node, or without an agent, of one of this
+                connection's services. The session is invalidated if any becomes critical, which
+                detects a killed process sooner than the TTL does. A holder that is cut off then
+                stops in time only if `lock_delay` is at least `ttl`.
 
         Raises:
             SessionLost: the session was lost, so the block was cancelled.
             Refused: one of the checks is unknown or critical.
 
         """
+        wanted = SessionRecord(
+            str(uuid4()), NO_AGENT, name, behaviour, ttl, lock_delay, (), service_checks
+        )
+        async with AsyncExitStack() as stack:
+            yield await self._start_session(stack, wanted)
+
+    async def _start_session(self, stack: AsyncExitStack, wanted: SessionRecord) -> LiveSession:
+        """Start a session on the agent's node."""
         node = (await self.call(AgentStatus.info)).name
         # A partitioned holder runs for up to a TTL after gossip has reported its node as failed.
-        node_checks = (GOSSIP_CHECK,) if ttl <= lock_delay else ()
-        wanted = SessionRecord(
-            str(uuid4()), node, name, behaviour, ttl, lock_delay, node_checks, service_checks
-        )
-        async with LiveSession(self, wanted).block() as live:
-            yield live
+        node_checks = (GOSSIP_CHECK,) if (wanted.ttl or inf) <= wanted.lock_delay else ()
+        wanted = evolve(wanted, node=node, node_checks=node_checks)
+        return await stack.enter_async_context(LiveSession(self, wanted).block())
 
     @asynccontextmanager
     async def lock(
@@ -513,12 +560,13 @@ class Catalog(BaseCatalog):
     ) -> AsyncIterator[Held]:
         """Wait to win the election on the key `name`, and lead until the block exits.
 
-        `value` identifies the leader to others (see `leader`); by default it is the agent's name.
-        In other respects this works like `lock`; `SessionLost` means that leadership was lost.
+        `value` identifies the leader to others (see `leader`); by default it is the agent's name,
+        or without an agent the host name. In other respects this works like `lock`; `SessionLost`
+        means that leadership was lost.
         """
         async with self.session(f"election {name}", **session) as live:
-            who = live.session.node.encode() if value is None else value
-            async with live.lock(name, who) as held:
+            who = socket.gethostname() if live.session.node == NO_AGENT else live.session.node
+            async with live.lock(name, who.encode() if value is None else value) as held:
                 yield held
 
     async def leader(
@@ -578,6 +626,32 @@ class Catalog(BaseCatalog):
 class Client(Catalog):
     """A connection to an agent in another process, created by `connect`."""
 
+    def __init__(self, access: RemoteAgent) -> None:
+        super().__init__(access)
+        self._remote, self._router = access, ServiceRouter(access)
+
+    def at(self, datacenter: str) -> Self:
+        """See `Catalog.at`."""
+        other = super().at(datacenter)
+        if datacenter:  # services are registered only in their own data centre
+            other._router = Catalog._router  # noqa: SLF001 - its own class
+        return other
+
+    async def _start_session(self, stack: AsyncExitStack, wanted: SessionRecord) -> LiveSession:
+        """Without an agent, start a session that no server's failure can end."""
+        if wanted.service_checks:
+            if node := self._router.node_with(wanted.service_checks):
+                live = LiveSession(self, evolve(wanted, node=node))
+                return await stack.enter_async_context(live.block())
+        elif not await self._remote.has_agent():
+            try:
+                return await stack.enter_async_context(LiveSession(self, wanted).block())
+            except TokenNotFound:
+                raise
+            except (ProtocolError, Denied) as error:  # older servers, or a policy that names them
+                self._remote.warn_of_server("a session", f"the servers refuse any other: {error}")
+        return await super()._start_session(stack, wanted)
+
 
 @asynccontextmanager
 async def connect(
@@ -595,11 +669,10 @@ async def connect(
     """Connect to an agent for the duration of the block, without joining its cluster.
 
     Args:
-        agent: the `host:port` of any agent, or several as a list or comma-separated string.
-            Clients spread across them. Services and sessions belong to the node of the first agent
-            that responds, and fail with it; `registered` fails over to the next within 7 s. List
-            the local agent first: a service without an `address` inherits its agent's, so once you
-            register one, the client makes these calls only to the first host. Defaults to
+        agent: the `host:port` of this machine's agent, or of the servers: several as a list or
+            comma-separated string, one DNS name for all, or a TCP balancer. Reads spread across
+            the addresses. If the first is a client agent, it alone gets this program's services.
+            Otherwise the servers keep them; see `Catalog.registered`. Defaults to
             `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
         registry_type: the class that the servers replicate, or one with the parts that you call.
         cluster: the expected cluster name, or `None` to accept any. Either way, the client stays

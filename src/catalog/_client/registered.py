@@ -1,4 +1,4 @@
-"""The client side of a block-scoped registration; see `Catalog.registered`.
+"""The client side of a block-scoped registration with an agent; see `Catalog.registered`.
 
 The program is an *owner* of the service (`Claim.owner`). It keeps a `Registrar.hold` call open, so
 that the agent notices when the program exits. If that call fails, the agent may have restarted, so
@@ -40,7 +40,7 @@ class Listing(int):
     """The index at which the catalog stored a service from `Catalog.registered`."""
 
     connected = True
-    """False from the loss of the agent until the service is registered again."""
+    """False from the loss of the agent or the servers until the service is registered again."""
 
 
 @asynccontextmanager
@@ -57,7 +57,7 @@ async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIter
             await catalog.call(Registrar.hold, service.id, owner)
 
     async def register_again() -> None:
-        await _repeat_until_done(register, service.id, catalog.random)
+        await repeat_until_done(register, service.id, catalog.random)
         listing.connected = True
 
     async def stay_registered() -> None:
@@ -82,9 +82,10 @@ async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIter
             await _deregister(catalog, service.id, owner)
 
 
-async def _repeat_until_done(
-    register: Callable[[], Awaitable[int]], service_id: str, random: Random
+async def repeat_until_done(
+    register: Callable[[], Awaitable[object]], service_id: str, random: Random
 ) -> None:
+    """Repeat a registration until it succeeds, and log its failures."""
     pause, outage = pauses(*REGISTER_PAUSE_SECONDS, random), Outage()
     while True:
         try:

@@ -1,8 +1,8 @@
 """Routing from a non-member client to a remote agent and its servers.
 
-Registrations and heartbeats go to one agent, the *pinned* one: the first given address that
-answers. A service without an address is listed at that agent's address, so it pins the client to
-the first given host.
+The first given address is the program's own agent, and only that agent gets its registrations. A
+program that was given servers has no agent (`has_agent`), and the servers keep what it holds. Other
+calls about one agent go to the first given address that answers.
 
 Calls that any agent can answer go to the given addresses in a random order, to spread the load, and
 then to the servers. Commands and queries go to a server, directly or through an agent. If the only
@@ -13,7 +13,7 @@ reaches first (`catalog._cluster.rpc.identity`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from logging import DEBUG, WARNING
 from random import Random
@@ -22,7 +22,7 @@ from typing import Any, Final
 import trio
 
 import quorum
-from catalog._cluster.agent_info import Role
+from catalog._cluster.agent_info import AgentInfo, Role
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.connections import Connections
@@ -32,6 +32,7 @@ from catalog._cluster.rpc.offers import AgentCall, call_of
 from catalog._cluster.status import AgentStatus
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
+from catalog._node.providers import Providers
 from catalog._node.route import HomeRoute
 from catalog._node.servers.copies import QueryCache
 from catalog._node.servers.options import ReadOptions
@@ -49,9 +50,14 @@ from catalog.errors import (
     Unavailable,
 )
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
-from quorumkit._net.addresses import Address, format_address, parse_address
+from quorumkit._net.addresses import (
+    Address,
+    format_address,
+    is_ip_address,
+    is_this_machine,
+    parse_address,
+)
 from quorumkit._tasks.backoff import pauses
-from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 TIMEOUT_SECONDS: Final = 7.0
 """The default of `timeout`. A blocking query reports an outage after this time in any case."""
@@ -60,10 +66,9 @@ WATCH_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 15.0
 """A program closes its connection to a server after this time without calls, because a cluster may
 have many more programs than its servers accept connections."""
-FIRST_HOST_HINT: Final = (
-    "The other agents were not tried, because they would list a service without an address at "
-    "their own: name this machine's agent first, or give the service an address"
-)
+ANSWER_SECONDS: Final = 1.0
+"""An agent that takes longer to describe itself may be paused, so the next one may answer."""
+FIRST_AGENT_HINT: Final = "The others were not tried, because services belong to the first agent"
 _ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
 
 
@@ -87,11 +92,12 @@ class RemoteAgent:
         self.servers = Servers(self._route_to, QueryCache(nursery.start_soon), registry_type)
         self._connections, self._timeout, self._token = connections, timeout, token
         self._configured_addresses = self.random.sample(addresses, len(addresses))
-        self._pin_candidates = addresses
-        """The agents that may be pinned, in the order of preference."""
-        self._pinned_agent: Address | None = None
-        self._pending_hold_calls = InterruptibleWaits()
-        """The open calls of `Registrar.hold`. If they fail, their services are registered again."""
+        self._given_addresses = addresses
+        self._uses_first_agent = False
+        """True once a call has concerned the first agent, which `info` then describes as well."""
+        self._first_info: AgentInfo | None = None
+        self._warned_of: set[str] = set()
+        """The reasons that `warn_of_server` has logged."""
         self._is_leaderless = False
         """True if the last lookup has shown that the agent in use reaches no leader."""
         self._has_waiting_subscriber = False
@@ -120,7 +126,7 @@ class RemoteAgent:
         return self._connections.last_contact
 
     async def answer(self, call: AgentCall) -> Any:
-        """Return the response from the pinned agent, or from any agent if any will do."""
+        """Return the response from the first agent, or from any agent if any will do."""
         timeout = self._timeout
         if call.offer.method is Subscribers.follow:  # its subscriber must learn of each failure
             try:
@@ -134,20 +140,55 @@ class RemoteAgent:
         ):
             timeout = min(timeout, TIMEOUT_SECONDS)
         if call.offer.method in _ABOUT_GIVEN_AGENT:
-            if self._pinned_agent is None:
+            if not self._uses_first_agent:
                 return await self._connections.send_to_any(
                     lambda: self._configured_addresses, call, timeout
                 )
         elif call.offer.any_datacenter:
             return await self._call_any_agent(call, timeout)
-        if call.offer.method is Registrar.register and not call.arguments["service"].address:
-            self._stay_on_first_host()
-        with (
-            self._pending_hold_calls.waiting()
-            if call.offer.method is Registrar.hold
-            else nullcontext()
-        ):
-            return await self._call_pinned_agent(call, timeout)
+        elif call.offer.method is Providers.hold:
+            return await self._connections.send_to_any(self._all_addresses, call, timeout)
+        self._uses_first_agent = True
+        if call.offer.name.startswith(f"{Registrar.__name__}."):
+            return await self._call_own_agent(call, timeout)
+        return await self._call_first_agent(call, timeout)
+
+    async def has_agent(self, host: str = "") -> bool:
+        """Return whether this program has an agent, and not only servers.
+
+        A server is its agent if it was given alone, runs on this machine, and is not reached
+        through a proxy. It is not the agent of a service whose `host` is another IP address.
+        """
+        info = await self._describe_first_agent()
+        if info.agent is Role.CLIENT:
+            return True
+        (given_host, given_port), *others = self._given_addresses
+        server_host, server_port = parse_address(info.address)
+        is_local = not others and given_port == server_port and is_this_machine(given_host)
+        return is_local and (host in (given_host, server_host) or not is_ip_address(host))
+
+    async def datacenter(self) -> str:
+        """Return the name of the given agents' data centre."""
+        return (await self._describe_first_agent()).datacenter
+
+    def warn_of_server(self, subject: str, reason: str) -> None:
+        """Warn, once for each reason, that something falls back to a server as its agent."""
+        if reason not in self._warned_of:
+            self._warned_of.add(reason)
+            text = (
+                "%(subject)s belongs to one server's node, and fails with that server, because "
+                "%(reason)s. Or connect to an agent on this machine"
+            )
+            log_event(WARNING, "needs_agent", text, subject=subject, reason=reason)
+
+    async def _describe_first_agent(self) -> AgentInfo:
+        call = call_of(AgentStatus.info, (), {})
+        if self._first_info is None:
+            with trio.move_on_after(ANSWER_SECONDS), suppress(NoServers):
+                self._first_info = await self._call_first_agent(call, 0.0)
+        if self._first_info is None:
+            self._first_info = await self._call_first_agent(call, self._timeout)
+        return self._first_info
 
     async def _call_any_agent(self, call: AgentCall, timeout: float) -> Any:
         try:
@@ -159,47 +200,29 @@ class RemoteAgent:
             self._is_leaderless = not result.known_leader
         return result
 
-    async def _call_pinned_agent(self, call: AgentCall, timeout: float) -> Any:
-        while (pinned := self._pinned_agent) is None or pinned not in self._pin_candidates:
-            first = await self._choose_pinned_agent(timeout)
-            self._pinned_agent = (
-                self._pinned_agent if self._pinned_agent in self._pin_candidates else first
-            )
-        if len(self._pin_candidates) > 1:  # a long `timeout` must not delay the failover
-            timeout = min(timeout, TIMEOUT_SECONDS)
+    async def _call_own_agent(self, call: AgentCall, timeout: float) -> Any:
+        """Call the first given agent, which alone has this program's services and their state."""
+        own, *others = self._given_addresses
         try:
-            return await self._connections.send_to_any(lambda: [pinned], call, timeout)
-        except NoServers:
-            # The agent may be gone for good, so let `registered` move to the next one.
-            if self._pinned_agent == pinned:
-                self._pinned_agent = None
-            raise
-
-    async def _choose_pinned_agent(self, timeout: float) -> Address:
-        """Try the agents in the given order, so that all processes choose the same one."""
-        try:
-            return await self._find_reachable(self._pin_candidates, timeout, in_order=True)
+            return await self._connections.send_to_any(lambda: [own], call, timeout)
         except NoServers as error:
-            if len(self._pin_candidates) == len(self._configured_addresses):
+            if not others or isinstance(error.__cause__, QuorumError | None):
                 raise
-            raise NoServers(f"{error.reason}. {FIRST_HOST_HINT}") from error
+            raise NoServers(f"{error.reason}. {FIRST_AGENT_HINT}") from error
 
-    def _stay_on_first_host(self) -> None:
-        """Rule out agents on other hosts, which would list a service at their own address."""
-        self._pin_candidates = [
-            address for address in self._pin_candidates if address[0] == self._pin_candidates[0][0]
-        ]
-        if self._pinned_agent is not None and self._pinned_agent not in self._pin_candidates:
-            self._pinned_agent = None
-            self._pending_hold_calls.interrupt(
-                NoServers("this client has moved to its first agent")
-            )
+    async def _call_first_agent(self, call: AgentCall, timeout: float) -> Any:
+        """Try the agents in the given order, so that all processes choose the same one."""
+        agent = await self._find_reachable(self._given_addresses, timeout, in_order=True)
+        return await self._connections.send_to_any(lambda: [agent], call, timeout)
 
     async def _prefer_if_server(self, agent: Address) -> None:
         """A client agent is not preferred, because it would only relay to a random server."""
         with suppress(QuorumError):
-            if (await self._connections.call(agent, AgentStatus.info)).agent is Role.SERVER:
+            info = self._first_info = await self._connections.call(agent, AgentStatus.info)
+            if info.agent is Role.SERVER:
                 self._preferred_server = format_address(agent)
+                if not await self.has_agent():
+                    self._connections.expect_balancer(agent)
 
     def _all_addresses(self) -> list[Address]:
         return list(dict.fromkeys([*self._configured_addresses, *self._discovered_servers]))
@@ -274,6 +297,8 @@ class RemoteAgent:
             with suppress(QuorumError):
                 await self._call_any_agent(call_of(HomeRoute.diagnose, (), {}), 0.0)
         if self._is_leaderless:
+            if self._preferred_server:  # the only given address, which may stand for all servers
+                self._connections.avoid(self._configured_addresses[0])
             self._configured_addresses = [
                 *self._configured_addresses[1:],
                 self._configured_addresses[0],

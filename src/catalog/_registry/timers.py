@@ -57,6 +57,11 @@ class Timers:
         if (timer := self.by_name.pop(name)) is not None:
             self.by_time.pop((timer.due, name))
 
+    def seconds_left(self, name: str) -> float:
+        """Return the time until a deadline, including a lease's second half."""
+        timer = self.by_name[name]
+        return timer.due + timer.then - now().time
+
     def earliest(self) -> float | None:
         """Return the time for the next call of `take_due`; see `Expiring.next_expiry`."""
         return next((due for due, _ in self.by_time.scan(limit=1)), None)

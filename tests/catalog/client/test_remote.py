@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 import trio
+from attrs import evolve
 
-from catalog import Consistency, NoServers, Service, TtlCheck
+from catalog import Consistency, NoServers, Service
 from catalog._client.remote import WATCH_SECONDS, RemoteAgent
 from catalog._node.local.registrar import Registrar
 from catalog._registry.keys.part import Keys
@@ -34,7 +35,7 @@ async def test_a_client_survives_the_replacement_of_all_its_initial_servers(auto
 
 @pytest.mark.long
 async def test_clients_spread_over_their_addresses(autojump_clock):
-    """Their registrations all go to the first, and to the next once that is lost."""
+    """Their calls about one agent all go to the first, and to the next once that is lost."""
     names = ("c1", "c2", "c3")
 
     async def home_of(client):
@@ -46,8 +47,6 @@ async def test_clients_spread_over_their_addresses(autojump_clock):
         assert {await home_of(client) for client in clients} == {"c1"}
 
         await cluster.crash("c1")
-        with pytest.raises(NoServers):
-            await home_of(clients[0])
         assert await home_of(clients[0]) == "c2"
 
 
@@ -134,7 +133,7 @@ async def test_a_long_hold_timeout_does_not_pin_a_service_to_a_dead_server(autoj
         await cluster.crash("s1")
         await trio.sleep(30)
 
-        assert ["s2"] == [instance.node.name for instance in (await client.lookup("web")).instances]
+        assert ["10.0.0.7"] == [row.address for row in (await client.lookup("web")).instances]
 
 
 async def nodes_of(cluster, service):
@@ -159,22 +158,39 @@ async def test_a_service_without_an_address_waits_for_its_own_agent(autojump_clo
         assert ["c1"] == await nodes_of(cluster, "web")
 
 
-async def test_a_service_without_an_address_does_not_register_at_a_fallback_agent(autojump_clock):
-    """The error says why. Once its agent is back, the client's other services move there too."""
-    api = Service("api", address="10.0.0.7", checks=[TtlCheck(ttl=60)])
+@pytest.mark.parametrize("address", ["", "10.0.0.7"])
+async def test_a_service_does_not_register_at_a_fallback_agent(autojump_clock, address):
+    """That agent lacks its maintenance, and may be on another machine. The error says why."""
+    web = Service("web", address=address, port=8080)
     async with open_cluster(servers=1, clients=2) as cluster:
         await cluster.crash("c1")
-        async with cluster.connect("c1", "c2") as provider, provider.registered(api):
-            with pytest.raises(NoServers, match="name this machine's agent first"):
-                await provider.register(Service("web", port=8080))
+        async with cluster.connect("c1", "c2") as provider:
+            with pytest.raises(NoServers, match="services belong to the first agent"):
+                await provider.register(web)
             assert [] == await nodes_of(cluster, "web")
 
             await cluster.start("c1")
-            await provider.register(Service("web", port=8080))
-            await trio.sleep(10)
-            await provider.heartbeat("api")
-            await trio.sleep(1)
-            assert ["c1"] == await nodes_of(cluster, "web") == await nodes_of(cluster, "api")
+            await provider.register(web)
+            assert ["c1"] == await nodes_of(cluster, "web")
+
+
+async def test_maintenance_survives_a_restart_of_the_first_agent(autojump_clock, tmp_path):
+    """The provider also lists a server, which would know nothing of the maintenance."""
+    with_disk = lambda config: config if config.server else evolve(config, data_dir=tmp_path)
+    async with (
+        open_cluster(servers=1, configure=with_disk) as cluster,
+        cluster.connect("c1", "s1") as provider,
+        provider.registered(Service("web", address="10.0.0.7")),
+    ):
+        await cluster.nodes["c1"].maintain("web")
+        await cluster.crash("c1")
+        await trio.sleep(20)
+        assert [] == await nodes_of(cluster, "web")
+        await cluster.start("c1")
+        await trio.sleep(20)
+        assert [] == await nodes_of(cluster, "web")
+        await provider.maintain("web", enable=False)
+        assert ["c1"] == await nodes_of(cluster, "web")
 
 
 @pytest.mark.long

@@ -30,6 +30,7 @@ import catalog
 from catalog_balancer.connection import AgentAccess, Background, EventLoop
 from catalog_balancer.log import log_event
 from quorum import Tls
+from quorumkit import is_this_machine, parse_address
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
@@ -61,8 +62,8 @@ class Registered:
         service: its name and port. The default ID is `NAME-PORT`, or `NAME-ADDRESS-PORT` if it has
             an address. A TTL check is added if it has none. All TTL checks receive heartbeats as
             long as the application's event loop runs.
-        agent: `host:port` of this machine's agent. The connection arguments have the same defaults
-            as in `Balancers`.
+        agent: `host:port` of this machine's agent, or if the service has an `address`, of the
+            servers. The connection arguments have the same defaults as in `Balancers`.
         secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
             `$QUORUM_SECRET_FILE`.
         tls: the certificates for TLS to the agent.
@@ -101,6 +102,8 @@ class Registered:
         self.app: Application = app
         self.service = service
         self._access = AgentAccess(agent, tls, token, secret)
+        if not service.address:  # it gets the first agent's, so the others are of no use
+            self._access.address = self._access.address.partition(",")[0]
         self._drain = drain
         self._expects_lifespan = True
         self._registration: _Registration | None = None
@@ -237,8 +240,7 @@ class _Registration:
 
     async def _keep_registered(self, client: catalog.Catalog) -> None:
         service = self._service
-        node = (await client.info())["address"].rpartition(":")[0].strip("[]")
-        await _wait_listening(service.address or node, service.port)
+        await _wait_listening(service.address or await self._agent_host(client), service.port)
         await self._wait_for_application()
         ttls = [check.ttl for check in service.checks if isinstance(check, catalog.TtlCheck)]
         async with client.registered(service):
@@ -247,6 +249,22 @@ class _Registration:
                     await client.heartbeat(service.id)
                 await trio.sleep(min(ttls) / 3)
                 await self._wait_for_application()
+
+    async def _agent_host(self, client: catalog.Catalog) -> str:
+        """Return the host of a service without an address, but never that of a remote server."""
+        info = await client.info()
+        host, port = parse_address(info["address"])
+        given_host, given_port = parse_address(self._access.address)
+        is_local = is_this_machine(host) or (given_port == port and is_this_machine(given_host))
+        if info["agent"] == "server" and not is_local:
+            text = (
+                "service %(service)r is not registered, because it has no address, and would be "
+                "listed at that of the server on %(host)s: give it an `address`, or connect to an "
+                "agent on this machine"
+            )
+            log_event(WARNING, "no_address", text, service=self._service.name, host=host)
+            await trio.sleep_forever()
+        return host
 
     async def _wait_for_application(self) -> None:
         """Wait until the application's event loop has run a callback; a frozen one never does."""

@@ -50,6 +50,8 @@ T = TypeVar("T")
 
 DIAL_SECONDS_MAX: Final = 3.0
 """The limit for connecting, including the handshake, but not the lookup of a name."""
+BALANCER_TRIES: Final = 3
+"""The overlapping attempts at a balancer, which may not know yet that a server has failed."""
 DIALERS_MAX: Final = 1024
 """The maximum number of addresses whose last successful DNS lookup is cached."""
 IDLE_SECONDS_MAX: Final = 60.0
@@ -128,7 +130,7 @@ class Connection:
             if not pending.ended.is_set():
                 self._channel.put(Frame(CANCEL, number))
                 if self._channel.last_contact <= sent_at <= trio.current_time() - LATE_SECONDS:
-                    self._is_retired = True
+                    self.retire()
         if pending.answer is None:
             lost = ConnectionLost(
                 f"contact with the agent at {self._address} was lost before it answered"
@@ -140,6 +142,10 @@ class Connection:
         if pending.answer.kind == FAILURE:
             raise error_of(pending.answer)
         return pending.answer.body
+
+    def retire(self) -> None:
+        """Take no further calls, and close once the pending ones have ended."""
+        self._is_retired = True
 
     async def run(self) -> None:
         """Carry calls and responses until the connection closes."""
@@ -288,6 +294,17 @@ class Connections:
         cause = max(causes, key=lambda error: isinstance(error, OSError), default=None)
         why = "the agent has closed the connection" if addresses else NO_SERVER
         raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
+
+    def expect_balancer(self, address: Address) -> None:
+        """Note that an address which was dialed may lead to several agents; see `Dialer.tries`."""
+        self._dialers[address].tries = BALANCER_TRIES
+
+    def avoid(self, address: Address) -> None:
+        """Dial anew for the next call, because a name or a balancer may lead to a better agent."""
+        if (connection := self._open_connections.get(address)) is not None:
+            connection.retire()
+        if (dialer := self._dialers.get(address)) is not None:
+            dialer.avoid(address, trio.current_time())
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address, if any, has closed."""

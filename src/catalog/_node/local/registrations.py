@@ -30,15 +30,19 @@ from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegist
 from catalog._node.reconcile import SERVERS
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck, worst
 from catalog._registry.services.credentials import public_check
-from catalog._registry.services.values import GOSSIP, CheckState, Node, Service
+from catalog._registry.services.values import (
+    GOSSIP,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    CheckState,
+    Node,
+    Service,
+    maintenance_check,
+)
 from catalog.errors import NotRegistered
 
 NODE = ""
 """The key of the node itself among the services."""
-SERVICE_MAINTENANCE = "_service_maintenance:"
-"""The prefix of a service's maintenance check ID. The service ID follows, as in Consul."""
-NODE_MAINTENANCE = "_node_maintenance"
-"""The ID of a node's maintenance check, as in Consul."""
 SERVICE_VACATED = "_service_vacated:"
 """The prefix of the critical check for a service that no longer listens at its address."""
 ABSENT_MAX = 1024
@@ -396,17 +400,7 @@ class LocalState:
 
         """
         found = self._require_registration(service_id) if service_id else self.registrations[NODE]
-        state = None
-        if reason is not None:
-            noun, check_id = "Node", NODE_MAINTENANCE
-            if service_id:
-                noun, check_id = "Service", SERVICE_MAINTENANCE + service_id
-            notes = reason or (
-                f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
-            )
-            state = CheckState(
-                check_id, Status.CRITICAL, "", f"{noun} Maintenance Mode", notes, "maintenance"
-            )
+        state = None if reason is None else maintenance_check(service_id, reason)
         self._set_maintenance(found, state)
         if state is not None:
             self._owners[state.id] = service_id

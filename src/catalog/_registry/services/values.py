@@ -225,6 +225,23 @@ class CheckState(quorum.Immutable):
 ALIVE: Final = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
 FAILED: Final = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")
 """The health of a node by gossip, with Consul's texts, because people search logs for them."""
+SERVICE_MAINTENANCE: Final = "_service_maintenance:"
+"""The prefix of a service's maintenance check ID. The service ID follows, as in Consul."""
+NODE_MAINTENANCE: Final = "_node_maintenance"
+"""The ID of a node's maintenance check, as in Consul."""
+
+
+def maintenance_check(service_id: str, reason: str) -> CheckState:
+    """Return the critical check of a service in maintenance, or of a node if the ID is empty."""
+    noun, check_id = "Node", NODE_MAINTENANCE
+    if service_id:
+        noun, check_id = "Service", SERVICE_MAINTENANCE + service_id
+    notes = reason or (
+        f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
+    )
+    return CheckState(
+        check_id, Status.CRITICAL, "", f"{noun} Maintenance Mode", notes, "maintenance"
+    )
 
 
 @frozen

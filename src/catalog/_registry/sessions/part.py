@@ -18,7 +18,7 @@ from catalog._registry.calls import Reply, announce, now, registry, reply, writt
 from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services, unknown_check
-from catalog._registry.sessions.values import SessionRecord
+from catalog._registry.sessions.values import NO_AGENT, SessionRecord
 from catalog._registry.timers import Timers, expire_due_timers
 from catalog.errors import Refusal, Refused
 from quorum.batteries import Table
@@ -79,12 +79,23 @@ class Sessions(quorum.lowlevel.Expiring):
                     f"passes, or create the session without it",
                     CHECK_CRITICAL,
                 )
+        return self._add(evolve_unchecked(session, node=node))
+
+    @needs(Need("session", WRITE, NO_AGENT))
+    @quorum.command
+    def create_detached(self, session: SessionRecord) -> int:
+        """Create a session that depends only on its TTL, for a program without an agent."""
+        if session.node != NO_AGENT or session.checks or session.ttl is None:
+            raise Refused(f"a detached session needs the node {NO_AGENT!r}, a TTL, and no checks")
+        return self._add(session)
+
+    def _add(self, session: SessionRecord) -> int:
         if session.id in self.rows:
             text = f"session {session.id!r} already exists: choose another ID at random"
             raise Refused(text, Refusal.ID_TAKEN)
-        self.rows.put(session.id, written(evolve_unchecked(session, node=node), None))
+        self.rows.put(session.id, written(session, None))
         self.renew(session.id)
-        note_change(ANY_SESSION, _topic_of(node))
+        note_change(ANY_SESSION, _topic_of(session.node))
         return now().index
 
     @needs(_permissions_to_change)

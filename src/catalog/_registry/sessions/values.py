@@ -26,6 +26,8 @@ from catalog.limits import (
     strings,
 )
 
+NO_AGENT = "no-agent"
+"""The `node` of a session whose program has no agent. The catalog has no such node."""
 SESSION_SECONDS_MAX = 86400.0
 """The longest TTL of a session; as in Consul."""
 check_ttl = duration_range(INTERVAL_SECONDS_MIN, SESSION_SECONDS_MAX, "a day")

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from attrs import asdict, frozen
+from attrs import asdict, evolve, frozen
 
 from catalog import Node, Service, Status, TtlCheck
 from catalog._cluster.agent_info import KeyAction
@@ -27,6 +27,7 @@ from catalog._node.access.server import AccessServer
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
+from catalog._node.providers import Providers
 from catalog._node.route import HomeRoute
 from catalog._node.servers.options import ReadOptions
 from catalog._node.subscribers import Subscribers
@@ -36,9 +37,10 @@ from catalog._registry.access.values import AccessRole, AccessRows, Enforcement,
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
-from catalog._registry.kept import Holders
+from catalog._registry.kept import Holder, Holders
 from catalog._registry.keys.part import Keys
 from catalog._registry.listing import TableListing
+from catalog._registry.services.kept import KeptServices, Report
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState
 from catalog._registry.sessions.part import Sessions
@@ -110,9 +112,9 @@ ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 
 NAMES = {
     "key": ("ka", "ka/inner/1", "kb"),
-    "service": ("sv-a", "sv-ab", "sv-local"),
+    "service": ("sv-a", "sv-ab", "sv-local", "sv-kept"),
     "node": ("n1", "node-x", "node-xy"),
-    "session": ("n1", "node-x"),
+    "session": ("n1", "node-x", "no-agent"),
     "agent": ("n1",),
     "event": ("ev",),
     "query": ("qa",),
@@ -125,6 +127,9 @@ CHECK = CheckState("own", Status.PASSING, "output-of-one")
 PLACE = Coordinate("node-x", (0.0,) * 8)
 SESSION = SessionRecord(ID, "node-x", "name-of-session", Behaviour.RELEASE, None, 0, ())
 LOCAL = Service("sv-local", "mine", checks=[TtlCheck(600, id="ttl", notes="note-of-ttl")])
+KEPT = Service("sv-kept", "three", "10.7.0.3", meta={"m": "instance-three"})
+KEPT_KEY = "at-10.7.0.3/three"
+DETACHED = SessionRecord(OTHER, "no-agent", ttl=600, node_checks=())
 DATA: list[Any] = [
     *(PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),
     RegisterNode(NODE),
@@ -145,6 +150,9 @@ MARKS = {
     "node-xy": "node:read:node-xy",
     "sv-ab": "service:read:sv-ab",
     "sv-local": "service:read:sv-local",
+    "sv-kept": "service:read:sv-kept",
+    "instance-three": "service:read:sv-kept node:read:at-10.7.0.3",
+    KEPT_KEY: "service:read:sv-kept",
     "tag-of-a": "service:read:sv-a",
     "instance-one": ONE,
     "output-of-one": ONE,
@@ -180,7 +188,8 @@ CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
            case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose),
            case(Tokens.enforcement), case(AccessServer.replication),
-           case(AgentStatus.library_versions), case(Tokens.gossip_services)],
+           case(AgentStatus.library_versions), case(Tokens.gossip_services),
+           case(Providers.hold, Holder(ID))],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
@@ -202,7 +211,7 @@ CALLS: dict[str, list[Case]] = {
         case(Holders.find, ID), case(TableListing.tables), case(TableListing.rows, "workers"),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
-        case(Holders.exists, ID)],
+        case(Holders.exists, ID), case(KeptServices.find, "three")],
     "key:read:ka": [case(Keys.get, "ka")],
     "key:write:ka": [case(Keys.is_delayed, "ka")],
     "key:read:ka*": [case(Keys.tree, "ka")],
@@ -214,6 +223,14 @@ CALLS: dict[str, list[Case]] = {
         case(Registrar.register_check, TtlCheck(600, id="more"), "mine"),
         case(Registrar.deregister_check, "ttl")],
     "service:write:sv-local service:write:new": [case(Registrar.register, Service("new", "mine"))],
+    "service:write:sv-kept": [
+        case(KeptServices.register, KEPT, "dc1", Holder(OTHER), None),
+        case(KeptServices.heartbeat, KEPT_KEY, Report()), case(KeptServices.deregister, KEPT_KEY),
+        case(KeptServices.maintain, KEPT_KEY, None),
+        case(KeptServices.drain, KEPT_KEY, terminating=False)],
+    "service:write:sv-kept service:write:new": [
+        case(KeptServices.register, evolve(KEPT, name="new"), "dc1", None, None)],
+    "session:write:no-agent": [case(Sessions.create_detached, DETACHED)],
     REMOVE_MINE: [case(Registrar.deregister, "mine")],
     "node:write:n1": [case(Registrar.maintain),
                       case(Registrar.register_check, TtlCheck(600, id="node"))],
@@ -260,5 +277,8 @@ FOR_SERVERS = [
 ]
 """Calls that need no token, but the certificate of a server."""
 
-DISRUPTIVE = ("AgentControl.leave(", "Registrar.hold(", "Services.read_", "Tokens.set_enforcement(")
+DISRUPTIVE = (
+    "AgentControl.leave(", "Registrar.hold(", "Providers.hold(", "Services.read_",
+    "Tokens.set_enforcement(",
+)  # fmt: skip
 """Calls that are only made when they must be denied: they end something, wait, or do not filter."""

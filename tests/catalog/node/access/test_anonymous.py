@@ -10,14 +10,17 @@ import enum
 import inspect
 from collections.abc import Iterator, Mapping
 from functools import reduce
+from math import inf
 from operator import attrgetter
 from types import NoneType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
+import trio
 
 import quorum
-from catalog import connect
+from catalog import KeptTable, connect
+from catalog._node.providers import Providers
 from catalog._registry.services.part import Services
 from catalog._registry.standard import Registry
 from catalog._registry.transactions import Transactions
@@ -43,7 +46,7 @@ def made_up(hint: Any, variables: Mapping[Any, Any]) -> Any:
     """Return any value of a type."""
     hint = variables.get(hint, hint)
     kind, inner = get_origin(hint) or hint, get_args(hint)
-    if kind is Any or kind in SCALARS:
+    if kind is Any or kind in SCALARS or isinstance(kind, TypeVar):  # as in a `KeptTable`
         return SCALARS.get(kind, "name")
     if NoneType in inner:
         return None
@@ -68,6 +71,8 @@ def calls_of(part: Any, listed: list[Case]) -> Iterator[Case]:
     for name, method in inspect.getmembers(kind, inspect.isfunction):
         if name.startswith("_") and name not in CONTAINER_QUERIES:
             continue
+        if method is KeptTable.select:  # it takes `*args`, which no client can send
+            continue
         found = [call for call in listed if call.method is method]
         assert found or not hasattr(method, "needs"), f"{method.__qualname__} needs a case"
         hints, parameters = get_type_hints(method), inspect.signature(method).parameters.values()
@@ -91,7 +96,9 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     problems, logged = [], []
 
     async def attempt(call: Case, way: Any) -> None:
-        denied, text = await outcome_of(call, way)
+        denied, text = False, ""
+        with trio.move_on_after(1 if call.method is Providers.hold else inf):  # it never returns
+            denied, text = await outcome_of(call, way)
         if denied == (call in permitted) and "certificate" not in text:
             problems.append(f"{call}: {text[:200]}")
         needs = " ".join(needs for other, needs in World.CASES if other is call)

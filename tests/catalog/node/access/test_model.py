@@ -26,6 +26,7 @@ from catalog._registry.access.values import AccessRole, Identity, Policy, Token
 from catalog._registry.calls import Reply
 from catalog._registry.coordinates import Coordinates
 from catalog._registry.keys.part import Keys
+from catalog._registry.services.kept import KeptServices
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.settings import Settings
@@ -150,11 +151,13 @@ class World:
                 await cases.command_of(step).send(root)
         await root.do(Coordinates.update, (cases.PLACE,))
         await root.register(cases.LOCAL)
+        await root.do(KeptServices.register, cases.KEPT, "dc1", None, None)
 
     async def state(self) -> list[object]:
         reads = [case(Keys.items), case(Services.node, "node-x"), case(Sessions.all)]
         reads += [case(Tokens.tokens), case(Tokens.policies), case(Tokens.roles)]
         reads += [case(Settings.autopilot), case(Registrar.checks), case(Registrar.services)]
+        reads += [case(Services.lookup, cases.KEPT.name)]
         root = self.agent.with_token("root")
         return [getattr(found := await call.send(root), "value", found) for call in reads]
 

@@ -90,7 +90,7 @@ async def register(
         raise Failure(sentence(error), USAGE) from None
     async with via.connect(one_agent=True) as client:
         done = [
-            {"id": definition.id, "index": await client.register(definition)}
+            {"id": definition.id, "index": await client.call(Registrar.register, definition)}
             for definition in described
         ]
     via.show(done, *(f"{result['id']} is registered at index {result['index']}" for result in done))
@@ -98,7 +98,7 @@ async def register(
 
 @services.command
 async def deregister(id: str, /, *, via: Local = LOCAL) -> None:
-    """Remove a service from the agent."""
+    """Remove a service from the agent, or an instance without an agent by its ID or NODE/ID."""
     async with via.connect(one_agent=True) as client:
         _show_change(via, id, "is deregistered", await client.deregister(id))
 
@@ -130,7 +130,8 @@ async def maint(
     Args:
         enable: Enable maintenance mode.
         disable: Disable maintenance mode.
-        service: The ID of a service. Default: the whole node.
+        service: The ID of a service, or NODE/ID of an instance without an agent. Default: the
+            whole node.
         reason: The reason, which is shown in lookups.
 
     """

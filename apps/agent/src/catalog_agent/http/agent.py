@@ -128,7 +128,7 @@ async def _set_maintenance(call: HttpRequest, service_id: str) -> Response:
     if not enable:
         raise HttpError(400, "Missing value for enable")
     wanted, reason = parse_bool(enable, what="enable"), call.text("reason")
-    await call.catalog.call(Registrar.maintain, service_id, enable=wanted, reason=reason)
+    await call.catalog.maintain(service_id, enable=wanted, reason=reason)
     return Response()
 
 

@@ -1,0 +1,523 @@
+"""What a program holds through the servers depends only on that program and on a majority."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import AsyncExitStack, asynccontextmanager
+from uuid import uuid4
+
+import pytest
+import trio
+from attrs import Factory, define, evolve
+
+import catalog
+from catalog import (
+    AccessConfig,
+    AgentConfig,
+    BaseRegistry,
+    Denied,
+    NotRegistered,
+    Service,
+    SessionLost,
+    Status,
+    TcpCheck,
+    TtlCheck,
+)
+from catalog._node.providers import Providers
+from catalog.parts import Policy, Services, Token, Tokens
+from catalog.testing import open_cluster
+from quorumkit import background_tasks, free_ports
+from tests.catalog.client.programs import SERVERS, Programs
+
+WEB = Service("web", address="10.0.0.7", port=80)
+CHECKED = evolve(WEB, checks=[TtlCheck(10, status=Status.PASSING)])
+PATIENT = evolve(WEB, checks=[TtlCheck(600, status=Status.PASSING)])
+both_routes = pytest.mark.parametrize("balanced", [False, True], ids=["list", "balancer"])
+
+
+@asynccontextmanager
+async def open_site(*, balanced=False, clients=0, **changes):
+    """Yield three servers with production's gossip timing, and a way to start programs."""
+    configure = lambda config: evolve(config, gossip=AgentConfig("any").gossip, **changes)
+    async with (
+        open_cluster(clients=clients, configure=configure) as cluster,
+        background_tasks() as nursery,
+    ):
+        yield cluster, Programs(cluster, nursery, balanced=balanced)
+        cluster.heal()
+
+
+async def healthy(client):
+    return [instance.address for instance in (await client.lookup("web")).instances]
+
+
+async def listed(client):
+    return (await client.lookup("web", healthy=False)).instances
+
+
+async def assert_unchanged(client, act):
+    """Check that the instances of `web` do not change at any moment while `act` runs."""
+    before = await client.lookup("web")
+    await act()
+    after = await client.lookup("web")
+    assert before.instances
+    assert (before.index, before.instances) == (after.index, after.instances)
+
+
+def pod(number, service=CHECKED):
+    return evolve(service, address=f"10.0.{number // 250}.{number % 250 + 1}")
+
+
+# Faults of servers.
+
+
+@pytest.mark.long
+@both_routes
+@pytest.mark.parametrize("fault", ["killed", "lost", "isolated"])
+async def test_no_fault_of_one_server_changes_an_instance_or_ends_a_lock(
+    autojump_clock, balanced, fault
+):
+    """Each server has the fault in turn, for longer than all TTLs."""
+    async with open_site(balanced=balanced) as (cluster, programs), programs.connect() as client:
+        for number, service in enumerate((CHECKED, CHECKED, WEB)):
+            await programs.provide(pod(number, service))
+
+        async def fail_each_server():
+            for name in SERVERS:
+                if fault == "killed":
+                    await cluster.crash(name)
+                else:
+                    (programs.lose_machine if fault == "lost" else programs.isolate)(name)
+                await trio.sleep(35)
+                cluster.heal()
+                await cluster.start(name)
+                await trio.sleep(10)
+
+        async with client.lock("a"), client.semaphore("b", 2), client.elected("c"):
+            await assert_unchanged(client, fail_each_server)
+            assert socket.gethostname().encode() == await client.leader("c")
+
+
+@pytest.mark.long
+async def test_instances_and_locks_outlast_all_the_servers_that_a_program_knew(autojump_clock):
+    """Each leaves for good, which removes its node."""
+    async with open_site() as (cluster, programs):
+        client = await programs.provide(CHECKED)
+        async with client.lock("a"):
+            for number, old in enumerate(SERVERS):
+                await cluster.start(f"s{number + 4}")
+                await trio.sleep(20)
+                await cluster.nodes[old].leave()
+            await trio.sleep(20)
+        assert [WEB.address] == await healthy(cluster.nodes["s4"])
+
+
+@pytest.mark.long
+async def test_a_provider_that_stopped_during_a_fault_does_not_return(autojump_clock):
+    """No server has a copy that it could restore."""
+    async with open_site() as (cluster, programs):
+        async with programs.connect() as client, client.registered(WEB):
+            await cluster.crash("s1")
+            await trio.sleep(20)
+        gone = await cluster.nodes["s2"].lookup("web", healthy=False)
+        await cluster.start("s1")
+        await trio.sleep(30)
+        assert gone == await cluster.nodes["s1"].lookup("web", healthy=False)
+        assert () == gone.instances
+        assert SERVERS == tuple(view.node.name for view in await cluster.nodes["s1"].nodes())
+
+
+@pytest.mark.long
+async def test_an_outage_expires_nobody_who_reconnects_slowly(
+    autojump_clock,
+):
+    """The servers accept 20 connections per second, and each provider needs two."""
+    quick = evolve(CHECKED, checks=[TtlCheck(4, status=Status.PASSING)])
+    async with open_site() as (cluster, programs):
+        for number in range(20):
+            await programs.provide(pod(number, quick))
+        before = await cluster.nodes["s1"].lookup("web")
+        for name in SERVERS:
+            await cluster.crash(name)
+        await trio.sleep(120)
+        programs.dial_seconds = 0.05
+        for name in SERVERS:
+            cluster.start_soon(name)
+        await trio.sleep(15)
+        assert before == await cluster.nodes["s1"].lookup("web")
+        assert 20 == len(before.instances)
+
+
+@pytest.mark.long
+async def test_a_subscriber_behind_a_balancer_leaves_an_isolated_server(autojump_clock):
+    """Its only address must be dialed again."""
+    async with (
+        open_site(balanced=True) as (cluster, programs),
+        programs.connect() as consumer,
+        consumer.subscribe("web") as web,
+    ):
+        programs.isolate(isolated := (await consumer.info())["name"])
+        await trio.sleep(10)
+        await cluster.nodes[min({*SERVERS} - {isolated})].register(WEB)
+        await trio.sleep(40)
+        assert (True, 1) == (web.connected, len(web.view.instances))
+
+
+# Faults of providers and their connections.
+
+
+@both_routes
+@pytest.mark.parametrize("service", [WEB, CHECKED], ids=["no checks", "TTL check"])
+async def test_a_killed_provider_is_removed_within_three_seconds(autojump_clock, balanced, service):
+    """That also holds after it has had to reconnect. Its node goes with it."""
+    async with open_site(balanced=balanced) as (cluster, programs):
+        victim = await programs.provide(service)
+        await programs.provide(pod(0, service))
+        await trio.sleep(1)
+        programs.cut_connections()
+        await trio.sleep(5)
+        programs.kill(victim)
+        await trio.sleep(3)
+        server = cluster.nodes["s1"]
+        assert [pod(0).address] == [instance.address for instance in await listed(server)]
+        assert len(SERVERS) + 1 == len(await server.nodes())
+
+
+@both_routes
+async def test_a_provider_whose_connections_are_cut_stays_listed(autojump_clock, balanced):
+    """It sends no heartbeat in time, because its TTL is long."""
+    async with open_site(balanced=balanced) as (cluster, programs), programs.connect() as client:
+
+        async def cut_often():
+            for pause in (0.1, 0.3, 1, 1, 2, 5):
+                programs.cut_connections()
+                await trio.sleep(pause)
+
+        async with client.registered(PATIENT):
+            await trio.sleep(1)
+            await assert_unchanged(cluster.nodes["s1"], cut_often)
+
+
+@pytest.mark.long
+async def test_a_late_report_of_an_abandoned_connection_is_ignored(autojump_clock):
+    """A server that was unreachable notices the end of its connections only when it is back."""
+    async with (
+        open_site() as (cluster, programs),
+        programs.connect() as client,
+        client.registered(PATIENT),
+    ):
+        await trio.sleep(1)
+        (old,) = [claim.holder for claim in client._router.claims_on("web")]
+        programs.cut_connections()
+        await trio.sleep(1)
+
+        async def report_late():
+            with trio.move_on_after(1):
+                await client.call(Providers.hold, old)
+            await trio.sleep(5)
+
+        await assert_unchanged(cluster.nodes["s1"], report_late)
+
+
+async def test_a_provider_without_heartbeats_expires_and_returns_with_the_next(autojump_clock):
+    """A reconnect is no heartbeat, and the instance returns with the reported status."""
+    async with (
+        open_site() as (cluster, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+    ):
+        await trio.sleep(9)
+        assert [WEB.address] == await healthy(client)
+        await trio.sleep(2)
+        programs.cut_connections()
+        await trio.sleep(2)
+        assert () == await listed(cluster.nodes["s1"])
+        for status in (Status.CRITICAL, Status.PASSING, Status.WARNING):
+            await client.heartbeat("web", status, "why")
+            (instance,) = await listed(client)
+            assert (status, "why") == (instance.status, instance.checks[0].output)
+
+
+# Identity and definition.
+
+
+async def test_providers_with_the_default_id_do_not_replace_each_other(autojump_clock):
+    """They differ in their address, or only in their port."""
+    places = [("10.0.0.7", 80), ("10.0.0.7", 81), ("10.0.0.8", 80), ("fd00::1", 80)]
+    async with open_site() as (cluster, programs):
+        for address, port in places:
+            await programs.provide(evolve(WEB, address=address, port=port))
+        found = await listed(cluster.nodes["s1"])
+        assert places == [(instance.address, instance.service.port) for instance in found]
+
+
+async def test_the_newest_open_block_defines_an_instance(autojump_clock):
+    """A reconnect does not make an old block the newest, and `register` updates a block."""
+    version = lambda number: evolve(WEB, meta={"version": str(number)})
+
+    async def current():
+        return [instance.service.meta["version"] for instance in await listed(old)]
+
+    async with open_site() as (_, programs), programs.connect() as old:
+        async with old.registered(version(1)):
+            await old.register(version(2))
+            new = await programs.provide(version(3))
+            await trio.sleep(1)
+            programs.cut_connections()
+            await trio.sleep(15)
+            assert ["3"] == await current()
+            programs.kill(new)
+            await trio.sleep(3)
+            assert ["2"] == await current()
+        assert [] == await current()
+
+
+async def test_a_registration_without_a_block_outlives_its_connection(autojump_clock):
+    """Any program may send its heartbeats. One without checks needs none."""
+    async with open_site() as (_, programs), programs.connect() as client:
+        async with programs.connect() as script:
+            await script.register(evolve(CHECKED, id="web-1"))
+            await script.register(Service("db", address="db.example.org"))
+        for _ in range(3):
+            await trio.sleep(8)
+            await client.heartbeat("web-1")
+        assert [WEB.address] == await healthy(client)
+        await trio.sleep(11)
+        assert () == await listed(client)
+        with pytest.raises(NotRegistered):
+            await client.heartbeat("web-1")
+        assert (await client.lookup("db")).instances
+        await client.deregister("db")
+        assert len(SERVERS) == len(await client.nodes())
+
+
+async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(autojump_clock):
+    """A program deregisters once more in its shutdown handler."""
+    async with open_site() as (_, programs), programs.connect() as client:
+        await programs.provide(pod(0))
+        await client.register(CHECKED)
+        await client.deregister("web")
+        for call in (client.deregister, client.drain, client.heartbeat):
+            with pytest.raises(NotRegistered):
+                await call("web")
+        assert [pod(0).address] == await healthy(client)
+
+
+async def test_a_session_can_end_with_its_own_service(autojump_clock):
+    """The check is on the instance's node."""
+    async with (
+        open_site() as (_, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+    ):
+
+        async def fail_while_locked():
+            async with client.lock("a", service_checks=["service:web"]):
+                await client.heartbeat("web", Status.CRITICAL)
+                await trio.sleep(2)
+
+        with pytest.raises(SessionLost):
+            await fail_while_locked()
+
+
+# Operators.
+
+
+@pytest.mark.parametrize("way", ["servers", "client agent", "in process"])
+async def test_maintenance_and_draining_outlast_a_restart_of_the_provider(autojump_clock, way):
+    """The operator uses any agent."""
+    async with open_site(clients=1) as (cluster, programs), AsyncExitStack() as stack:
+        operator = cluster.nodes["c1"]
+        if way != "in process":
+            connection = programs.connect() if way == "servers" else cluster.connect("c1")
+            operator = await stack.enter_async_context(connection)
+        provider = await programs.provide(CHECKED)
+        await operator.maintain("web", reason="wrong prices")
+        await operator.drain("web")
+        programs.kill(provider)
+        await trio.sleep(30)
+        await programs.provide(CHECKED)
+
+        (instance,) = await listed(operator)
+        assert (True, "wrong prices") == (instance.service.terminating, instance.checks[-1].notes)
+        await operator.maintain("web", enable=False)
+        assert [] == await healthy(operator)
+        await operator.drain("web", terminating=False)
+        assert [WEB.address] == await healthy(operator)
+
+
+@pytest.mark.parametrize("service", [WEB, CHECKED], ids=["no checks", "TTL check"])
+@pytest.mark.parametrize("way", ["agent", "catalog"])
+async def test_a_deregistered_instance_stays_away_until_it_is_registered(
+    autojump_clock, caplog, service, way
+):
+    """Neither its heartbeats nor a reconnect bring it back, and its provider logs why."""
+    async with open_site(clients=1) as (cluster, programs):
+        provider, operator = await programs.provide(service), cluster.nodes["c1"]
+        await programs.provide(pod(0, service))
+        with pytest.raises(NotRegistered, match="NODE/ID"):
+            await operator.deregister("web")
+        if way == "agent":
+            await operator.deregister("at-10.0.0.7-80/web")
+        else:
+            await operator.do(Services.deregister_service, "at-10.0.0.7-80", "web")
+        for _ in range(3):
+            programs.cut_connections()
+            await trio.sleep(12)
+            assert [pod(0).address] == await healthy(operator)
+        assert 1 == caplog.text.count("was deregistered while this program provides it")
+
+        await provider.register(service)
+        await trio.sleep(15)
+        assert 2 == len(await healthy(operator))
+
+
+# Tokens.
+
+ACL = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
+
+
+async def create_token(cluster, secret, rules):
+    root, policy = cluster.nodes["s1"].with_token("root"), Policy(str(uuid4()), secret, rules)
+    await root.do(Tokens.set_policy, policy)
+    await root.do(Tokens.set_token, token := Token(str(uuid4()), secret, policies=[policy.id]))
+    return token
+
+
+async def test_a_provider_needs_only_write_access_to_its_service(autojump_clock):
+    """It returns after an expiry, and exits with a deleted token. Others cannot change it."""
+    async with open_site(acl=ACL) as (cluster, programs), programs.connect("web") as web:
+        token = await create_token(cluster, "web", 'service "web" { policy = "write" }')
+        rules = 'service "api" { policy = "write" } service "web" { policy = "read" }'
+        await create_token(cluster, "api", rules)
+        root = cluster.nodes["s1"].with_token("root")
+        async with web.registered(CHECKED), programs.connect("api") as api:
+            await trio.sleep(15)
+            await web.heartbeat("web")
+            for call in (api.maintain, api.drain, api.deregister, api.heartbeat):
+                with pytest.raises(Denied):
+                    await call("web")
+            async with programs.connect("api") as rival:
+                await web.register(evolve(CHECKED, id="shared"))
+                with pytest.raises(Denied):
+                    await rival.register(evolve(CHECKED, name="api", id="shared"))
+                await web.deregister("shared")
+            assert [WEB.address] == await healthy(root)
+            await root.do(Tokens.delete_token, token.accessor)
+        await trio.sleep(3)
+        assert () == await listed(root)
+
+
+@pytest.mark.parametrize(
+    ("rule", "node"), [('session "no-agent"', "n"), ('session_prefix "s"', "s")]
+)
+async def test_a_token_that_names_the_servers_still_gets_locks(autojump_clock, caplog, rule, node):
+    """Such a session belongs to a server, so the program is warned, once."""
+    async with open_site(acl=ACL) as (cluster, programs), programs.connect("app") as client:
+        write = '{ policy = "write" }'
+        await create_token(cluster, "app", f'{rule} {write} key_prefix "" {write}')
+        for _ in range(2):
+            async with client.lock("a") as held:
+                assert held.session.session.node.startswith(node)
+        assert (node == "s") == caplog.text.count("fails with that server")
+
+
+# What needs an agent.
+
+
+@pytest.mark.parametrize(
+    ("service", "alternative"),
+    [
+        (Service("web", port=80), "give it an `address`"),
+        (evolve(WEB, checks=[TcpCheck("127.0.0.1:1")]), "give it a `TtlCheck`"),
+    ],
+    ids=["no address", "probe"],
+)
+async def test_a_service_that_needs_an_agent_gets_one_warning(
+    autojump_clock, caplog, service, alternative
+):
+    """It is registered with the first server, where its calls go although its ID is not unique."""
+    async with open_site() as (_, programs), programs.connect() as client:
+        await programs.provide(pod(0))
+        for _ in range(2):
+            await client.register(service)
+        assert {"s1", "at-10.0.0.1-80"} == {instance.node.name for instance in await listed(client)}
+        await client.deregister("web")
+        assert [pod(0).address] == await healthy(client)
+    assert 1 == caplog.text.count(alternative)
+
+
+async def test_a_separate_check_is_refused_with_the_alternative(autojump_clock):
+    """No agent would run it."""
+    async with open_site() as (_, programs):
+        client = await programs.provide(WEB)
+        with pytest.raises(NotRegistered, match="connect to an agent on this machine"):
+            await client.register_check(TtlCheck(10, id="more"), "web")
+
+
+@define
+class OnlyServices(BaseRegistry):
+    services: Services = Factory(Services)
+
+
+async def test_servers_without_the_part_keep_the_service_on_the_first_node(autojump_clock, caplog):
+    """The warning says what to add."""
+    async with (
+        open_cluster(OnlyServices, clients=0) as cluster,
+        cluster.connect(*SERVERS) as client,
+        client.registered(CHECKED),
+    ):
+        await client.heartbeat("web")
+        assert ["s1"] == [instance.node.name for instance in await listed(client)]
+    assert 1 == caplog.text.count("`kept_services`")
+
+
+async def test_a_single_server_on_this_machine_is_an_agent(autojump_clock, caplog):
+    """It gets sessions and services as in 0.10, except a provider at another IP address."""
+    async with open_cluster(servers=1, clients=0) as cluster, cluster.connect("s1") as client:
+        own_host = cluster.nodes["s1"].address.rpartition(":")[0]
+        for name, address in {"a": "", "b": own_host, "c": "web.example.org"}.items():
+            await client.register(evolve(CHECKED, id=name, address=address))
+        await client.register(evolve(WEB, id="d"))
+        await client.register(evolve(CHECKED, id="e"))
+        nodes = {instance.service.id: instance.node.name for instance in await listed(client)}
+        assert dict.fromkeys("abcd", "s1") | {"e": "at-10.0.0.7"} == nodes
+        async with client.session() as live:
+            assert "s1" == live.session.node
+    assert "fails with that server" not in caplog.text
+
+
+@pytest.mark.long
+async def test_one_name_for_all_servers_is_no_agent(agents, eventually, monkeypatch):
+    """Over real sockets. The program's name leads first to the server that then stops."""
+    (port,) = free_ports(1)
+    hosts = {name: f"127.0.0.{number}" for number, name in enumerate(SERVERS, 1)}
+    resolve = socket.getaddrinfo
+
+    def resolve_name(host, *args, **kwargs):
+        found = hosts.values() if host in ("servers.test", b"servers.test") else [host]
+        return [entry for one in found for entry in resolve(one, *args, **kwargs)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_name)
+    servers = {
+        name: await agents.start_server(
+            name, bootstrap_expect=3, bind=f"{host}:{port}", join=[f"127.0.0.1:{port}"]
+        )
+        for name, host in hosts.items()
+    }
+    await servers["s2"].wait_leader()
+    async with (
+        catalog.connect(f"servers.test:{port}", timeout=30) as client,
+        client.registered(evolve(WEB, address="127.0.0.1")),
+        client.lock("a", ttl=60, lock_delay=60),
+    ):
+
+        async def has_failed():
+            return (await servers["s2"].nodes())[1].health.status is Status.CRITICAL
+
+        async def stop_first_server():
+            await agents.crash("s1")
+            await eventually(has_failed)
+
+        await assert_unchanged(client, stop_first_server)
+        assert (await client.get("a")).session
