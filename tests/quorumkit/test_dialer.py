@@ -291,3 +291,18 @@ def test_each_driver_reports_a_closed_port_as_refused(dial):
         with pytest.raises(DialError, match=r"127\.0\.0\.1:\d+: it refused") as raised:
             dial(Dialer([closed.getsockname()], seconds=60.0), None)
     assert raised.value.refused
+
+
+async def test_several_tries_get_past_a_frozen_server_behind_a_balancer(world, autojump_clock):
+    """The next attempt begins while the first still waits, but only if that one is slow."""
+    dialer, delays = in_order(ANN), iter([float("inf"), 0.5, 0.5])
+    dialer.tries = 3
+
+    async def handshake(stream, _server):
+        await trio.sleep(next(delays))
+        return stream.host
+
+    for attempts in (2, 1):
+        world.tried.clear()
+        assert "10.0.0.1" == await on_trio.dial(dialer, handshake, world._nursery)
+        assert attempts == len(world.tried)

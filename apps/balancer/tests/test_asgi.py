@@ -202,3 +202,28 @@ async def test_a_server_without_the_lifespan_protocol_gets_one_warning(caplog):
         await app({"type": "http"}, None, None)  # type: ignore[arg-type]
 
     assert 1 == caplog.text.count("'web' is not registered")
+
+
+@pytest.mark.long
+def test_a_service_without_an_address_asks_only_its_first_agent(agent, port):
+    """Nothing listens at its port on the host of the second."""
+    config = AgentConfig("other", bind="127.0.0.2:0", join=[agent.address])
+    with blocking.open_catalog(config) as other, ExitStack() as stack:
+        for number in range(8):
+            service, both = (
+                Service("web", str(number), port=port),
+                f"{agent.address},{other.address}",
+            )
+            stack.enter_context(serving(Registered(nothing, service, agent=both)))
+        wait_until(lambda: len(agent.lookup("web").instances) == 8)
+
+
+def test_a_service_without_an_address_is_not_listed_at_a_remote_server(
+    agent, port, caplog, monkeypatch
+):
+    """It gets one warning with the alternative, although that port is open on the server's host."""
+    monkeypatch.setattr(asgi, "is_this_machine", lambda _host: False)
+    with serving(Registered(nothing, Service("web", port=port), agent=agent.address)):
+        wait_until(lambda: "give it an `address`" in caplog.text)
+        assert not agent.lookup("web", healthy=False).instances
+    assert 1 == caplog.text.count("give it an `address`")

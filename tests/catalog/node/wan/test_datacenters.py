@@ -371,3 +371,14 @@ async def test_each_data_centre_has_its_own_cache_entries(agents, until):
         for catalog, expected in ((home, "s1"), (home.at("b"), "t1")):
             found = await catalog.lookup("web", max_age=60.0)
             assert [expected] == [instance.service.id for instance in found.instances]
+
+
+async def test_a_provider_without_an_agent_is_found_from_another_data_centre(pair):
+    """Its node is in its own data centre, and it can register only there."""
+    home, away = pair
+    web = Service("web", address="10.0.0.7")
+    async with connect(home.address) as provider, provider.registered(web):
+        (instance,) = (await away.at("a").lookup("web")).instances
+        assert ("at-10.0.0.7", "a") == (instance.node.name, instance.node.datacenter)
+        with pytest.raises(ValueError, match="data centre"):
+            await provider.at("b").register(web)
