@@ -496,7 +496,7 @@ async def test_one_name_for_all_servers_is_no_agent(agents, eventually, monkeypa
 
     def resolve_name(host, *args, **kwargs):
         found = hosts.values() if host in ("servers.test", b"servers.test") else [host]
-        return [entry for one in found for entry in resolve(one, *args, **kwargs)]
+        return [entry for name in found for entry in resolve(name, *args, **kwargs)]
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve_name)
     servers = {

@@ -53,7 +53,8 @@ async def test_only_the_listed_requests_are_not_idempotent(offers, autojump_cloc
         "AgentControl.leave",
         "Operator.remove_peer",
         "Operator.transfer_leadership",
-        "Registrar.hold",  # its caller must learn of a lost connection
+        "Providers.hold",  # its caller must learn of a lost connection
+        "Registrar.hold",  # likewise
     } == {name for name, offer in offers.items() if not offer.repeatable}
 
 
