@@ -139,7 +139,8 @@ class Catalog(BaseCatalog):
         """Deregister a service. If the catalog is unavailable, its agent updates it later.
 
         Like `drain` and `maintain`, this also reaches any instance that has no agent. If several
-        of those have the ID, pass `NODE/ID`.
+        of those have the ID, pass `NODE/ID`. Through an agent, `deregister` also needs that if the
+        ID is the default.
 
         Raises:
             NotRegistered: neither the agent nor the servers have exactly one such service.
@@ -147,7 +148,7 @@ class Catalog(BaseCatalog):
         """
         at_agent = partial(self.call, Registrar.deregister, service_id)
         at_servers = partial(self.do, KeptServices.deregister)
-        index = await self._router.change(self, service_id, at_agent, at_servers)
+        index = await self._router.change(self, service_id, at_agent, at_servers, is_removal=True)
         self._router.forget(service_id)
         return index
 
@@ -167,12 +168,15 @@ class Catalog(BaseCatalog):
     async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
         """Enable or disable maintenance mode for a service, or for the node if the ID is empty.
 
-        Consumers see a critical check with `reason` in its notes.
+        Consumers see a critical check with `reason` in its notes. For a provider without an agent,
+        an empty ID means all of its services.
 
         Raises:
             NotRegistered: there is no such service; see `deregister`.
 
         """
+        if not service_id and (ids := self._router.kept_ids):
+            return max([await self.maintain(own, enable=enable, reason=reason) for own in ids])
         at_agent = partial(self.call, Registrar.maintain, service_id, enable=enable, reason=reason)
         at_servers = partial(
             self.do, KeptServices.maintain, reason=clip(reason) if enable else None

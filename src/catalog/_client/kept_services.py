@@ -84,6 +84,27 @@ class OwnClaim:
             self._catalog, self._reported_at = catalog, trio.current_time()
         return index
 
+    def is_like(self, service: Service) -> bool:
+        """Return whether a service with the same ID is a new definition of this instance."""
+        is_same = service.id != service.name or service.address == self.service.address
+        return is_same and not why_agent_is_needed(service)
+
+    async def redefine(self, catalog: BaseCatalog, service: Service) -> int:
+        """Like `define`, but leave nothing behind at the former address."""
+        former_key = key_of(self.service)
+        index = await self.define(catalog, service)
+        if self.holder is None and former_key != key_of(service):  # the servers move only a block
+            with suppress(NotRegistered):
+                await _change_kept(partial(catalog.do, KeptServices.deregister), former_key)
+        return index
+
+    async def change(self, change: Callable[[str], Awaitable[int]]) -> int:
+        """Apply a command to the instance, even if it has expired and would return unchanged."""
+        with suppress(NotRegistered):
+            return await _change_kept(change, key_of(self.service))
+        await self._send(self._write_again)
+        return await _change_kept(change, key_of(self.service))
+
     async def heartbeat(self, catalog: BaseCatalog, report: Report) -> None:
         """Renew the claim, or write it again. `catalog` has the token to use from now on."""
         self._catalog, self._report, self._reported_at = catalog, report, trio.current_time()
@@ -175,9 +196,8 @@ class ServiceRouter:
 
     async def register(self, catalog: BaseCatalog, service: Service, *, keep: bool) -> int:
         """See `Catalog.register`. Within a `registered` block, it redefines the block's service."""
-        same = [it for it in self.claims_on(service.id) if key_of(it.service) == key_of(service)]
-        if same:
-            return await same[-1].define(catalog, service)
+        if replaced := [claim for claim in self.claims_on(service.id) if claim.is_like(service)]:
+            return await replaced[-1].redefine(catalog, service)
         if claim := await self._new_claim(catalog, service, None):
             with suppress(ProtocolError):
                 index = await claim.define(catalog, service)
@@ -222,10 +242,12 @@ class ServiceRouter:
         service_id: str,
         at_agent: Callable[[], Awaitable[int]],
         at_servers: Callable[[str], Awaitable[int]],
+        *,
+        is_removal: bool = False,
     ) -> int:
         """Change a service wherever it is, and return the index. `at_servers` gets `NODE/ID`."""
-        if keys := sorted({key_of(claim.service) for claim in self.claims_on(service_id)}):
-            return max([await _change_kept(at_servers, key) for key in keys])
+        if own := {key_of(claim.service): claim for claim in self.claims_on(service_id)}:
+            return max([await claim.change(at_servers) for claim in own.values()])
         if await self._lacks_agent():
             key = await self._find(catalog, service_id)
             return await (_change_kept(at_servers, key) if key else at_agent())
@@ -234,10 +256,16 @@ class ServiceRouter:
         except NotRegistered:
             key = ""
             with trio.move_on_after(FIND_SECONDS), suppress(Unavailable, ServersNeeded):
-                key = await self._find(catalog, service_id)
+                # A stop script may repeat `deregister("web")`, and means only its own machine.
+                key = await self._find(catalog, service_id, default_ids=not is_removal)
             if not key:
                 raise
         return await _change_kept(at_servers, key)
+
+    @property
+    def kept_ids(self) -> list[str]:
+        """The IDs of this program's services that the servers keep."""
+        return list(self._claims)
 
     def claims_on(self, service_id: str) -> list[OwnClaim]:
         """Return this program's claims on a service ID, oldest first."""
@@ -249,10 +277,10 @@ class ServiceRouter:
         found = (it for it in services if it.named_checks().keys() >= set(check_ids))
         return next(map(node_name_of, found), "")
 
-    def forget(self, service_id: str) -> None:
-        """Drop the claims of `register` on a service that this program has deregistered."""
+    def forget(self, service_id: str, key: str = "") -> None:
+        """Drop the claims of `register` on a service that has ended, or only on one `NODE/ID`."""
         for claim in self.claims_on(service_id):
-            if claim.holder is None:
+            if claim.holder is None and key in ("", key_of(claim.service)):
                 self._remove(claim)
 
     @asynccontextmanager
@@ -267,6 +295,7 @@ class ServiceRouter:
                 yield claim.listing
         finally:
             self._remove(claim)
+            self.forget(claim.service.id, key_of(claim.service))
             await release_soon(claim.release, catalog.nursery)
 
     def _remove(self, claim: OwnClaim) -> None:
@@ -284,9 +313,8 @@ class ServiceRouter:
         if len(self._own_ids) > OWN_IDS_MAX:
             del self._own_ids[next(iter(self._own_ids))]
         reason = why_agent_is_needed(service)
-        # What needs no heartbeats stays with a local server, whichever machine it is on.
-        needs_heartbeats = not reason and (holder or service.checks)
-        if await self._remote.has_agent(service.address if needs_heartbeats else ""):
+        # `register` at a local server stays there, even if it describes another machine.
+        if await self._remote.has_agent(service.address if holder and not reason else ""):
             return None
         if reason:
             self._warn_of_agent(service, reason)
@@ -296,12 +324,14 @@ class ServiceRouter:
     async def _lacks_agent(self) -> bool:
         return self._remote is not None and not await self._remote.has_agent()
 
-    async def _find(self, catalog: BaseCatalog, service_id: str) -> str:
+    async def _find(
+        self, catalog: BaseCatalog, service_id: str, *, default_ids: bool = True
+    ) -> str:
         """Return `NODE/ID` of another program's kept instance with this ID, or an empty string."""
         keys: tuple[str, ...] = ()
         if service_id and service_id not in self._own_ids:
             with suppress(ProtocolError):  # the servers lack the part
-                keys = await catalog.read(KeptServices.find, service_id)
+                keys = await catalog.read(KeptServices.find, service_id, default_ids=default_ids)
         if len(keys) > 1:
             raise NotRegistered(
                 f"{service_id!r} is the ID of {len(keys)} instances on other nodes: name one as "

@@ -164,8 +164,9 @@ class RemoteAgent:
             return True
         (given_host, given_port), *others = self._given_addresses
         server_host, server_port = parse_address(info.address)
-        is_local = not others and given_port == server_port and is_this_machine(given_host)
-        return is_local and (host in (given_host, server_host) or not is_ip_address(host))
+        hosts = given_host, server_host
+        is_local = not others and given_port == server_port and all(map(is_this_machine, hosts))
+        return is_local and (host in hosts or not is_ip_address(host))
 
     async def datacenter(self) -> str:
         """Return the name of the given agents' data centre."""

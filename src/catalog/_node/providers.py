@@ -2,7 +2,7 @@
 
 A TTL alone would notice a killed provider late, and would expire living ones that reconnect slowly
 after an outage. So a server shortens the TTL when a provider's connection closes, and the leader
-extends all TTLs after an election, and when a server has failed.
+extends all TTLs after an election, and when a server seems to have failed.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.callers import Caller
 from catalog._cluster.rpc.offers import offered
 from catalog._registry.kept import Holder
@@ -38,7 +39,7 @@ class Providers:
     def __init__(self, agents: KnownAgents) -> None:
         self._agents = agents
         self._term, self._servers = 0, set[str]()
-        """The term and the living servers at the last call of `extend_claims`."""
+        """The term and the unsuspected servers at the last call of `extend_claims`."""
         self._closed: list[Holder] = []
         self._has_closed = trio.Event()
 
@@ -60,7 +61,10 @@ class Providers:
 
         The leader calls this after its election, and after each change of the members.
         """
-        term, servers = server.raft.statistics().term, set(self._agents.servers)
+        term, known = server.raft.statistics().term, self._agents.known
+        servers = {
+            name for name in self._agents.servers if known[name].health is MemberHealth.ALIVE
+        }
         if term != self._term or self._servers - servers:
             count = await server.replica.read(lambda registry: len(registry.kept_services.claims))
             if count:

@@ -31,7 +31,7 @@ ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next attempt begins although the one before it has not ended."""
 
 REPEAT_DELAY: Final = 0.75
-"""Replaces `ATTEMPT_DELAY` before another attempt at the same address; see `Dialer.tries`."""
+"""Seconds between two attempts at the same address in one race; see `Dialer.tries`."""
 
 HEAD_START: Final = 1.5
 """Replaces `ATTEMPT_DELAY` before an avoided server, which would win every race if it is near. A
@@ -173,8 +173,8 @@ class Dialer:
         self.seconds = seconds
         self.faults: tuple[type[Exception], ...] = (OSError, *faults)
         self.tries = 1
-        """The attempts at each address in one race. Behind a load balancer, one attempt may reach a
-        frozen server and the next a working one."""
+        """The attempts at each address in one race. A load balancer may pass one attempt to a
+        frozen server, or refuse it while it restarts, and serve the next."""
         self._random = random or Random()
         self._servers: list[_Server] = []
         self.missed_head_starts: dict[Attempt, float] = {}
@@ -266,6 +266,7 @@ class Race:
         self._running: dict[Attempt, float] = {}
         """The attempts under way, each with its start time."""
         self._errors: dict[Attempt, Exception] = {}
+        self._tried_at: dict[Address, float] = {}
         self._avoided = {server.address for server in servers if now < server.avoided_until}
         self._next_attempt_at = now
         self.deadline: float = now
@@ -298,7 +299,7 @@ class Race:
         untried, started = self._untried_attempts(), None
         if untried and now >= self._start_time(untried[0]):
             started = untried.pop(0)
-            self._running[started] = now
+            self._running[started] = self._tried_at[started.address] = now
             self._record_failure(started, "no answer yet", replace=False)
             self._next_attempt_at = now + ATTEMPT_DELAY
         deadlines = [started_at + self._dialer.seconds for started_at in self._running.values()]
@@ -327,12 +328,8 @@ class Race:
             for rival, started_at in self._running.items()
             if attempt.server in self._avoided and rival not in self._dialer.missed_head_starts
         ]
-        earlier_tries = [
-            started_at + REPEAT_DELAY
-            for rival, started_at in self._running.items()
-            if attempt.repetition and rival.address == attempt.address
-        ]
-        return max([self._next_attempt_at, *head_starts, *earlier_tries])
+        repeat_at = self._tried_at[attempt.address] + REPEAT_DELAY if attempt.repetition else -inf
+        return max([self._next_attempt_at, repeat_at, *head_starts])
 
     def _untried_attempts(self) -> list[Attempt]:
         attempts = (

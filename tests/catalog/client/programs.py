@@ -33,7 +33,7 @@ class Programs:
         self._relay_scopes: list[trio.CancelScope] = []
         self.dial_seconds = 0.0
         """The time that the servers need for each new connection, one after the other."""
-        self._dials = trio.Lock()
+        self._dials, self._refuses_until = trio.Lock(), 0.0
         cluster._network.add("programs")
 
     @asynccontextmanager
@@ -76,8 +76,9 @@ class Programs:
         """End a program: its connections close, and it sends nothing more."""
         client.nursery.cancel_scope.cancel()
 
-    def cut_connections(self) -> None:
-        """Close all connections at both ends, as a proxy does that restarts."""
+    def cut_connections(self, seconds: float = 0.0) -> None:
+        """Close all connections and refuse new ones for a while, as a restarting proxy does."""
+        self._refuses_until = trio.current_time() + seconds
         while self._relay_scopes:
             self._relay_scopes.pop().cancel()
 
@@ -93,6 +94,8 @@ class Programs:
     async def _dial(self, address: str) -> trio.abc.Stream:
         if self._is_balanced and address != BALANCER:
             await trio.sleep_forever()  # the servers are in another network
+        if trio.current_time() < self._refuses_until:
+            raise ConnectionRefusedError
         async with self._dials:
             await trio.sleep(self.dial_seconds)
         target = next(self._backends) if self._is_balanced else address

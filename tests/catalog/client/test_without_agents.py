@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from uuid import uuid4
 
 import pytest
@@ -16,7 +16,9 @@ from catalog import (
     AgentConfig,
     BaseRegistry,
     Denied,
+    KeptTable,
     NotRegistered,
+    Registry,
     Service,
     SessionLost,
     Status,
@@ -131,21 +133,23 @@ async def test_a_provider_that_stopped_during_a_fault_does_not_return(autojump_c
 async def test_an_outage_expires_nobody_who_reconnects_slowly(
     autojump_clock,
 ):
-    """The servers accept 20 connections per second, and each provider needs two."""
+    """The servers take three seconds to accept all connections, two for each provider."""
     quick = evolve(CHECKED, checks=[TtlCheck(4, status=Status.PASSING)])
     async with open_site() as (cluster, programs):
-        for number in range(20):
+        for number in range(10):
             await programs.provide(pod(number, quick))
+        await trio.sleep(2)
+        await cluster.nodes["s1"].put("cluster time", b"has used up half of each TTL")
         before = await cluster.nodes["s1"].lookup("web")
         for name in SERVERS:
             await cluster.crash(name)
         await trio.sleep(120)
-        programs.dial_seconds = 0.05
+        programs.dial_seconds = 0.15
         for name in SERVERS:
             cluster.start_soon(name)
         await trio.sleep(15)
         assert before == await cluster.nodes["s1"].lookup("web")
-        assert 20 == len(before.instances)
+        assert 10 == len(before.instances)
 
 
 @pytest.mark.long
@@ -192,6 +196,9 @@ async def test_a_provider_whose_connections_are_cut_stays_listed(autojump_clock,
             for pause in (0.1, 0.3, 1, 1, 2, 5):
                 programs.cut_connections()
                 await trio.sleep(pause)
+            for seconds in (0.3, 1, 1.4):
+                programs.cut_connections(seconds)
+                await trio.sleep(5)
 
         async with client.registered(PATIENT):
             await trio.sleep(1)
@@ -303,6 +310,77 @@ async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(auto
         assert [pod(0).address] == await healthy(client)
 
 
+async def test_a_stop_script_at_an_agent_does_not_remove_a_provider_elsewhere(autojump_clock):
+    """Its own machine's instance is gone already."""
+    async with open_site(clients=1) as (cluster, programs):
+        await programs.provide(WEB)
+        with pytest.raises(NotRegistered):
+            await cluster.nodes["c1"].deregister("web")
+        assert [WEB.address] == await healthy(cluster.nodes["c1"])
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+async def test_register_moves_an_instance_to_its_new_address(autojump_clock, in_block):
+    """With the default ID, only the port can change."""
+    named = evolve(WEB, id="web-1")
+    moves = [(WEB, evolve(WEB, port=81)), (named, evolve(named, address="10.0.0.8"))]
+    async with open_site() as (_, programs), programs.connect() as client:
+        for old, new in moves:
+            async with client.registered(old) if in_block else nullcontext():
+                await client.register(old)
+                await client.register(new)
+                await trio.sleep(5)
+                assert [new] == [instance.service for instance in await listed(client)]
+                await client.deregister(new.id)
+        assert len(SERVERS) == len(await client.nodes())
+
+
+async def test_an_instance_ends_with_its_last_block_although_a_script_registered_it(autojump_clock):
+    """The script's registration has no TTL."""
+    async with open_site() as (_, programs), programs.connect() as script:
+        provider = await programs.provide(WEB)
+        await script.register(evolve(WEB, tags=["canary"]))
+        programs.kill(provider)
+        await trio.sleep(3)
+        assert () == await listed(script)
+
+
+@pytest.mark.parametrize("call", ["drain", "maintain", "maintain node", "deregister"])
+async def test_a_provider_can_withdraw_an_instance_that_has_expired(autojump_clock, call):
+    """Its next heartbeat must not bring it back healthy, and no server goes into maintenance."""
+    async with (
+        open_site() as (_, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+    ):
+        await trio.sleep(11)
+        await (client.maintain() if call == "maintain node" else getattr(client, call)("web"))
+        with suppress(NotRegistered):
+            await client.heartbeat("web")
+        assert [] == await healthy(client)
+        assert len(SERVERS) == len((await client.lookup("consul")).instances)
+
+
+@define
+class WithReaction(Registry):
+    workers: KeptTable[Service] = Factory(KeptTable)
+
+    def _on_row_removed(self, _table, row):
+        assert isinstance(row, Service)
+
+
+async def test_an_applications_reaction_sees_only_its_own_rows(autojump_clock):
+    """One from 0.10 need not check which table the row was in."""
+    async with (
+        open_cluster(WithReaction, clients=0) as cluster,
+        cluster.connect(*SERVERS) as client,
+    ):
+        async with client.registered(WEB):
+            await client.drain("web")
+            await client.drain("web", terminating=False)
+        assert () == await listed(client)
+
+
 async def test_a_session_can_end_with_its_own_service(autojump_clock):
     """The check is on the instance's node."""
     async with (
@@ -356,7 +434,7 @@ async def test_a_deregistered_instance_stays_away_until_it_is_registered(
         provider, operator = await programs.provide(service), cluster.nodes["c1"]
         await programs.provide(pod(0, service))
         with pytest.raises(NotRegistered, match="NODE/ID"):
-            await operator.deregister("web")
+            await operator.maintain("web")
         if way == "agent":
             await operator.deregister("at-10.0.0.7-80/web")
         else:
@@ -473,14 +551,14 @@ async def test_servers_without_the_part_keep_the_service_on_the_first_node(autoj
 
 
 async def test_a_single_server_on_this_machine_is_an_agent(autojump_clock, caplog):
-    """It gets sessions and services as in 0.10, except a provider at another IP address."""
+    """It gets sessions and services as in 0.10, except a block with another IP address."""
     async with open_cluster(servers=1, clients=0) as cluster, cluster.connect("s1") as client:
         own_host = cluster.nodes["s1"].address.rpartition(":")[0]
         for name, address in {"a": "", "b": own_host, "c": "web.example.org"}.items():
             await client.register(evolve(CHECKED, id=name, address=address))
-        await client.register(evolve(WEB, id="d"))
-        await client.register(evolve(CHECKED, id="e"))
-        nodes = {instance.service.id: instance.node.name for instance in await listed(client)}
+        await client.register(evolve(CHECKED, id="d"))
+        async with client.registered(evolve(CHECKED, id="e")):
+            nodes = {instance.service.id: instance.node.name for instance in await listed(client)}
         assert dict.fromkeys("abcd", "s1") | {"e": "at-10.0.0.7"} == nodes
         async with client.session() as live:
             assert "s1" == live.session.node

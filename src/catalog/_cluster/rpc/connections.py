@@ -51,7 +51,7 @@ T = TypeVar("T")
 DIAL_SECONDS_MAX: Final = 3.0
 """The limit for connecting, including the handshake, but not the lookup of a name."""
 BALANCER_TRIES: Final = 3
-"""The overlapping attempts at a balancer, which may not know yet that a server has failed."""
+"""The attempts in each dial of a balancer; see `Dialer.tries`."""
 DIALERS_MAX: Final = 1024
 """The maximum number of addresses whose last successful DNS lookup is cached."""
 IDLE_SECONDS_MAX: Final = 60.0

@@ -20,7 +20,7 @@ import quorum
 from catalog._cluster.callers import ANY_WRITE, WRITE, Need, needs
 from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.calls import caller, now, registry
-from catalog._registry.kept import Holder, KeptTable
+from catalog._registry.kept import Holder, KeptTable, PartRow
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import UNKNOWN_SERVICE, Services
 from catalog._registry.services.tables import InstanceRow
@@ -36,10 +36,11 @@ OVERRIDES_SECONDS: Final = 7 * 86400.0
 
 
 @frozen
-class Claim:
+class Claim(PartRow):
     """One registration of an instance: by a `registered` block, or by the last `register`."""
 
     service: Service
+    is_block: bool
     registered_at: int
     """The index of the first write. Of several claims, the latest defines the instance."""
     written_at: int
@@ -60,7 +61,7 @@ class Claim:
 
 
 @frozen
-class Overrides:
+class Overrides(PartRow):
     """An instance's maintenance and draining, which outlast its claims."""
 
     maintenance: str | None = None
@@ -124,10 +125,17 @@ class KeptServices:
     overrides: KeptTable[Overrides] = Factory(KeptTable)
 
     @needs()
-    def find(self, service_id: str) -> tuple[str, ...]:
-        """Return `NODE/ID` of each instance that has this ID or this `NODE/ID`."""
+    def find(self, service_id: str, *, default_ids: bool = True) -> tuple[str, ...]:
+        """Return `NODE/ID` of each instance that has this ID or this `NODE/ID`.
+
+        Without `default_ids`, an ID that is just the name of its service matches nothing.
+        """
         claims = self.claims.where("key", service_id) or self.claims.where("service_id", service_id)
-        listed = (claim for claim in claims.values() if not claim.is_revoked)
+        listed = (
+            claim
+            for claim in claims.values()
+            if not claim.is_revoked and (default_ids or claim.service.name != service_id)
+        )
         may_read = caller().may_read
         return tuple(sorted({it.key for it in listed if may_read("service", it.service.name)}))
 
@@ -156,12 +164,14 @@ class KeptServices:
             report: the provider's last heartbeat, if it registers again.
 
         """
-        self._add_node(service, datacenter)
         name, index = claim_key_of(service, holder), now().index
+        if name in self.claims and self.claims[name].key != key_of(service):
+            self.claims.pop(name)  # a block has changed its address
+        self._add_node(service, datacenter)
         old = None if holder is None or holder.begins else self.claims.get(name)
         if old is not None and old.is_revoked:
             raise _not_registered(old.key)
-        claim = Claim(service, old.registered_at if old else index, index)
+        claim = Claim(service, holder is not None, old.registered_at if old else index, index)
         if holder is None:
             self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
         else:
@@ -227,9 +237,9 @@ class KeptServices:
 
     @quorum.command
     def extend(self, seconds: float) -> None:
-        """Give each claim its whole TTL and these seconds, for its provider to reconnect."""
+        """Give each claim its whole TTL, or at least the usual one, plus these seconds."""
         for holder, hold in self.claims.holds.scan().items():
-            self.claims.timers.start_lease(holder, hold.ttl + seconds)
+            self.claims.timers.start_lease(holder, max(hold.ttl, TTL_SECONDS) + seconds)
 
     def _is_current(self, holder: Holder) -> bool:
         """Return whether a block has a claim, and has not written it again since this attempt."""
@@ -294,12 +304,15 @@ class KeptServices:
         else:
             self.overrides.put(key, overrides, ttl=seconds)
 
-    def _on_row_removed(self, table: object, row: Claim) -> None:
+    def _on_part_row_removed(self, table: object, row: Claim) -> None:
         """Let the next claim define the instance, or remove the instance with its last claim."""
         if table is not self.claims:
             return
-        if self._live_claims(row.key):
-            self._write_instance(row.key, retag=True)
+        if others := self._live_claims(row.key):
+            if row.is_block and not row.is_revoked and not any(it.is_block for it in others):
+                self.claims.pop(row.key)  # the provider has stopped, whoever called `register`
+            else:
+                self._write_instance(row.key, retag=True)
             return
         self._keep_overrides(row.key, OVERRIDES_SECONDS)
         if not row.is_revoked:
