@@ -39,6 +39,21 @@ def all_replicas_agree(site: Site) -> None:
         site.wait_until("all servers and workers agree", compare)
 
 
+def agentless_program_works(site: Site) -> None:
+    """With a registry: a program without an agent has never lost its instance or its lock."""
+
+    def count_reports() -> int:
+        return site.agentless.log.read_text().count("still listed and locked")
+
+    def expect_report(before: int) -> None:
+        if count_reports() == before:
+            raise NotYet(f"See {site.agentless.log}.")
+
+    site.start_agentless()
+    if site.agentless.is_started:  # It exits after a loss, which any wait notices.
+        site.wait_until("the program without an agent works", partial(expect_report, count_reports()))
+
+
 def backup_succeeds(site: Site) -> None:
     """A backup succeeds."""
     site.save_backup()
@@ -90,6 +105,7 @@ CHECKS: tuple[Callable[[Site], None], ...] = (
     tokens_are_enforced,  # This is the first one, so that it sees servers that have just started.
     all_machines_serve,
     all_replicas_agree,
+    agentless_program_works,
     backup_succeeds,
     any_server_can_be_lost,  # This is the last one, because an election hides faults.
 )

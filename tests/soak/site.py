@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from tests.soak.kinds.kind import Kind
 from tests.soak.load import Batch, Load, Orders
-from tests.soak.machines import SECRET, Machine, Shell, append_line
+from tests.soak.machines import SECRET, Machine, Service, Shell, append_line
 from tests.soak.waiting import NotYet, wait_until
 
 T = TypeVar("T")
@@ -31,6 +31,8 @@ class Site:
         self.kind, self.home, self.timeout = kind, home, timeout
         self.release = 1
         self.load = Load()
+        self.agentless = Service(home / "agentless.log")
+        """A program that runs on none of the machines, so that no incident hits it."""
         self._started_at = time.monotonic()
         # The network does not depend on the seed, so that two runs can use the same seed at once.
         self._network = f"127.{SystemRandom().randrange(1, 255)}.{SystemRandom().randrange(256)}"
@@ -45,6 +47,7 @@ class Site:
     def close(self) -> None:
         for machine in self.machines:
             machine.kill()
+        self.agentless.kill()
         self.load.close()
 
     @property
@@ -87,6 +90,12 @@ class Site:
                 machine.data.mkdir(exist_ok=True)
                 machine.server.start(self._shell(machine), self.kind.server_command(machine))
 
+    def start_agentless(self) -> None:
+        """Start the program without an agent, unless it runs or this kind has none."""
+        line = self.kind.agentless_command(",".join(self.addresses.values()))
+        if line and not self.agentless.is_started:
+            self.agentless.start(self._shell(self.machines[0]), line)
+
     def discard_data(self, machine: Machine) -> None:
         """Take the directory of a stopped server away."""
         shutil.rmtree(machine.data)
@@ -115,6 +124,7 @@ class Site:
 
         def watchful_attempt() -> T:
             self.load.check_answers()
+            self.agentless.check_alive()
             for machine in self.machines:
                 for service in machine.services:
                     service.check_alive()

@@ -81,6 +81,10 @@ class Kind(ABC):
     def expect_protection(self, machine: Machine) -> None:  # noqa: B027 - most check no tokens
         """Raise `Failure` if a anonymous gets in, and `NotYet` unless the application does."""
 
+    def agentless_command(self, servers: str) -> str:
+        """Return the command of a program without an agent, if this kind has agents."""
+        return ""
+
     def misbehave(self, machine: Machine, run: Run, folder: Path) -> None:  # noqa: B027 - optional
         """Run a troublesome program. All machines do so at once, and share the empty folder."""
 

@@ -96,6 +96,9 @@ class Registry(Kind):
         except ProposalError as error:
             raise NotYet(f"{machine} does not answer: {error}") from None
 
+    def agentless_command(self, servers: str) -> str:
+        return f"python -P {Path(__file__).with_name('agentless.py')} {servers}"
+
     def flood(self, machine: Machine, run: Run) -> str:
         program = Path(__file__).with_name("flood.py")
         return run(machine, f"python -P {program} registry {machine.address}")
