@@ -10,6 +10,7 @@ from catalog._node.local.registrations import LocalState
 from catalog._registry.services import kept
 from catalog._registry.services.kept import KeptServices
 from tests.mutation.framework import NamedTest, caught_by
+from tests.mutation.registry_runs import AgentlessRuns
 
 DIRECT = "tests/catalog/client/test_without_agents.py::test_"
 OWNERS = "tests/catalog/node/local/test_owners.py::test_"
@@ -42,13 +43,19 @@ def provider_moves_to_another_machine(patch):
     patch.setattr(RemoteAgent, "_call_own_agent", RemoteAgent._call_first_agent)
 
 
-@caught_by(NamedTest(f"{DIRECT}a_killed_provider_is_removed_within_three_seconds[no checks-list]"))
+@caught_by(
+    AgentlessRuns("Lingers"),
+    NamedTest(f"{DIRECT}a_killed_provider_is_removed_within_three_seconds[no checks-list]"),
+)
 def closed_connection_goes_unnoticed(patch):
     """A killed provider gets requests until its TTL expires."""
     patch.setattr(providers, "CLOSED_MAX", 0)
 
 
-@caught_by(NamedTest(f"{DIRECT}a_provider_whose_connections_are_cut_stays_listed[list]"))
+@caught_by(
+    AgentlessRuns("Hidden|Definition"),
+    NamedTest(f"{DIRECT}a_provider_whose_connections_are_cut_stays_listed[list]"),
+)
 def cut_connection_counts_as_death(patch):
     """A proxy's restart removes living providers."""
     patch.setattr(OwnClaim, "_write_if_alive", do_nothing)
@@ -67,7 +74,8 @@ def outage_leaves_no_time_to_reconnect(patch):
 
 
 @caught_by(
-    NamedTest(f"{DIRECT}maintenance_and_draining_outlast_a_restart_of_the_provider[servers]")
+    AgentlessRuns("Maintenance"),
+    NamedTest(f"{DIRECT}maintenance_and_draining_outlast_a_restart_of_the_provider[servers]"),
 )
 def maintenance_ends_with_its_provider(patch):
     """A deployment undoes an operator's decision."""
@@ -75,7 +83,8 @@ def maintenance_ends_with_its_provider(patch):
 
 
 @caught_by(
-    NamedTest(f"{DIRECT}no_fault_of_one_server_changes_an_instance_or_ends_a_lock[killed-list]")
+    AgentlessRuns("Doubled"),
+    NamedTest(f"{DIRECT}no_fault_of_one_server_changes_an_instance_or_ends_a_lock[killed-list]"),
 )
 def server_counts_as_agent(patch):
     """A program's services and locks end with the first server."""

@@ -8,11 +8,11 @@ import pytest
 from attrs import frozen
 
 from tests.mutation.framework import Mutation, NamedTest, Verdict
-from tests.simulation.registry import Report, run
+from tests.simulation.registry import Report, agentless, run
 from tests.simulation.registry.wan import federation
 from tests.simulation.registry.wan.workload import WanWorkload
 
-__all__ = ["RegistryRuns", "named"]
+__all__ = ["AgentlessRuns", "RegistryRuns", "named"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
@@ -51,3 +51,12 @@ class RegistryRuns:
         if self.datacenters == 1:
             return run(seed, seconds=SECONDS)
         return federation.run(seed, datacenters=self.datacenters, seconds=SECONDS, users=self.users)
+
+
+@frozen
+class AgentlessRuns(RegistryRuns):
+    """Simulates programs without an agent."""
+
+    def play(self, seed: int) -> Report:
+        """Run one seed."""
+        return agentless.run(seed)

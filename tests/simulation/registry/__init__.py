@@ -4,7 +4,7 @@
 
 It runs the agents as `catalog._node.compose` assembles them, each in a trio loop with its own
 clock, over a network in memory. `world` explains why. `invariants` and `chaos` list the properties
-that are checked.
+that are checked. `agentless` is a second scenario, for programs that have no agent.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from tests.simulation.registry import agentless
 from tests.simulation.registry.chaos import Report, run
 from tests.simulation.registry.fuzz import fuzz
 from tests.simulation.registry.wan.federation import run as run_federation
@@ -32,6 +33,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--length", type=float, help="seconds of fault injection per run")
     parser.add_argument("--datacenters", type=int, default=1, metavar="N", help="joined by a WAN")
     parser.add_argument(
+        "--without-agents", action="store_true", help="run programs that know only the servers"
+    )
+    parser.add_argument(
         "--traffic", action="store_true", help="print the idle traffic between data centres"
     )
     parser.add_argument(
@@ -47,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 0
     if options.fuzz:
         return _fuzz(options.fuzz, options.first)
-    play: Callable[..., Report] = run
+    play: Callable[..., Report] = agentless.run if options.without_agents else run
     if options.datacenters > 1:
         play = partial(run_federation, datacenters=options.datacenters)
     length = {} if options.length is None else {"seconds": options.length}
@@ -58,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             _print(f"seed {seed}: {violation}")
     result = summary(reports, seconds=monotonic() - begun)
     _print(json.dumps(result, indent=2) if options.json else as_text(result))
-    if not result["counts"].get("reads"):
+    if not (options.without_agents or result["counts"].get("reads")):
         sys.stderr.write("no read was answered, so nothing was checked: raise --length\n")
         return 1
     return 1 if result["violations"] else 0
