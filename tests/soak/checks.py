@@ -51,7 +51,9 @@ def agentless_program_works(site: Site) -> None:
 
     site.start_agentless()
     if site.agentless.is_started:  # It exits after a loss, which any wait notices.
-        site.wait_until("the program without an agent works", partial(expect_report, count_reports()))
+        site.wait_until(
+            "the program without an agent works", partial(expect_report, count_reports())
+        )
 
 
 def backup_succeeds(site: Site) -> None:
