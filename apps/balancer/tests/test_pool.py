@@ -321,14 +321,9 @@ def test_a_retry_goes_to_another_address():
     assert {"other"} == {attempt.endpoint.name for attempt in retries}
 
 
-def test_nearer_instances_come_first():
-    """Distant instances of this data centre follow, then the other data centres in order."""
-    order = [
-        endpoint("near", distance=0.001),
-        endpoint("far", distance=0.05),
-        endpoint("dc2", priority=1),
-        endpoint("dc3", priority=2),
-    ]
+def test_nearer_data_centres_come_first():
+    """Each is used only when the instances of all nearer ones are ejected."""
+    order = [endpoint("here"), endpoint("dc2", priority=1), endpoint("dc3", priority=2)]
     pool = pool_of(*order)
     for preferred in order[:-1]:
         assert {preferred.name} == set(send(pool, 5))

@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from math import isfinite
 from typing import Any, Final, Self, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -19,7 +18,7 @@ from attrs import define, evolve, field, frozen
 import catalog
 from catalog.lowlevel import Registrar
 from catalog.operator import AgentStatus, Wan
-from catalog.parts import CheckState, Coordinates
+from catalog.parts import CheckState
 from catalog_balancer.balancer import DRAINING, Balancer
 from catalog_balancer.connection import AgentAccess, Background, keep_trying
 from catalog_balancer.pool import BalancerConfig, Endpoint
@@ -32,7 +31,7 @@ SERVICES_MAX: Final = 1024
 IDLE_SECONDS: Final = 600.0
 """A service without instances is not followed any more if it was not used for this time."""
 MAP_SECONDS: Final = 30.0
-"""The time between two reads of the data centres, and of the distances to other nodes."""
+"""The time between two reads of the data centres."""
 OUTAGE_SECONDS: Final = 15.0
 """Instances that were last known to be current longer ago than this count as out of date."""
 OUTAGE_POLL_SECONDS: Final = 2.0
@@ -264,8 +263,6 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
         while True:
             with suppress(catalog.QuorumError):  # the old map is good enough
                 await follower.read_datacenters(nursery)
-            with suppress(catalog.QuorumError):
-                await follower.read_distances()
             follower.publish()
             await trio.sleep(MAP_SECONDS)
 
@@ -289,8 +286,6 @@ class _ServiceFollower:
     answered: trio.Event = field(factory=trio.Event)
     instances: dict[str, tuple[catalog.Instance, ...]] = field(factory=lambda: {"": ()})
     """By data centre, the nearest first; the empty name is that of `client`."""
-    distances: dict[str, float] = field(factory=dict)
-    """Seconds by node, in the local data centre."""
     inherited: Iterable[catalog.Instance] = ()
     """The instances of other data centres from before a new token or a `fork`."""
 
@@ -344,7 +339,7 @@ class _ServiceFollower:
                 own = await _local_instances(self.client, self.balancer.service)
                 may_differ = own or self.balancer.endpoints  # the last one may have left
                 if may_differ and not self.answered.is_set() and not self.instances[""]:
-                    self.balancer.update(_endpoint(instance, 0, 0.0) for instance in own)
+                    self.balancer.update(_endpoint(instance, 0) for instance in own)
                     _report_outage(
                         self.balancer, "no server has answered, so these are the agent's own"
                     )
@@ -379,27 +374,9 @@ class _ServiceFollower:
                 nursery.start_soon(keep_trying, partial(self.subscribe, name), lambda _: None)
             self.instances[name] = self.instances.pop(name)
 
-    async def read_distances(self) -> None:
-        nodes = {instance.node.name for instance in self.instances[""]}
-        if self.is_remote or len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
-            return
-        me = (await self.client.call(AgentStatus.info)).name
-        reply = await self.client.read_stale(Coordinates.find)
-        places = {coordinate.node: coordinate for coordinate in reply.value}
-        if me in places:
-            distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
-            self.distances = {
-                name: distance for name, distance in distances.items() if isfinite(distance)
-            }
-
     def publish(self) -> None:
-        nearest = min(self.distances.values(), default=0.0)  # for nodes without a coordinate
         self.balancer.update(
-            _endpoint(
-                instance,
-                priority + self.is_remote,
-                0.0 if priority else self.distances.get(instance.node.name, nearest),
-            )
+            _endpoint(instance, priority + self.is_remote)
             for priority, instances in enumerate(self.instances.values())
             for instance in instances
         )
@@ -422,7 +399,7 @@ async def _local_instances(client: catalog.Catalog, name: str) -> list[catalog.I
     ]
 
 
-def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> Endpoint:
+def _endpoint(instance: catalog.Instance, priority: int) -> Endpoint:
     service, node = instance.service, instance.node
     host, port = instance.address, service.port
     if priority and (wan := service.tagged_addresses.get("wan")):
@@ -438,7 +415,6 @@ def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> End
         tags=service.tags,
         meta=service.meta,
         priority=priority,
-        distance=distance,
         problem=next(iter(_problems(instance)), ""),
         row=instance,
     )

@@ -1,12 +1,11 @@
 """The load balancer's sans-IO core.
 
-A request goes to an instance that passes four filters:
+A request goes to an instance that passes three filters:
 
 1. The registry reports it as usable, and it has the wanted tags and metadata.
 2. It is not ejected (see `outliers`), or its probe is due. If all instances are ejected, the fault
    is probably ours or the request's, so all of them are used.
 3. No remaining instance is in a nearer data centre.
-4. It is about as near as the nearest remaining instance.
 
 The policy then chooses among these instances.
 """
@@ -74,9 +73,6 @@ class BalancerConfig:
     """Only instances with all of these tags are used; as in DNS, their case is ignored."""
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     """Only instances with all of these items in their metadata are used."""
-    distance_margin: float = field(default=0.015, validator=ge(0))
-    """Instances whose round-trip time exceeds the shortest by this margin are held in reserve.
-    `inf` ignores distances within a data centre."""
     other_datacenters: bool = True
     """Fail over to the nearest other data centre when no local instance is left."""
     wait: float | None = field(default=None, validator=optional(ge(0)))
@@ -110,8 +106,6 @@ class Endpoint:
     priority: int = field(default=0, kw_only=True)
     """The failover tier; 0 is the local data centre. A tier is used only if all lower tiers are
     exhausted."""
-    distance: float = field(default=0.0, kw_only=True)
-    """The estimated round trip time in seconds."""
     problem: str = field(default="", kw_only=True)
     """Why the registry considers the instance unusable, or empty if it is usable."""
     row: Any = field(default=None, kw_only=True, eq=False)
@@ -205,7 +199,7 @@ class Pool:
         self._rotation = _Rotation(())
         """The instances that pass all filters, until the time `_rotation_until`."""
         self._has_fallbacks = False
-        """True if the filters 3 and 4 have removed instances."""
+        """True if filter 3 has removed instances."""
         self._round_robin = random.getrandbits(32)
         """A random start, so that consumers that start together choose different instances."""
         self._shift = random.getrandbits(32)
@@ -369,16 +363,10 @@ class Pool:
         self._outliers.changed = False
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
-        """Apply the filters 2 to 4."""
+        """Apply the filters 2 and 3."""
         left = [state for state in usable if _is_selectable(state.health, now)] or usable
         priority = min((state.endpoint.priority for state in left), default=0)
-        left = [state for state in left if state.endpoint.priority == priority]
-        limit = min((state.endpoint.distance for state in left), default=0)
-        return [
-            state
-            for state in left
-            if state.endpoint.distance <= limit + self.config.distance_margin
-        ]
+        return [state for state in left if state.endpoint.priority == priority]
 
     def _begin_attempt(
         self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
