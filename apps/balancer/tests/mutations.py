@@ -37,6 +37,32 @@ def ejection_by_chance(patch):
     patch.setattr(OutlierDetector, "_undo_ineffective_ejections", lambda _: None)
 
 
+@caught_by(
+    named("test_a_late_outcome_does_not_affect_an_instance_that_has_returned[timeout-round_robin]")
+)
+def late_timeout_ejects(patch):
+    """An attempt that began before an ejection ejects the instance again after its return."""
+    finish = pool.Pool.finish
+
+    def mutated(self, attempt, **outcome):
+        attempt.epoch = attempt.state.health.epoch
+        finish(self, attempt, **outcome)
+
+    patch.setattr(pool.Pool, "finish", mutated)
+
+
+@caught_by(
+    NamedTest(
+        "apps/balancer/tests/test_fair_share.py::"
+        "test_every_healthy_instance_gets_half_of_its_share[endless streams-round_robin]",
+        table="apps.balancer.tests.mutations",
+    )
+)
+def probe_waits_for_its_body(patch):
+    """An instance stays ejected for as long as the stream of its probe lasts."""
+    patch.setattr(pool.Pool, "answered", lambda *_, **__: None)
+
+
 MUTATIONS = {
     mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
 }

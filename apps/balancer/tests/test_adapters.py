@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -59,6 +60,10 @@ RAW_ANSWERS = {
     "upgrade": b"HTTP/1.1 101 OK\r\nUpgrade: chat\r\nContent-Length: 0\r\n\r\n",
     "other protocol": b"220 mail ready\r\n\r\n",
 }
+UNFINISHED_ANSWERS = {
+    "endless stream": RAW_ANSWERS["half of a stream"],
+    "slow body": RAW_ANSWERS["half"],
+}
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -87,6 +92,11 @@ class Handler(BaseHTTPRequestHandler):
             self.close_connection = True
             return
         self.server.used.append(self)
+        if fault in UNFINISHED_ANSWERS:
+            self.wfile.write(UNFINISHED_ANSWERS[fault])
+            self.server.may_close.wait(TEST_TIMEOUT)
+            self.close_connection = True
+            return
         if fault == "frozen":
             self.rfile.read()
         if fault == "TLS error":
@@ -118,7 +128,7 @@ def serve():
             if tls is not None:
                 server.socket = tls.wrap_socket(server.socket, server_side=True)
             vars(server).update(name=name, fault=fault, seen=[], opened=[], closed=[])
-            vars(server).update(headers=[], used=[])
+            vars(server).update(headers=[], used=[], may_close=threading.Event())
             threading.Thread(target=server.serve_forever, args=[0.01]).start()
             stack.callback(server.shutdown)
             return server
@@ -229,6 +239,29 @@ def test_the_outcome_of_a_request_is_recorded_when_its_body_ends(
         ejected(balancers),
     )
     assert not any(stats.in_flight for stats in balancers["web"].statistics())
+
+
+@pytest.mark.parametrize("adapter", [*ADAPTERS, by_streaming_requests], ids=lambda a: a.__name__)
+@pytest.mark.parametrize("body", UNFINISHED_ANSWERS)
+def test_the_head_of_a_response_decides_a_probe(adapter, agent, provide, body, caplog):
+    """The instance is back while the body is still open, and ejected again when that breaks."""
+    a = provide("a", "silence")
+    with (
+        Balancers(agent.address, config=BalancerConfig(wait=60, ejection=0.001)) as balancers,
+        adapter(balancers, TEST_TIMEOUT) as send,
+        ThreadPoolExecutor() as threads,
+    ):
+        assert ("error", "a") == (outcome(send, "POST", "http://web/"), ejected(balancers))
+        a.fault = body
+        probe = threads.submit(outcome, send, "POST", "http://web/")
+        wait_until(lambda: not ejected(balancers))
+        assert not probe.done()
+
+        a.may_close.set()
+        assert ("error", "a") == (probe.result(), ejected(balancers))
+
+    events = [record.event for record in caplog.records if hasattr(record, "instance")]
+    assert {"instance_ejected": 2, "instance_returned": 1} == Counter(events)
 
 
 def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, provide):

@@ -24,7 +24,7 @@ from catalog import (
     blocking,
 )
 from catalog.operator import Wan
-from catalog.parts import Coordinates
+from catalog.parts import Coordinate, Coordinates
 from catalog.testing import open_cluster
 from catalog_balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog_balancer.connection import AgentAccess
@@ -153,6 +153,21 @@ def test_the_registry_says_why_an_instance_is_not_used(agent):
         agent.heartbeat("a")
         wait_until(lambda: not web.statistics()[0].endpoint.problem)
         assert 81 == port_of(web)
+
+
+async def test_instances_that_seem_far_away_get_their_share(autojump_clock):
+    """After a busy start, the coordinates can put a machine of the same rack at 130 ms."""
+    web = Balancer("web", BalancerConfig(policy="round_robin"))
+    async with open_cluster(servers=1, clients=1) as cluster:
+        agent = cluster.nodes["s1"]
+        await agent.register(Service("web", port=81))
+        await cluster.nodes["c1"].register(Service("web", port=82))
+        places = Coordinate("s1", (0.0,) * 8), Coordinate("c1", (0.13,) + (0.0,) * 7)
+        await agent.do(Coordinates.update, places)
+        agent.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(3)
+
+        assert [81, 81, 82, 82] == sorted(port_of(web) for _ in range(4))
 
 
 def datacenter(name, *join):

@@ -309,6 +309,89 @@ def test_requests_that_were_in_flight_do_not_change_an_ejection():
     assert {"a", "b"} == set(send(pool, 20, now=2.0))
 
 
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("failure", ["timeout", "", None])
+def test_a_late_outcome_does_not_affect_an_instance_that_has_returned(policy, failure):
+    """It neither ejects the instance nor makes it look slow."""
+    pool = pool_of("a", policy=policy)
+    first, late = pool.start(now=0), pool.start(now=0)
+    pool.update(map(endpoint, "ab"))
+    pool.finish(first, now=0, failure="reset")
+    send(pool, 10, now=30)
+
+    pool.finish(late, now=30, failure=failure)
+
+    assert "" == ejected(pool)
+    assert 50 == pytest.approx(send(pool, 100, now=30)["a"], abs=1)
+
+
+def test_a_probe_that_times_out_after_a_later_one_has_succeeded_ejects_nothing():
+    pool = pool_of("a")
+    send(pool, 1, failing="a")
+    hanging = pool.start(now=1)
+    send(pool, 1, now=40)
+
+    pool.finish(hanging, now=61, failure="timeout")
+
+    assert "" == ejected(pool)
+
+
+def test_a_request_that_fails_everywhere_undoes_only_its_own_ejections():
+    """The first request began before another one ejected `a`."""
+    pool = pool_of("a")
+    late = pool.start(now=0)
+    send(pool, 1, failing="a")
+    pool.update(map(endpoint, "ab"))
+    pool.finish(late, now=0, failure="reset")
+    second = pool.retry([late], now=0)
+    pool.finish(second, now=0, failure="reset")
+
+    assert "no other instance is left" == pool.retry([late, second], now=0)
+    assert "ab" == ejected(pool)
+
+
+def test_a_request_that_breaks_the_connection_to_every_instance_ejects_none():
+    """The request is probably at fault."""
+    pool = pool_of(*"ab")
+    attempts = [pool.start(now=0)]
+    while not isinstance(attempts[-1], str):
+        pool.finish(attempts[-1], now=0, failure="reset")
+        attempts.append(pool.retry(attempts, now=0))
+
+    assert "" == ejected(pool)
+
+
+@pytest.mark.parametrize(("head", "body"), [("", "reset"), ("status 500", "status 500")])
+def test_a_probe_that_fails_in_its_head_or_its_body_doubles_the_ejection_once(head, body):
+    """A good head ends the ejection until the body breaks."""
+    pool = pool_of("a")
+    send(pool, 1, failing="a")
+    probe = pool.start(now=1)
+    pool.update(map(endpoint, "ab"))
+
+    pool.answered(probe, now=1, failure=head)
+    assert ("a" if head else "") == ejected(pool)
+    pool.finish(probe, now=1, failure=body)
+
+    assert {"b"} == set(send(pool, 10, now=2.9))
+    assert {"a", "b"} == set(send(pool, 10, now=3))
+
+
+def test_ten_ejections_a_minute_are_logged_and_so_are_their_returns():
+    """The others are logged later if they last."""
+    names = "abcdefghijkl"
+    pool = pool_of(*names, "z", policy="round_robin")
+
+    def logged(now, failing):
+        send(pool, 200, now=now, failing=failing)
+        return Counter(reason for _, reason in pool.changes_to_log(now=now))
+
+    assert {"refused": 10} == logged(0, names)
+    assert {} == logged(30, names)
+    assert {"refused": 2} == logged(60, names)
+    assert {"": 12} == logged(90, "")
+
+
 def test_a_retry_goes_to_another_address():
     """The workers of one server may each have registered an ID of their own."""
     pool = pool_of(*"abcdefgh", Endpoint("other", "10.0.0.2", 80))

@@ -119,6 +119,7 @@ async def _attempt(
     earlier = request.response
     try:
         response = await handler(request)
+        exchange.note_head(response.status)
         await _receive_if_short(response)
     except FAILURES as error:
         sent = request.response is not earlier or not isinstance(error, NOT_SENT)

@@ -10,6 +10,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from logging import WARNING
 from math import inf
 from random import Random
 from types import TracebackType
@@ -19,6 +20,7 @@ from weakref import WeakSet
 import sniffio
 import trio
 
+from catalog_balancer.log import log_event
 from catalog_balancer.outliers import Failure
 from catalog_balancer.pool import (
     Attempt,
@@ -154,14 +156,31 @@ class Balancer:
             self._record_results()
             yield self._pool
             self._record_results()
+            changes = self._pool.changes_to_log(now=time.monotonic())
+        self._log(changes)
 
     def _finish_attempt(self, attempt: Attempt, failure: str | None, kind: Failure) -> None:
         self._pending_results.append((attempt, time.monotonic(), failure, kind))
         if self._lock.acquire(blocking=False):  # otherwise its holder or the next one records it
             try:
                 self._record_results()
+                changes = self._pool.changes_to_log(now=time.monotonic())
             finally:
                 self._lock.release()
+            self._log(changes)
+
+    def _log(self, changes: Iterable[tuple[Endpoint, str]]) -> None:
+        """Log ejections and returns. Do not hold the lock, because a handler may call a service."""
+        for endpoint, reason in changes:
+            service, name = self.service, f"{endpoint.name} at {endpoint.address}"
+            if reason:
+                text = "service %(service)r: %(instance)s is ejected until it recovers: %(reason)s"
+                log_event(
+                    WARNING, "instance_ejected", text, service=service, instance=name, reason=reason
+                )
+            else:
+                text = "service %(service)r: %(instance)s is no longer ejected"
+                log_event(WARNING, "instance_returned", text, service=service, instance=name)
 
     def _record_results(self) -> None:
         while self._pending_results:
@@ -305,6 +324,12 @@ class Pick:
     def _count_in_flight(self, attempt: Attempt | str | None) -> None:
         if isinstance(attempt, Attempt):
             self._balancer._in_flight[attempt.endpoint.address] += 1
+
+    def _answered(self, failure: str) -> None:
+        attempt = self._current_attempt
+        if attempt is not None and attempt.state.health.ejected:  # most responses need no lock
+            with self._balancer._locked() as pool:
+                pool.answered(attempt, now=time.monotonic(), failure=failure)
 
     def _finish(self, failure: str | None, kind: Failure = Failure.NO_ANSWER) -> None:
         if (attempt := self._current_attempt) is not None:

@@ -65,6 +65,10 @@ class Exchange(Pick):
         failure = describe(error) if is_unclear else error
         return self.retry(failure, safe=self.is_repeatable or not sent)
 
+    def note_head(self, status: int) -> None:
+        """Record the head of a response, before any of its body is read. It decides a probe."""
+        self._answered("" if status < 500 else f"status {status}")
+
     def retry_status(self, status: int) -> bool:
         """Return whether to try another instance. If not, call `end` when the body is complete."""
         if status in UNAVAILABLE and self.is_repeatable:

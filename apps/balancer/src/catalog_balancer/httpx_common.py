@@ -167,6 +167,7 @@ class SyncTransport(_Transport):
                 pool = self._connections.of(balancer, instance.address, request.url.host)
                 try:
                     response = pool.handle_request(self._rewrite_request(request, instance))
+                    exchange.note_head(response.status_code)
                     if _has_small_body(response):
                         with closing(response.stream) as stream:
                             response.stream = self.library.ByteStream(b"".join(stream))
@@ -232,6 +233,7 @@ class AsyncTransport(_Transport):
                     response = await pool.handle_async_request(
                         self._rewrite_request(request, instance)
                     )
+                    exchange.note_head(response.status_code)
                     if _has_small_body(response):
                         async with aclosing(response.stream) as stream:
                             chunks = [chunk async for chunk in stream]

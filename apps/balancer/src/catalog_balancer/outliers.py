@@ -11,6 +11,8 @@ small samples.
   the others'. Such ejections never remove more than half of the responding instances.
 * When its ejection expires, an instance gets one request, the probe, as in Finagle. A success ends
   the ejection, and a failure doubles it. So does another ejection soon afterwards.
+* An attempt counts only if no ejection of its instance began or ended while it ran. A timeout
+  reports on the past, and must not eject an instance that has recovered since.
 """
 
 from __future__ import annotations
@@ -94,6 +96,8 @@ class Health:
     """The seconds of its last ejection."""
     changed_at: float = -inf
     """The time at which an ejection last began or ended."""
+    epoch: int = 0
+    """Increases whenever an ejection begins, is prolonged or ends."""
     probe_at: float = inf
     harm: float = 0.0
     """The error rate of all instances together in the comparison that ejected it."""
@@ -107,8 +111,8 @@ class OutlierDetector:
     def __init__(self, ejection: float, ejection_max: float) -> None:
         self.instances: Sequence[Health] = ()
         """The instances that the registry reports as usable."""
-        self.changed = False
-        """True if an ejection has begun or ended; the reader resets it."""
+        self.epoch = 0
+        """Increases with the epoch of any instance."""
         self._ejection, self._ejection_max = ejection, ejection_max
         self._total = Counts()
         self._last_error_at: dict[Health, float] = {}
@@ -124,13 +128,13 @@ class OutlierDetector:
         }
         self._limit_ejections()
 
-    def succeeded(self, health: Health, *, started: float, now: float) -> None:
-        """Record the success of an attempt that began at `started`."""
+    def succeeded(self, health: Health, *, now: float) -> None:
+        """Record a success, which ends an ejection."""
         self._count_result(health, SUCCESS)
         self._last_error_at.clear()
         health.consecutive = 0
         health.unanswered -= health.unanswered / REQUEST_VOLUME
-        if health.ejected and started >= health.changed_at:
+        if health.ejected:
             self.restore(health)
             health.changed_at = now
 
@@ -171,7 +175,12 @@ class OutlierDetector:
     def restore(self, health: Health) -> None:
         """End an ejection, if there is one."""
         if health.ejected:
-            health.ejected, health.own, self.changed = None, Counts(), True
+            self._begin_epoch(health, None)
+
+    def _begin_epoch(self, health: Health, ejected: Failure | None) -> None:
+        health.ejected, health.own = ejected, Counts()
+        health.epoch += 1
+        self.epoch += 1
 
     def _count_result(self, health: Health, result: Counts) -> None:
         if health.own.results >= REQUEST_VOLUME and not health.ejected:
@@ -212,10 +221,10 @@ class OutlierDetector:
         return rates[(len(rates) - 1) // 2] if rates else 0.0
 
     def _eject(self, health: Health, failure: Failure, duration: float, now: float) -> None:
-        health.ejected, self.changed = failure, True
+        self._begin_epoch(health, failure)
         health.duration = min(max(duration, self._ejection), self._ejection_max)
         health.changed_at, health.probe_at = now, now + health.duration
-        health.own, health.total_before = Counts(), self._total
+        health.total_before = self._total
         self._limit_ejections()
 
     def _ejection_budget(self) -> int:

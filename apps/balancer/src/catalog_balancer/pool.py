@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 from ipaddress import ip_address
@@ -44,6 +44,9 @@ GOLDEN_RATIO: Final = 0.618
 """Steps of this part of a circle spread most evenly over it."""
 REASONS_MAX: Final = 10
 """The instances that an error describes."""
+LOGGED_EJECTIONS_MAX: Final = 10
+LOG_SECONDS: Final = 60.0
+"""At most `LOGGED_EJECTIONS_MAX` ejections of one service are logged within this time."""
 HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?")
 """A host name. The last label is not a number, or it would be an IP address."""
 
@@ -143,11 +146,12 @@ class _State:
     health: Health = field(factory=Health)
     failure: str = ""
     """The reason of its last failure."""
+    is_logged_as_ejected: bool = False
     hashed: bytes = b""
     """The name for consistent hashing; it includes the address only if the name is not unique."""
 
 
-@frozen(eq=False)
+@define(eq=False)
 class Attempt:
     """One request to one instance. It must be passed to `Pool.finish` once."""
 
@@ -155,7 +159,11 @@ class Attempt:
     started: float
     is_probe: bool
     state: _State = field(repr=False)
+    epoch: int
+    """The outcome counts only while the instance's `Health.epoch` has this value."""
     has_key: bool = False
+    is_charged: bool = False
+    """True once a failure of this attempt has counted against the instance."""
 
 
 class _Rotation:
@@ -205,6 +213,9 @@ class Pool:
         self._shift = random.getrandbits(32)
         self._outliers = OutlierDetector(config.ejection, config.ejection_max)
         self._rotation_until = -inf
+        self._rotation_epoch = self._logged_epoch = self._outliers.epoch
+        self._logged_at = deque([-inf] * LOGGED_EJECTIONS_MAX, LOGGED_EJECTIONS_MAX)
+        """When the latest ejections were logged."""
         self._budget = config.retry_burst
         self._budget_at: float | None = None
 
@@ -231,7 +242,7 @@ class Pool:
 
         Requests with equal keys go to the same instance. If it leaves, only its keys move.
         """
-        if now >= self._rotation_until or self._outliers.changed:
+        if now >= self._rotation_until or self._rotation_epoch != self._outliers.epoch:
             self._rebuild_rotation(now)
         if not self._rotation.choices:
             return None
@@ -256,7 +267,8 @@ class Pool:
         )
         self._refill_retry_budget(now, 0.0)
         if not choices or len(earlier) >= self.config.attempts_max:
-            self._outliers.excuse([state.health for state in tried])
+            if all(attempt.is_charged for attempt in earlier):
+                self._outliers.excuse([state.health for state in tried])
             if choices:
                 return f"it has had its {self.config.attempts_max} attempts"
             return "no other instance is left"
@@ -264,6 +276,17 @@ class Pool:
             return "the retry budget is used up"
         self._budget -= 1
         return self._begin_attempt(_Rotation(choices), self._random.getrandbits(32), key, now)
+
+    def answered(self, attempt: Attempt, *, now: float, failure: str = "") -> None:
+        """Record the head of a response, which decides a probe: its body may stream for hours.
+
+        `failure` describes a server error. The attempt must still be passed to `finish`.
+        """
+        health = attempt.state.health
+        if health.ejected and attempt.epoch == health.epoch:
+            self._judge(attempt, failure, Failure.SERVER_ERROR, now)
+            if not failure:
+                attempt.epoch = health.epoch  # a body that breaks ejects the instance again
 
     def finish(
         self,
@@ -284,6 +307,9 @@ class Pool:
         """
         state, health = attempt.state, attempt.state.health
         state.in_flight -= 1
+        state.failures += bool(failure) and kind is not Failure.CLIENT_ERROR
+        if attempt.epoch != health.epoch:
+            return
         took = now - attempt.started
         is_first = state.measured_at == -inf  # a quick error must not set the first latency either
         if failure == "" or took > (UNMEASURED_SECONDS if is_first else state.latency):
@@ -293,17 +319,28 @@ class Pool:
                 health.probe_at, self._rotation_until = now + health.duration, -inf
             return
         state.error_rate += ERROR_WEIGHT * (bool(failure) - state.error_rate)
-        if not failure or kind is Failure.CLIENT_ERROR:
-            self._outliers.succeeded(health, started=attempt.started, now=now)
-            return
-        state.failures += 1
-        state.failure = failure
-        # With one key, the other instances get no requests either, and so they are a reserve.
-        fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
-        has_reserve = self._has_fallbacks or fails_alone
-        self._outliers.failed(
-            health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
-        )
+        self._judge(attempt, failure, kind, now)
+
+    def changes_to_log(self, *, now: float) -> list[tuple[Endpoint, str]]:
+        """Return the new ejections with their reasons, and the returns with an empty string.
+
+        An ejection beyond the rate limit is held back until a later change, such as a failed
+        probe. If it has ended by then, neither it nor the return is reported.
+        """
+        if self._logged_epoch == self._outliers.epoch:
+            return []
+        self._logged_epoch, changes = self._outliers.epoch, []
+        for state in self._states.values():
+            is_ejected = state.health.ejected is not None
+            if is_ejected == state.is_logged_as_ejected:
+                continue
+            if is_ejected:
+                if now < self._logged_at[0] + LOG_SECONDS:
+                    continue
+                self._logged_at.append(now)
+            state.is_logged_as_ejected = is_ejected
+            changes.append((state.endpoint, state.failure if is_ejected else ""))
+        return changes
 
     def addresses(self) -> set[str]:
         """Return the addresses of usable instances with the required tags and metadata."""
@@ -348,6 +385,20 @@ class Pool:
             return f"{endpoint.host!r} is neither a host name nor an IP address"
         return endpoint.problem or ("" if endpoint.weight else "its weight is 0")
 
+    def _judge(self, attempt: Attempt, failure: str, kind: Failure, now: float) -> None:
+        """Pass an outcome to the outlier detection."""
+        health = attempt.state.health
+        if not failure or kind is Failure.CLIENT_ERROR:
+            self._outliers.succeeded(health, now=now)
+            return
+        attempt.state.failure, attempt.is_charged = failure, True
+        # With one key, the other instances get no requests either, and so they are a reserve.
+        fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
+        has_reserve = self._has_fallbacks or fails_alone
+        self._outliers.failed(
+            health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
+        )
+
     def _record_latency(self, state: _State, took: float, now: float) -> None:
         share = max(LATENCY_WEIGHT, min(1.0, (now - state.measured_at) / LATENCY_SECONDS))
         state.latency += share * (took - state.latency)
@@ -360,7 +411,7 @@ class Pool:
         ]
         self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
         self._has_fallbacks = len(choices) + len(waiting) < len(self._usable)
-        self._outliers.changed = False
+        self._rotation_epoch = self._outliers.epoch
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
         """Apply the filters 2 and 3."""
@@ -382,7 +433,7 @@ class Pool:
         is_probe = state.health.ejected is not None and state.health.probe_at <= now
         if is_probe:  # the next one is due only if this one takes very long
             state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
-        return Attempt(state.endpoint, now, is_probe, state, has_key=key is not None)
+        return Attempt(state.endpoint, now, is_probe, state, state.health.epoch, key is not None)
 
     def _better_of_two(self, first: _State, rotation: _Rotation, now: float) -> _State:
         """Return the instance whose turn it is, or another one that is less loaded for its weight.

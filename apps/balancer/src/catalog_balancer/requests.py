@@ -198,6 +198,7 @@ class Adapter(HTTPAdapter):
         _unsent.set(False)
         try:
             response = super().send(redirected, **options)
+            exchange.note_head(response.status_code)
             if not options.get("stream"):
                 _ = response.content  # a failure in the body belongs to this attempt
         except FAILURES as error:
