@@ -33,6 +33,7 @@ from tests.mutation import (
     replicas,
     replication,
     rollouts,
+    saved_lists,
     scheduler,
     secret,
     security,
@@ -79,6 +80,7 @@ MODULES = (
     offers,
     api,
     rollouts,
+    saved_lists,
     simulators,
     twins,
 )

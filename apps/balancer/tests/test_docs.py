@@ -3,18 +3,21 @@
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from apps.balancer.tests.conftest import wait_until
-from catalog import AgentConfig, blocking
+from apps.balancer.tests.test_adapters import serve
+from catalog import AgentConfig, Service, blocking
 from quorumkit import free_ports
 from tests.docs.test_registries import blocks, files, run, running
 from tests.examples.test_examples import check_example
 from tests.project.test_logs import documented_events, logged_events
 
-__all__ = ["files"]  # the fixture that gives each test a directory of its own
+__all__ = ["files", "serve"]  # fixtures; `files` gives each test a directory of its own
 
 APP = Path(__file__).resolve().parents[1]
 CALLING = blocks((APP / "docs" / "calling.md").read_text(), "example")
@@ -86,6 +89,25 @@ with catalog.blocking.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0"), 
 """
 
     assert "10.0.1.1:8000\n" == run("-c", program)
+
+
+def test_a_consumer_prefers_its_zone_and_falls_back_to_the_others(agent, serve, monkeypatch):
+    monkeypatch.setenv("CATALOG_AGENT", agent.address)
+    for zone in "ab":
+        agent.register(Service("web", id=zone, port=serve(zone).server_port, meta={"zone": zone}))
+    names: dict[str, Any] = {}
+    exec(CALLING["zone"], names)
+
+    def zones():
+        return {names["get"]("http://web/").text for _ in range(10)}
+
+    with ExitStack() as cleanup:
+        for client in (names["nearby"], names["anywhere"]):
+            cleanup.enter_context(client._transport._balancers)
+            cleanup.callback(client.close)
+        wait_until(lambda: zones() == {"a"})
+        agent.deregister("a")
+        wait_until(lambda: zones() == {"b"})
 
 
 @pytest.mark.long

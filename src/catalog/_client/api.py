@@ -27,9 +27,11 @@ import quorum
 from catalog._client.base import BaseCatalog
 from catalog._client.kept_services import ServiceRouter
 from catalog._client.key_subscription import KeySubscription
+from catalog._client.late_start import start_now_or_later
 from catalog._client.locks import Held, LiveSession
 from catalog._client.registered import Listing
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
+from catalog._client.saved_lists import ListDirectory, SavedList
 from catalog._client.subscriptions import Subscribing, Subscription, answer_of
 from catalog._cluster.agent_info import Member
 from catalog._cluster.config.addresses import parse_address
@@ -63,6 +65,7 @@ from catalog._registry.steps import RegisterService, Step
 from catalog._registry.transactions import Aborted, Outcome, Transactions, check_steps, expanded
 from catalog.errors import ConfigError, Denied, NotRegistered, ProtocolError, TokenNotFound
 from catalog.limits import clip
+from quorumkit._durable_files import absolute_path
 from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import address_list
 from quorumkit._system import require_trio
@@ -102,6 +105,8 @@ class Catalog(BaseCatalog):
 
     _router = ServiceRouter(None)
     """Without a connection it has no state, so all agents share it."""
+    _lists: ListDirectory | None = None
+    """The `cache_dir` of `connect`."""
 
     async def members(self) -> tuple[Member, ...]:
         """Return all known members of the gossip pool, including the agent, sorted by name."""
@@ -609,8 +614,16 @@ class Catalog(BaseCatalog):
             remote_contact = trio.current_time() - SILENCE_SECONDS_MAX if self._datacenter else inf
             return min(agent_contact, remote_contact)
 
+        token = self._token or self._access.default_token()
+        saved = self._lists and SavedList(self._lists, self._datacenter, name.lower(), token)
         subscription = Subscription(
-            name, lookup, self.random, follow, last_contact, check_access=self._check_access
+            name,
+            lookup,
+            self.random,
+            follow,
+            last_contact,
+            check_access=self._check_access,
+            saved=saved,
         )
         return Subscribing(subscription, self.nursery)
 
@@ -630,9 +643,10 @@ class Catalog(BaseCatalog):
 class Client(Catalog):
     """A connection to an agent in another process, created by `connect`."""
 
-    def __init__(self, access: RemoteAgent) -> None:
+    def __init__(self, access: RemoteAgent, lists: ListDirectory | None = None) -> None:
         super().__init__(access)
         self._remote, self._router = access, ServiceRouter(access)
+        self._lists = lists
 
     def at(self, datacenter: str) -> Self:
         """See `Catalog.at`."""
@@ -662,6 +676,7 @@ async def connect(
     agent: str | Iterable[str] | None = None,
     registry_type: type[BaseRegistry] = Registry,
     *,
+    cache_dir: str | Path | None = None,
     cluster: str | None = None,
     timeout: float = TIMEOUT_SECONDS,
     secret: str | None = None,
@@ -679,6 +694,9 @@ async def connect(
             Otherwise the servers keep them; see `Catalog.registered`. Defaults to
             `QUORUM_SERVERS`, which `python -m catalog serve` sets for its application.
         registry_type: the class that the servers replicate, or one with the parts that you call.
+        cache_dir: a directory in which subscriptions to services save their last list, so that the
+            program can start during an outage; see `Subscription.from_disk`. The block is then
+            entered even if no agent answers, and the client connects later, regardless of `wait`.
         cluster: the expected cluster name, or `None` to accept any. Either way, the client stays
             with the first cluster it reaches.
         timeout: how long to retry a call while no agent is reachable, in seconds.
@@ -692,7 +710,8 @@ async def connect(
 
     Raises:
         ConfigError: `agent` is not `host:port`.
-        NoServers: no agent of `cluster` answers at this address.
+        NoServers: no agent of `cluster` answers at this address. With `cache_dir`, only if the
+            agent rejects the client, for example because of a wrong secret.
 
     """
     require_trio("catalog")
@@ -710,5 +729,13 @@ async def connect(
         remote = RemoteAgent(
             connections, addresses, nursery, registry_type, timeout=timeout, token=token
         )
-        await remote.start(wait=wait)
-        yield Client(remote)
+        lists = None
+        if cache_dir is None:
+            await remote.start(wait=wait)
+        else:
+            # The cluster's ID is unknown until an agent answers, so these settings stand in for it.
+            settings = (sorted(addresses), cluster or "", secret, tls and str(tls.ca))
+            lists = ListDirectory(absolute_path(cache_dir), repr(settings), remote.identity)
+            nursery.start_soon(lists.run)
+            await start_now_or_later(remote)
+        yield Client(remote, lists)

@@ -103,6 +103,11 @@ class SubscriptionFacade(Generic[V, T]):
         return self._subscription.known
 
     @property
+    def from_disk(self) -> bool:
+        """True while `view` is the list saved in `cache_dir`, because nobody has answered yet."""
+        return self._subscription.from_disk
+
+    @property
     def index(self) -> int:
         """The log index up to which `view` is complete, or 0 before the first response."""
         return self._subscription.index

@@ -19,6 +19,7 @@ import trio
 from attrs import frozen
 
 from quorumkit._durable_files import absolute_path
+from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._net.streams import Encryption, TlsStream
 from quorumkit._tls.secret import SECRET_OPTIONS
 from quorumkit._tls.tls_contexts import PrivateContext, SecretContext
@@ -352,7 +353,7 @@ async def start_tls(
     except trio.BrokenResourceError as error:
         cause = error.__cause__
         if not server_side and not stream.encryption.has_received:
-            raise failure(NO_REPLY) from error
+            raise with_code(failure(NO_REPLY), ErrorCode.NO_REPLY) from error
         if server_side and not isinstance(cause, ssl.SSLError):
             raise  # the caller gave up, for example because another server was faster
         if not server_side:

@@ -82,7 +82,10 @@ class AgentAccess:
         token: str | None,
         secret: str | None = None,
         registry_type: type[catalog.BaseRegistry] = catalog.Registry,
+        *,
+        cache_dir: str | Path | None = None,
     ) -> None:
+        self._cache_dir = cache_dir
         self.address, self.tls = _agent(address), _tls(tls)
         self._secret, self._registry_type = secret, registry_type
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
@@ -114,7 +117,11 @@ class AgentAccess:
         async def connected() -> None:
             async with (
                 catalog.connect(
-                    self.address, self._registry_type, secret=self._secret, tls=self.tls
+                    self.address,
+                    self._registry_type,
+                    cache_dir=self._cache_dir,
+                    secret=self._secret,
+                    tls=self.tls,
                 ) as client,
                 trio.open_nursery() as nursery,
             ):

@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, Self, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -75,6 +76,8 @@ class Balancers:
             `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
         token: an access token; by default the contents of `$CATALOG_TOKEN_FILE`, else
             `$CATALOG_TOKEN`.
+        cache_dir: a directory for the last list of each service, which a program that starts during
+            an outage of the registry uses; by default `$CATALOG_CACHE_DIR`, or else none.
         config: the settings of all balancers.
         services: per-service settings, keyed by case-insensitive service name.
         follow: for a custom registry, a function `(client, balancer)` that calls `balancer.update`
@@ -94,12 +97,14 @@ class Balancers:
         secret: str | None = None,
         tls: Tls | None = None,
         token: str | None = None,
+        cache_dir: str | Path | None = None,
         config: BalancerConfig | None = None,
         services: Mapping[str, BalancerConfig] | None = None,
         follow: Callable[[Any, Balancer], object] | None = None,
         registry_type: type[catalog.BaseRegistry] = catalog.Registry,
     ) -> None:
-        self._access = AgentAccess(agent, tls, token, secret, registry_type)
+        cache_dir = cache_dir or os.environ.get("CATALOG_CACHE_DIR") or None
+        self._access = AgentAccess(agent, tls, token, secret, registry_type, cache_dir=cache_dir)
         self._config = config or BalancerConfig()
         self._configs = {name.lower(): settings for name, settings in (services or {}).items()}
         self._user_follow = None if follow is None else UserFollow(follow)
@@ -288,6 +293,9 @@ class _ServiceFollower:
     """By data centre, the nearest first; the empty name is that of `client`."""
     inherited: Iterable[catalog.Instance] = ()
     """The instances of other data centres from before a new token or a `fork`."""
+    has_agent_copy: bool = False
+    from_disk: bool = False
+    """True if the saved list was used, and the agent's copy has not replaced it."""
 
     async def subscribe(self, datacenter: str) -> None:
         client = self.client.at(datacenter) if datacenter else self.client
@@ -298,10 +306,24 @@ class _ServiceFollower:
             if not datacenter:
                 nursery.start_soon(self.report_outages, subscription)
             async for _ in subscription:
-                if (instances := subscription.view.instances) is not self.instances[datacenter]:
+                instances = subscription.view.instances
+                if subscription.from_disk:
+                    self.use_saved_list(datacenter, instances)
+                    continue
+                if instances is not self.instances[datacenter]:
                     self.instances[datacenter] = instances
                     self.publish()
                 self.answered.set()
+
+    def use_saved_list(self, datacenter: str, instances: tuple[catalog.Instance, ...]) -> None:
+        """Use the list from `cache_dir`, unless the agent or this process knows a newer one."""
+        if datacenter:
+            self.instances[datacenter] = self.instances[datacenter] or instances
+            self.publish()
+        elif not self.has_agent_copy and not self.balancer.endpoints:
+            self.instances[""], self.from_disk = instances, True
+            self.publish()
+            _report_outage(self.balancer, "no server has answered, so this is the saved list")
 
     async def use_agent_copy(self) -> None:
         """Make the agent keep a copy of the service, and use that until a server has answered.
@@ -318,8 +340,10 @@ class _ServiceFollower:
                     consistency=catalog.Consistency.STALE,
                     max_age=CACHE_SECONDS,
                 )
-                if not self.answered.is_set() and copy.instances and not self.knows_distant():
-                    self.instances[""] = copy.instances
+                self.has_agent_copy = True
+                replaces = self.from_disk or (copy.instances and not self.knows_distant())
+                if replaces and not self.answered.is_set():
+                    self.instances[""], self.from_disk = copy.instances, False
                     self.publish()
                     _report_outage(
                         self.balancer, "no server has answered, so this is the agent's copy"
@@ -327,22 +351,29 @@ class _ServiceFollower:
             await trio.sleep(CACHE_SECONDS if self.answered.is_set() else OUTAGE_POLL_SECONDS)
 
     async def use_own_instances(self) -> None:
-        """Use the instances that are registered with the agent while no others are known."""
+        """Use the instances that are registered with the agent while no others are known.
+
+        In a saved list, they replace the instances of the agent's node.
+        """
         while not self.is_remote:
             await trio.sleep(OUTAGE_POLL_SECONDS)
-            if self.answered.is_set() or self.instances[""] or self.knows_distant():
+            if self.has_list() or self.knows_distant():
                 return
             with suppress(catalog.QuorumError):  # the subscription reports errors
                 here = f"{(await self.client.call(AgentStatus.info)).name}/"
-                if not all(endpoint.name.startswith(here) for endpoint in self.balancer.endpoints):
-                    return  # it knows more, from before a new token or a `fork`
                 own = await _local_instances(self.client, self.balancer.service)
-                may_differ = own or self.balancer.endpoints  # the last one may have left
-                if may_differ and not self.answered.is_set() and not self.instances[""]:
-                    self.balancer.update(_endpoint(instance, 0) for instance in own)
-                    _report_outage(
-                        self.balancer, "no server has answered, so these are the agent's own"
-                    )
+                endpoints = self.balancer.endpoints
+                others = [endpoint for endpoint in endpoints if not endpoint.name.startswith(here)]
+                if self.has_list() or (others and not self.from_disk):
+                    return  # it knows more, perhaps from before a new token or a `fork`
+                if own or endpoints:  # the last one may have left
+                    self.balancer.update([*others, *(_endpoint(instance, 0) for instance in own)])
+                    source = "from the saved list" if others else "the agent's own"
+                    _report_outage(self.balancer, f"no server has answered, so these are {source}")
+
+    def has_list(self) -> bool:
+        """Return whether a server or the agent's copy has supplied the instances."""
+        return self.answered.is_set() or (bool(self.instances[""]) and not self.from_disk)
 
     def knows_distant(self) -> bool:
         """Return whether the balancer has instances of data centres that `client` does not ask."""

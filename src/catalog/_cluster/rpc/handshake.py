@@ -21,6 +21,7 @@ from catalog._cluster.rpc.channel import FAILURE, HELLO, LENGTH_BYTES, Frame, de
 from catalog._cluster.rpc.errors import error_of, failure_of
 from catalog._cluster.rpc.identity import ClusterIdentity, OtherCluster
 from catalog.errors import ProtocolError
+from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._net.addresses import Address
 from quorumkit._net.versions import Versions, negotiate
 from quorumkit._tls.certificates import (
@@ -129,7 +130,7 @@ class Handshake:
             answer = await _receive_frame(stream)
         except HandshakeAborted:
             if self.tls is None:  # an agent that requires TLS would have said so
-                raise ProtocolError(NO_REPLY) from None
+                raise with_code(ProtocolError(NO_REPLY), ErrorCode.NO_REPLY) from None
             raise ProtocolError(
                 "it closed the connection without an answer; its log has the reason. "
                 f"If this lasts, {SECRET_HINT}"

@@ -1,0 +1,166 @@
+"""The last list of each subscribed service on disk, for a program that starts during an outage.
+
+A list's *key* consists of the client's settings, the query and the token. It contains credentials,
+so it is never stored: its hash names the file, and it signs the contents. A file is an HMAC
+followed by the CBOR of the cluster's ID and the instances.
+
+Files are replaced atomically, so processes can share a directory. Only worker threads touch it,
+so a slow disk delays no subscription.
+"""
+
+from __future__ import annotations
+
+import hmac
+import threading
+from contextlib import suppress
+from hashlib import sha256
+from logging import WARNING
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import cbor2
+import trio
+
+import quorum
+from catalog._cluster.log import log_event
+from catalog._cluster.rpc.identity import ClusterIdentity
+from catalog._cluster.unchecked import evolve_unchecked
+from catalog._registry.services.values import Instance
+from quorumkit._durable_files import write_durably
+from quorumkit._net.strict_cbor import load_message
+
+Instances: TypeAlias = tuple[Instance, ...]
+
+FORMAT: Final = 1
+"""Part of each key, so that releases with different formats use different files."""
+SUFFIX: Final = ".instances"
+FILES_MAX: Final = 4096
+"""The limit on lists in one directory. Beyond it, the least recently written ones are deleted."""
+SAVE_SECONDS: Final = 1.0
+"""The minimum time between two writes. Changes in between are coalesced."""
+CLOSE_SECONDS: Final = 2.0
+"""How long a client that closes waits for its last write."""
+SIGNATURE_BYTES: Final = sha256().digest_size
+
+
+class SavedList:
+    """The list of one subscription."""
+
+    def __init__(self, directory: ListDirectory, datacenter: str, name: str, token: str) -> None:
+        self._directory = directory
+        self._key = repr((FORMAT, directory.settings, datacenter, name, token)).encode()
+        self._has_answer = False
+        self._instances: Instances | None = None
+
+    async def load(self) -> Instances | None:
+        """Return the instances, or `None` if there is no usable list or an answer has arrived."""
+        instances = await self._directory.load(self._key)
+        return None if self._has_answer else instances
+
+    def save(self, instances: Instances | None) -> None:
+        """Replace the list with an answer soon, or delete it if `instances` is `None`."""
+        if not self._has_answer or instances != self._instances:
+            self._has_answer, self._instances = True, instances
+            self._directory.save(self._key, instances)
+
+
+class ListDirectory:
+    """The `cache_dir` of one client. Its first failure is logged, and none is raised."""
+
+    def __init__(self, path: Path, settings: str, identity: ClusterIdentity) -> None:
+        """`settings` describes how the client finds and recognizes its cluster."""
+        self.settings = settings
+        self._path, self._identity = path, identity
+        self._form = quorum.Form(Instances)
+        self._pending: dict[bytes, Instances | None] = {}
+        self._has_pending = trio.Event()
+        self._write_lock = threading.Lock()
+        """Keeps an abandoned thread from overwriting a later list."""
+        self._has_warned = False
+
+    async def load(self, key: bytes) -> Instances | None:
+        """Return a list, unless it is missing, damaged or from another cluster."""
+        try:
+            return await trio.to_thread.run_sync(self._read, key, abandon_on_cancel=True)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            self._warn(error)
+            return None
+
+    def save(self, key: bytes, instances: Instances | None) -> None:
+        """Have `run` replace or delete a list."""
+        self._pending[key] = instances
+        self._has_pending.set()
+
+    async def run(self) -> None:
+        """Write the lists until cancelled, and then once more."""
+        try:
+            while True:
+                await self._has_pending.wait()
+                self._has_pending = trio.Event()
+                await trio.to_thread.run_sync(self._write_pending, abandon_on_cancel=True)
+                await trio.sleep(SAVE_SECONDS)
+        finally:
+            with trio.move_on_after(CLOSE_SECONDS, shield=True):
+                await trio.to_thread.run_sync(self._write_pending, abandon_on_cancel=True)
+
+    def _file_of(self, key: bytes) -> Path:
+        return self._path / f"{sha256(key).hexdigest()[:32]}{SUFFIX}"
+
+    def _read(self, key: bytes) -> Instances | None:
+        file = self._file_of(key)
+        data = file.read_bytes()
+        signature, body = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
+        if not hmac.compare_digest(signature, _sign(key, body)):
+            raise ValueError(f"{file.name} is damaged, and the next answer will replace it")
+        cluster_id, rows = load_message(body)
+        if self._identity.id and not ClusterIdentity(cluster_id).accepts(self._identity.id):
+            return None
+        return tuple(self._form.typed(rows))
+
+    def _write_pending(self) -> None:
+        with self._write_lock:
+            for key in list(self._pending):
+                try:
+                    self._write(key, self._pending.pop(key))
+                except OSError as error:
+                    self._warn(error)
+
+    def _write(self, key: bytes, instances: Instances | None) -> None:
+        file = self._file_of(key)
+        is_new = not file.exists()
+        if not instances:  # even a full disk can forget the old instances
+            file.unlink(missing_ok=True)
+        if instances is None:
+            return
+        rows = (
+            evolve_unchecked(row, service=row.service.without_credentials()) for row in instances
+        )
+        body = cbor2.dumps([self._identity.id, self._form.plain(tuple(rows))])
+        self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_durably(file, _sign(key, body) + body, mode=0o600, shared=True)
+        if is_new:
+            self._delete_excess_files()
+
+    def _delete_excess_files(self) -> None:
+        """Each new token starts new files, and a crash can leave a temporary one behind."""
+        files = list(self._path.glob(f"{'[0-9a-f]' * 32}{SUFFIX}*"))
+        if len(files) > FILES_MAX:
+            with suppress(FileNotFoundError):  # another process is doing the same
+                for file in sorted(files, key=lambda file: file.stat().st_mtime_ns)[:-FILES_MAX]:
+                    file.unlink()
+
+    def _warn(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            text = (
+                "cache_dir %(directory)s: %(error)s. This program continues, but one that starts "
+                "during an outage may find no instances, or outdated ones"
+            )
+            log_event(WARNING, "cache_failed", text, directory=str(self._path), error=str(error))
+
+
+def _sign(key: bytes, body: bytes) -> bytes:
+    # HMAC replaces a long key by its hash, which the file's name reveals. The prefix prevents that.
+    return hmac.digest(b"signature" + key, body, sha256)
