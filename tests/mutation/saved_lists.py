@@ -30,7 +30,11 @@ def saved_list_survives_denial(patch):
 def tokens_share_saved_list(patch):
     """A token gets the instances that another one may read."""
     init = SavedList.__init__
-    patch.setattr(SavedList, "__init__", lambda *arguments: init(*arguments[:-1], ""))
+
+    def mutated(saved, directory, datacenter, name, _token):
+        init(saved, directory, datacenter, name, "")
+
+    patch.setattr(SavedList, "__init__", mutated)
 
 
 @caught_by(NamedTest(f"{TESTS}a_client_that_has_reached_another_cluster_ignores_the_list"))

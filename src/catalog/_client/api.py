@@ -614,8 +614,10 @@ class Catalog(BaseCatalog):
             remote_contact = trio.current_time() - SILENCE_SECONDS_MAX if self._datacenter else inf
             return min(agent_contact, remote_contact)
 
-        token = self._token or self._access.default_token()
-        saved = self._lists and SavedList(self._lists, self._datacenter, name.lower(), token)
+        saved = None
+        if self._lists is not None:
+            token = self._token or self._access.default_token()
+            saved = SavedList(self._lists, self._datacenter, name.lower(), token)
         subscription = Subscription(
             name,
             lookup,

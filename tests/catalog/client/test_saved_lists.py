@@ -61,8 +61,8 @@ class Site:
         await self.answer()
         await self.stop()
 
-    def connect(self, **options):
-        return connect(**{"agent": self.address, "cache_dir": self.directory} | options)
+    def connect(self, agent=None, **options):
+        return connect(agent or self.address, cache_dir=self.directory, **options)
 
     @asynccontextmanager
     async def subscribe(self, name="web", **options):
