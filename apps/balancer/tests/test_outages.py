@@ -1,13 +1,15 @@
 """Each row of the guide's table of outages, with real agents."""
 
 import re
+import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 import rumor
-from apps.balancer.tests.conftest import wait_until
+from apps.balancer.tests.conftest import TEST_TIMEOUT, wait_until
 from apps.balancer.tests.test_discovery import LONG_WAIT, has_copy_of_a_service, port_of
 from catalog import AgentConfig, Service, blocking
 from catalog_balancer import Balancers, NoInstance
@@ -114,6 +116,29 @@ def test_consumers_use_the_list_that_the_guide_names(outage, tmp_path):
                 with pytest.raises(NoInstance):
                     port_of(consumer["web"])
         assert expected == list(map(ports, consumers))
+
+
+@pytest.mark.long
+def test_a_script_that_never_closes_its_balancers_saves_all_its_lists(tmp_path):
+    """It exits right after its last request, before the next regular write."""
+
+    def run_script(address):
+        script = f"""
+from catalog_balancer import BalancerConfig, Balancers
+balancers = Balancers({address!r}, cache_dir={str(tmp_path)!r}, config=BalancerConfig(wait=30))
+for name in ("web", "shop"):
+    with balancers[name].pick() as instance:
+        print(instance.port)
+"""
+        return subprocess.check_output([sys.executable, "-c", script], timeout=TEST_TIMEOUT).split()
+
+    with blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent:
+        agent.register(Service("web", port=81))
+        agent.register(Service("shop", port=82))
+        address = agent.address
+        assert [b"81", b"82"] == run_script(address)
+
+    assert [b"81", b"82"] == run_script(address)
 
 
 def test_an_empty_answer_replaces_the_saved_list(unused_address, tmp_path, monkeypatch):

@@ -27,7 +27,7 @@ import quorum
 from catalog._client.base import BaseCatalog
 from catalog._client.kept_services import ServiceRouter
 from catalog._client.key_subscription import KeySubscription
-from catalog._client.late_start import start_now_or_later
+from catalog._client.late_start import LateStart
 from catalog._client.locks import Held, LiveSession
 from catalog._client.registered import Listing
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
@@ -106,7 +106,8 @@ class Catalog(BaseCatalog):
     _router = ServiceRouter(None)
     """Without a connection it has no state, so all agents share it."""
     _lists: ListDirectory | None = None
-    """The `cache_dir` of `connect`."""
+    _late_start: LateStart | None = None
+    """Both exist only with the `cache_dir` of `connect`."""
 
     async def members(self) -> tuple[Member, ...]:
         """Return all known members of the gossip pool, including the agent, sorted by name."""
@@ -222,6 +223,8 @@ class Catalog(BaseCatalog):
                 servers. The TTL is paused meanwhile, so just send the next heartbeat.
 
         """
+        if self._late_start is not None:
+            self._late_start.check_registered(service_id)
         await self._router.heartbeat(self, service_id, Report(status, clip(output)))
 
     def registered(self, service: Service) -> AbstractAsyncContextManager[Listing]:
@@ -243,8 +246,14 @@ class Catalog(BaseCatalog):
         TTL checks. They remove it within three seconds if its last process is killed, and when its
         TTL expires; the next `heartbeat` then registers it again. If it has no TTL check, the block
         sends the heartbeats itself, for a TTL of 10 s.
+
+        With the `cache_dir` of `connect`, the block is entered even during an outage. Its value is
+        then 0, and `connected` is false until the service has been registered in the background.
         """
-        return self._router.registered(self, service)
+        open_block = partial(self._router.registered, self, service)
+        if self._late_start is None or self._datacenter:
+            return open_block()
+        return self._late_start.registered(open_block, service.id)
 
     async def lookup(
         self,
@@ -645,10 +654,15 @@ class Catalog(BaseCatalog):
 class Client(Catalog):
     """A connection to an agent in another process, created by `connect`."""
 
-    def __init__(self, access: RemoteAgent, lists: ListDirectory | None = None) -> None:
+    def __init__(
+        self,
+        access: RemoteAgent,
+        lists: ListDirectory | None = None,
+        late_start: LateStart | None = None,
+    ) -> None:
         super().__init__(access)
         self._remote, self._router = access, ServiceRouter(access)
-        self._lists = lists
+        self._lists, self._late_start = lists, late_start
 
     def at(self, datacenter: str) -> Self:
         """See `Catalog.at`."""
@@ -731,7 +745,7 @@ async def connect(
         remote = RemoteAgent(
             connections, addresses, nursery, registry_type, timeout=timeout, token=token
         )
-        lists = None
+        lists = late_start = None
         if cache_dir is None:
             await remote.start(wait=wait)
         else:
@@ -739,5 +753,6 @@ async def connect(
             settings = (sorted(addresses), cluster or "", secret, tls and str(tls.ca))
             lists = ListDirectory(absolute_path(cache_dir), repr(settings), remote.identity)
             nursery.start_soon(lists.run)
-            await start_now_or_later(remote)
-        yield Client(remote, lists)
+            late_start = LateStart(remote)
+            await late_start.connect()
+        yield Client(remote, lists, late_start)

@@ -10,7 +10,9 @@ so a slow disk delays no subscription.
 
 from __future__ import annotations
 
+import atexit
 import hmac
+import os
 import threading
 from contextlib import suppress
 from hashlib import sha256
@@ -95,6 +97,14 @@ class ListDirectory:
 
     async def run(self) -> None:
         """Write the lists until cancelled, and then once more."""
+        process = os.getpid()
+
+        @atexit.register
+        def write_at_exit() -> None:
+            """Serve a program that never closes its client, which runs in a daemon thread."""
+            if os.getpid() == process:  # the child of a `fork` may have inherited a held lock
+                self._write_pending()
+
         try:
             while True:
                 await self._has_pending.wait()
@@ -102,6 +112,7 @@ class ListDirectory:
                 await trio.to_thread.run_sync(self._write_pending, abandon_on_cancel=True)
                 await trio.sleep(SAVE_SECONDS)
         finally:
+            atexit.unregister(write_at_exit)
             with trio.move_on_after(CLOSE_SECONDS, shield=True):
                 await trio.to_thread.run_sync(self._write_pending, abandon_on_cancel=True)
 

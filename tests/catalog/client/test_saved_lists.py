@@ -6,7 +6,7 @@ import asyncio
 import errno
 import os
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from pathlib import Path
 from uuid import uuid4
@@ -19,8 +19,11 @@ from catalog import (
     AccessConfig,
     Denied,
     HttpCheck,
+    Indeterminate,
     NoServers,
     Service,
+    TtlCheck,
+    Unavailable,
     View,
     aio,
     blocking,
@@ -223,6 +226,62 @@ async def test_a_rejection_is_still_an_error(site, monkeypatch, options):
     with pytest.raises(NoServers, match=r"secret|cluster"):
         async with site.connect(**options):
             pass
+
+
+@pytest.mark.parametrize("has_agent", [True, False], ids=["own agent", "servers"])
+@pytest.mark.parametrize("has_connected", [False, True], ids=["never connected", "connected"])
+async def test_registrations_follow_when_the_registry_returns(
+    site, eventually, has_agent, has_connected
+):
+    """A heartbeat never raises `NotRegistered` meanwhile, and the block's exit deregisters."""
+    service = Service("shop", address="127.0.0.1", port=82, checks=[TtlCheck(600)])
+    addresses = [site.address] if has_agent else [site.address, "127.0.0.1:1"]
+    settings = {"data_dir": site.directory.with_name("data")}
+    if has_connected:
+        await site.start(**settings)
+
+    async with site.connect(addresses, timeout=1) as client:
+        if has_connected:
+            await client.services()
+            await site.stop()
+        async with client.registered(service) as listing:
+            assert (0, False) == (listing, listing.connected)
+            with pytest.raises(Unavailable, match="not registered yet"):
+                await client.heartbeat("shop")
+            server = await site.start(**settings)
+
+            async def is_listed():
+                with suppress(Unavailable, Indeterminate):
+                    await client.heartbeat("shop")
+                return listing.connected and [82] == ports(await server.lookup("shop"))
+
+            await eventually(is_listed)
+
+        assert [] == ports(await server.lookup("shop", healthy=False))
+
+
+async def test_a_thread_enters_and_leaves_a_registration_during_an_outage(site):
+    def provide():
+        with (
+            blocking.connect(site.address, cache_dir=site.directory) as client,
+            client.registered(WEB) as listing,
+        ):
+            return listing.connected
+
+    assert not await trio.to_thread.run_sync(provide)
+
+
+async def test_without_an_outage_a_registration_is_confirmed_or_denied_as_usual(site, monkeypatch):
+    monkeypatch.setattr("catalog._client.late_start.START_SECONDS", TEST_TIMEOUT)
+    token = str(uuid4())
+    await site.start(acl=access(token))
+
+    async with site.connect() as client:
+        async with client.with_token(token).registered(WEB) as listing:
+            assert listing > 0
+        with pytest.raises(Denied):
+            async with client.registered(WEB):
+                pass
 
 
 async def test_a_list_belongs_to_one_cluster_query_and_token(site, loads):

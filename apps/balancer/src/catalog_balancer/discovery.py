@@ -360,8 +360,8 @@ class _ServiceFollower:
             if self.has_list() or self.knows_distant():
                 return
             with suppress(catalog.QuorumError):  # the subscription reports errors
-                here = f"{(await self.client.call(AgentStatus.info)).name}/"
                 own = await _local_instances(self.client, self.balancer.service)
+                here = f"{(await self.client.call(AgentStatus.info)).name}/"
                 endpoints = self.balancer.endpoints
                 others = [endpoint for endpoint in endpoints if not endpoint.name.startswith(here)]
                 if self.has_list() or (others and not self.from_disk):
