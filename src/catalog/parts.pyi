@@ -20,6 +20,7 @@ from catalog._registry.coordinates import Coordinates as Coordinates
 from catalog._registry.indexes import index_of as index_of
 from catalog._registry.indexes import note_change as note_change
 from catalog._registry.indexes import note_end as note_end
+from catalog._registry.kept_services import KeptServices as KeptServices
 from catalog._registry.keys.part import LOCK_DELAYED as LOCK_DELAYED
 from catalog._registry.keys.part import LOCKED as LOCKED
 from catalog._registry.keys.part import NOT_HOLDER as NOT_HOLDER
@@ -32,7 +33,6 @@ from catalog._registry.services.checks import Check as Check
 from catalog._registry.services.checks import GrpcCheck as GrpcCheck
 from catalog._registry.services.checks import ScriptCheck as ScriptCheck
 from catalog._registry.services.checks import UdpCheck as UdpCheck
-from catalog._registry.services.kept import KeptServices as KeptServices
 from catalog._registry.services.part import UNKNOWN_NODE as UNKNOWN_NODE
 from catalog._registry.services.part import Services as Services
 from catalog._registry.services.values import CheckState as CheckState

@@ -25,11 +25,11 @@ from quorumkit._net.addresses import Address as Address
 from quorumkit._net.addresses import address_list as address_list
 from quorumkit._net.addresses import format_address as format_address
 from quorumkit._net.addresses import is_srv_name as is_srv_name
-from quorumkit._net.addresses import is_this_machine as is_this_machine
 from quorumkit._net.addresses import parse_address as parse_address
 from quorumkit._net.listeners import open_tcp_listeners as open_tcp_listeners
 from quorumkit._net.listeners import plain_host as plain_host
 from quorumkit._net.ports import free_ports as free_ports
+from quorumkit._net.ports import is_this_machine as is_this_machine
 from quorumkit._net.strict_cbor import load_strict as load_strict
 from quorumkit._progress import note_progress as note_progress
 from quorumkit._progress import show_progress as show_progress

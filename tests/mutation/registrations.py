@@ -7,8 +7,8 @@ from catalog._client.remote import RemoteAgent
 from catalog._node import providers
 from catalog._node.local.owners import Owners
 from catalog._node.local.registrations import LocalState
-from catalog._registry.services import kept
-from catalog._registry.services.kept import KeptServices
+from catalog._registry import kept_services
+from catalog._registry.kept_services import KeptServices
 from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.registry_runs import AgentlessRuns
 
@@ -79,7 +79,7 @@ def outage_leaves_no_time_to_reconnect(patch):
 )
 def maintenance_ends_with_its_provider(patch):
     """A deployment undoes an operator's decision."""
-    patch.setattr(kept, "OVERRIDES_SECONDS", 0.01)
+    patch.setattr(kept_services, "OVERRIDES_SECONDS", 0.01)
 
 
 @caught_by(

@@ -47,6 +47,7 @@ from catalog._node.servers.options import Consistency, ReadOptions
 from catalog._node.subscribers import Subscribers
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
+from catalog._registry.kept_services import KeptServices, Report
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import (
     FencingToken,
@@ -56,7 +57,6 @@ from catalog._registry.keys.values import (
     check_write,
 )
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status
-from catalog._registry.services.kept import KeptServices, Report
 from catalog._registry.services.values import Answer, NodeView, Service, View
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import NO_AGENT, Behaviour, SessionRecord

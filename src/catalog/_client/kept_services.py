@@ -1,4 +1,4 @@
-"""The provider's side of instances without an agent; see `catalog._registry.services.kept`.
+"""The provider's side of instances without an agent; see `catalog._registry.kept_services`.
 
 A heartbeat renews the provider's claim, and writes it again if it has expired. A `registered` block
 also keeps a `Providers.hold` call open, so that a server notices when the process is killed. If
@@ -25,7 +25,7 @@ from catalog._cluster.log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._node.providers import Providers
 from catalog._registry.kept import Holder, Holders
-from catalog._registry.services.kept import (
+from catalog._registry.kept_services import (
     KeptServices,
     Report,
     claim_key_of,

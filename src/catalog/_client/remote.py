@@ -54,9 +54,9 @@ from quorumkit._net.addresses import (
     Address,
     format_address,
     is_ip_address,
-    is_this_machine,
     parse_address,
 )
+from quorumkit._net.ports import is_this_machine
 from quorumkit._tasks.backoff import pauses
 
 TIMEOUT_SECONDS: Final = 7.0

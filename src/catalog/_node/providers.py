@@ -1,4 +1,4 @@
-"""A server's work for providers without an agent; see `catalog._registry.services.kept`.
+"""A server's work for providers without an agent; see `catalog._registry.kept_services`.
 
 A TTL alone would notice a killed provider late, and would expire living ones that reconnect slowly
 after an outage. So a server shortens the TTL when a provider's connection closes, and the leader
@@ -16,7 +16,7 @@ from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.callers import Caller
 from catalog._cluster.rpc.offers import offered
 from catalog._registry.kept import Holder
-from catalog._registry.services.kept import KeptServices
+from catalog._registry.kept_services import KeptServices
 from catalog.errors import QuorumError
 
 if TYPE_CHECKING:  # a client names `Providers.hold`, and should not load a server for that

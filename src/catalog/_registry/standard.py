@@ -6,8 +6,8 @@ from attrs import Factory, define
 
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinates
+from catalog._registry.kept_services import KeptServices
 from catalog._registry.keys.part import Keys
-from catalog._registry.services.kept import KeptServices
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.transactions import Transactions

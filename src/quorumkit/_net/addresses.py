@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import socket
 from collections.abc import Iterable
 from typing import TypeAlias, TypeVar
 
@@ -81,18 +80,6 @@ def is_ip_address(host: str) -> bool:
 def is_localhost(host: str) -> bool:
     """Return true for the names that mean loopback on every machine (RFC 6761, section 6.3)."""
     return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
-
-
-def is_this_machine(host: str) -> bool:
-    """Return true for `localhost` and this machine's IP addresses. It looks up no name."""
-    if not is_ip_address(host):
-        return is_localhost(host)
-    try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
-            probe.bind((host, 0))
-    except OSError:
-        return False
-    return True
 
 
 def is_srv_name(text: str) -> bool:

@@ -10,6 +10,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from quorumkit._net.addresses import is_ip_address, is_localhost
+
 PORTS: Final = range(10_000, 20_000)
 """Ports below the ephemeral range, so no connection takes one while its node is starting."""
 BLOCK_PORTS: Final = 50
@@ -55,3 +57,15 @@ def _is_free(port: int) -> bool:
         udp.bind(("127.0.0.1", port))
         return True
     return False
+
+
+def is_this_machine(host: str) -> bool:
+    """Return true for `localhost` and this machine's IP addresses. It looks up no name."""
+    if not is_ip_address(host):
+        return is_localhost(host)
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError:
+        return False
+    return True

@@ -35,7 +35,7 @@ from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
-from catalog._registry.services.kept import KeptServices
+from catalog._registry.kept_services import KeptServices
 from quorumkit._net.addresses import parse_address
 from quorumkit._tasks.nursery import background_tasks
 from tests.simulation.registry.invariants import Invariants, Violation

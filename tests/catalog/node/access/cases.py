@@ -38,9 +38,9 @@ from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
 from catalog._registry.kept import Holder, Holders
+from catalog._registry.kept_services import KeptServices, Report
 from catalog._registry.keys.part import Keys
 from catalog._registry.listing import TableListing
-from catalog._registry.services.kept import KeptServices, Report
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState
 from catalog._registry.sessions.part import Sessions

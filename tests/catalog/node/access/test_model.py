@@ -25,8 +25,8 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import AccessRole, Identity, Policy, Token
 from catalog._registry.calls import Reply
 from catalog._registry.coordinates import Coordinates
+from catalog._registry.kept_services import KeptServices
 from catalog._registry.keys.part import Keys
-from catalog._registry.services.kept import KeptServices
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.settings import Settings
