@@ -74,6 +74,7 @@ class Fleet:
     addresses: list[str]
     servers: dict[str, Node]
     nursery: trio.Nursery
+    secret: str | None = None
 
     async def add_client(self, number: int) -> Any:
         """Return a new client with default settings, which stays open as long as the fleet."""
@@ -108,7 +109,7 @@ class Fleet:
                 status = await client.status()
                 return str(status.leader), status.term
         async with catalog.connect(
-            self.addresses, timeout=READY_SECONDS_MAX, wait=True
+            self.addresses, timeout=READY_SECONDS_MAX, secret=self.secret, wait=True
         ) as registry:
             await registry.get("any")
             info = await registry.info()
@@ -120,17 +121,20 @@ class Fleet:
 
 
 @asynccontextmanager
-async def open_fleet(*, is_registry: bool) -> AsyncIterator[Fleet]:
-    """Start the servers, and wait for their leader."""
+async def open_fleet(*, is_registry: bool, **settings: Any) -> AsyncIterator[Fleet]:
+    """Start the servers, and wait for their leader. `settings` are a registry's `AgentConfig`."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     members = ",".join(f"s{number}={address}" for number, address in enumerate(addresses))
     with tempfile.TemporaryDirectory(prefix="quorum-bench-") as directory:
+        config = trio.Path(directory, "server.toml")
+        await config.write_text("".join(f"{key} = {value!r}\n" for key, value in settings.items()))
         async with background_tasks() as processes, background_tasks() as clients:
-            fleet = Fleet(is_registry, addresses, {}, clients)
+            fleet = Fleet(is_registry, addresses, {}, clients, settings.get("secret"))
             for number, address in enumerate(addresses):
                 if is_registry:
                     argv = ["catalog", "serve", f"{__name__}:ShopRegistry", f"--bind={address}"]
                     argv += ["--bootstrap-expect=3", f"--join={addresses[number - 1]}"]
+                    argv += [f"--config={config}"]
                 else:
                     argv = ["quorum", "serve", f"{__name__}:Shop", f"--members={members}"]
                 argv += [f"--name=s{number}", f"--data-dir={directory}/{number}"]

@@ -38,3 +38,9 @@ def test_all_watches_work_again_after_the_leader_is_killed(options):
     row = benchmark(f"watch_failover {options}")
 
     assert (row["disconnected"], row["missed"]) == (0, 0)
+
+
+def test_a_few_providers_stay_listed_when_all_servers_are_restarted():
+    row = benchmark("providers --quick --outage=1")
+
+    assert row["removed"] == 0

@@ -1,0 +1,83 @@
+"""Many providers without an agent in one process, for the `providers` benchmark.
+
+It reads JSON lines, as `benchmarks/node.py` does. {"cmd": "start", ...} has the arguments of
+`Providers.start`. {"cmd": "count", "since": T} returns the number of acknowledged heartbeats, and
+of the providers that have had one since the time T of `time.monotonic`.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import random
+from contextlib import AsyncExitStack, suppress
+from time import monotonic
+from typing import Any, Final
+
+import trio
+
+import catalog
+from benchmarks.node import read_commands
+from quorum._bench.load import say
+from quorumkit._system import allow_open_files
+
+TTL_SECONDS: Final = 10
+HEARTBEAT_SECONDS: Final = TTL_SECONDS / 3
+STARTING_MAX: Final = 8
+"""The number of providers that start at the same time."""
+FILES_MAX: Final = 65_536
+
+
+class Providers:
+    """Programs that know only the servers' addresses. Each has its own client."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery, self._starting = nursery, trio.Semaphore(STARTING_MAX)
+        self._heartbeats = 0
+        self._heard_at: dict[int, float] = {}
+
+    async def execute(self, command: dict[str, Any]) -> None:
+        """Execute one command."""
+        match command.pop("cmd"):
+            case "start":
+                self.start(**command)
+            case "count":
+                heard = sum(time >= command["since"] for time in self._heard_at.values())
+                say(ev="count", heartbeats=self._heartbeats, heard=heard)
+
+    def start(self, servers: list[str], secret: str, numbers: list[int]) -> None:
+        """Start a provider for each number, which determines its address."""
+        for number in numbers:
+            self._nursery.start_soon(self._provide, servers, secret, number)
+
+    async def _provide(self, servers: list[str], secret: str, number: int) -> None:
+        check = catalog.TtlCheck(TTL_SECONDS, status=catalog.Status.PASSING)
+        address = f"10.0.{number // 256}.{number % 256}"
+        service = catalog.Service("web", address=address, port=8080, checks=[check])
+        async with AsyncExitStack() as stack:
+            async with self._starting:
+                connection = catalog.connect(servers, secret=secret, wait=True)
+                client, listing = await stack.enter_async_context(connection), None
+                while listing is None:
+                    with suppress(catalog.Unavailable, catalog.Indeterminate):
+                        listing = await stack.enter_async_context(client.registered(service))
+            await trio.sleep(random.uniform(0, HEARTBEAT_SECONDS))
+            while True:
+                with suppress(catalog.Unavailable, catalog.Indeterminate):
+                    await client.heartbeat(service.id)
+                    self._heartbeats += 1
+                    self._heard_at[number] = monotonic()
+                await trio.sleep(HEARTBEAT_SECONDS)
+
+
+async def main() -> None:
+    async with trio.open_nursery() as nursery:
+        await read_commands(Providers(nursery).execute)
+        nursery.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    allow_open_files(FILES_MAX)
+    logging.disable(logging.WARNING)
+    gc.set_threshold(100_000)  # this process stands for many, which would not pause together
+    trio.run(main)
