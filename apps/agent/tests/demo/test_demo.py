@@ -235,4 +235,5 @@ def test_the_demo_kills_the_current_leader(environment, started) -> None:
     rest = process.communicate(timeout=LIMIT_SECONDS)[0]
 
     assert f"SIGKILL to the leader, {wanted}" in rest
+    assert "words-5 stayed listed throughout, without an agent" in rest
     assert 0 == process.returncode, rest

@@ -143,6 +143,15 @@ async def test_a_monitor_tracks_providers_and_call_counts() -> None:
     assert (30, 10.0, {"a": 1}) == (report.calls, report.rate, report.errors)
 
 
+def test_a_monitor_remembers_a_provider_that_was_missing_for_a_moment() -> None:
+    """A provider that joins late has not been dropped."""
+    monitor = ConsumerMonitor(ConsumerReport())
+    for now, providers in enumerate(["a", "ab", "b", "abc"]):
+        monitor.take(consumer_report(providers), now=now)
+
+    assert {"a"} == monitor.dropped
+
+
 async def test_a_monitor_waits_until_the_consumer_can_fail_over(autojump_clock) -> None:
     """The consumer learns of distant providers later than of near ones."""
     monitor = ConsumerMonitor(ConsumerReport())

@@ -38,10 +38,11 @@ def demo(
     """Run a cluster of real processes, kill some of them, and check that no data is lost.
 
     The demo starts three servers and two client agents on free loopback ports. Providers offer an
-    HTTP service, a consumer calls the providers that it finds, and writers write keys. The demo
-    then kills the leader, a provider and a client agent's node, and restarts the old leader from
-    its disk. It checks that no acknowledged write was lost, that the consumer saw each change, and
-    that the restarted server caught up.
+    HTTP service, one of them without an agent. A consumer calls the providers that it finds, and
+    writers write keys. The demo then kills the leader, a provider and a client agent's node, and
+    restarts the old leader from its disk. It checks that no acknowledged write was lost, that the
+    consumer saw each change, that the provider without an agent stayed listed, and that the
+    restarted server caught up.
 
     With --datacenters 2 or 3 it starts several clusters with a simulated WAN between them. It kills
     all providers of the first data centre, so that the consumer fails over to the next one, and

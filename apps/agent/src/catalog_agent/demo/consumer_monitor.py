@@ -20,6 +20,8 @@ class ConsumerMonitor:
     """The consumer's reported state, kept up to date after `start`."""
 
     report: ConsumerReport
+    dropped: set[str] = field(factory=set)
+    """The providers that have ever left its list, even if they have returned."""
     _updated: trio.Event = field(factory=trio.Event)
     _last: tuple[float, int] | None = None
 
@@ -44,6 +46,7 @@ class ConsumerMonitor:
     def take(self, said: dict[str, Any], *, now: float) -> None:
         """Note one line."""
         report = self.report
+        self.dropped |= self.sees.difference(said["providers"])
         report.providers, report.ejected = tuple(said["providers"]), tuple(said["ejected"])
         report.calls, report.wrong, report.failed = said["calls"], said["wrong"], said["failed"]
         report.reserve, report.why = tuple(said["reserve"]), said["why"]

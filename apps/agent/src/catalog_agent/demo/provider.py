@@ -1,7 +1,8 @@
 """A provider: a process that counts words over HTTP, and registers itself in the catalog.
 
 `POST /count` takes plain text and returns `{"provider", "words", "distinct", "favourite"}`;
-`GET /health` serves the agent's health check. The provider runs until it is killed.
+`GET /health` serves the agent's health check. With `--servers`, the provider has no agent, and
+sends heartbeats instead. It runs until it is killed.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ BODY_BYTES_MAX = 4 << 20
 """Longer texts are refused with 413."""
 CHECK_TIMEOUT_SECONDS = 10.0
 """A killed provider refuses at once; the timeout is for one that hangs."""
+RETRY_SECONDS = 0.2
 WORD = re.compile(r"[^\W\d_]+")
 
 
@@ -120,12 +122,26 @@ async def offer(agent: str, server: WordServer, address: Address, interval: floa
         await trio.sleep_forever()
 
 
+async def offer_without_agent(servers: str, name: str, address: Address) -> None:
+    """Register with the servers while this process runs. The block sends the heartbeats."""
+    host, port = address
+    service = Service("words", id=name, address=host, port=port)
+    async with catalog.connect(servers, wait=True) as client:
+        while True:
+            with contextlib.suppress(catalog.Unavailable, catalog.Indeterminate):  # no leader yet
+                async with client.registered(service):
+                    await trio.sleep_forever()
+            await trio.sleep(RETRY_SECONDS)
+
+
 def main() -> None:
     """Serve and register until killed."""
     parser = argparse.ArgumentParser(
         prog="python -m catalog_agent.demo.provider", description=__doc__
     )
-    parser.add_argument("--agent", required=True)
+    registry = parser.add_mutually_exclusive_group(required=True)
+    registry.add_argument("--agent")
+    registry.add_argument("--servers", help="their addresses, separated by commas")
     parser.add_argument("--name", required=True)
     parser.add_argument("--bind", default="127.0.0.1:0")
     parser.add_argument("--advertise", help="where consumers reach it, if not at --bind")
@@ -134,7 +150,10 @@ def main() -> None:
     server = WordServer(options.name, parse_address(options.bind))
     address = parse_address(options.advertise) if options.advertise else server.address
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    trio.run(offer, options.agent, server, address, options.interval)
+    if options.servers:
+        trio.run(offer_without_agent, options.servers, options.name, address)
+    else:
+        trio.run(offer, options.agent, server, address, options.interval)
 
 
 if __name__ == "__main__":

@@ -26,6 +26,8 @@ NODE_SECONDS = 90.0
 """The time limit for detecting a node failure. With few members a suspicion lasts longer."""
 CLIENTS = ("app", "edge")
 """The client agents. The first one is never killed; any server may be, because any may lead."""
+WITHOUT_AGENT = "words-5"
+"""The provider that knows only the servers. It is never killed."""
 WRITERS = 8
 CALLS = 20
 """Calls that the consumer must still get answered after the last kill."""
@@ -44,8 +46,8 @@ class Story:
     monitor: ConsumerMonitor = field(init=False)
     ledger: Ledger = field(factory=Ledger)
     writers: list[Writer] = field(factory=list)
-    providers: dict[str, tuple[AgentProcess, Child]] = field(factory=dict)
-    """The providers, each with the agent at which it is registered."""
+    providers: dict[str, tuple[AgentProcess | None, Child]] = field(factory=dict)
+    """The providers, each with the agent at which it is registered, if it has one."""
     old_leader: AgentProcess = field(init=False)
     """The server that was killed."""
 
@@ -93,13 +95,10 @@ class Story:
     async def _start_services(self) -> None:
         scene, cluster = self.scene, self.cluster
         app = cluster.clients["app"]
-        places = [app, app, cluster.edge, cluster.edge]
-        for number, agent in enumerate(places, 1):
-            name = f"words-{number}"
-            child = cluster.supervisor.start(
-                name, "catalog_agent.demo.provider", "--agent", agent.address, "--name", name
-            )
-            self.providers[name] = (agent, child)
+        for number, agent in enumerate([app, app, cluster.edge, cluster.edge], 1):
+            self._start_provider(f"words-{number}", agent)
+        self._start_provider(WITHOUT_AGENT, None)
+        scene.tell(f"{WITHOUT_AGENT} has no agent, and sends heartbeats to the servers")
         self.monitor = ConsumerMonitor(scene.consumer)
         self.monitor.start(cluster.supervisor, self.nursery, "--agent", app.address)
         with trio.move_on_after(START_SECONDS):
@@ -110,6 +109,14 @@ class Story:
         raise Failure(
             f"within {START_SECONDS:.0f} s the consumer did not find {', '.join(missing)}"
         )
+
+    def _start_provider(self, name: str, agent: AgentProcess | None) -> None:
+        servers = ",".join(server.address for server in self.cluster.servers.values())
+        registry = ("--agent", agent.address) if agent else ("--servers", servers)
+        child = self.cluster.supervisor.start(
+            name, "catalog_agent.demo.provider", *registry, "--name", name
+        )
+        self.providers[name] = (agent, child)
 
     async def _run_load(self) -> None:
         scene, ledger = self.scene, self.ledger
@@ -222,6 +229,10 @@ class Story:
         await stop_writers(self.writers)
         survivors = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
         self.monitor.check(self.scene, sees=survivors, blameless=survivors)
+        if WITHOUT_AGENT in self.monitor.dropped:
+            self.scene.fail(f"{WITHOUT_AGENT} left the consumer's list, although it was running")
+        else:
+            self.scene.tell(f"{WITHOUT_AGENT} stayed listed throughout, without an agent", "good")
         await self._check_writes()
 
     async def _check_writes(self) -> None:
