@@ -18,12 +18,18 @@ import trio
 from attrs import evolve
 
 from catalog._client.base import BaseCatalog
-from catalog._client.registered import Listing, open_registration, repeat_until_done
+from catalog._client.registered import (
+    REGISTER_PAUSE_SECONDS,
+    Listing,
+    open_registration,
+    repeat_until_done,
+)
 from catalog._client.remote import RemoteAgent
 from catalog._client.renewal import release_soon
 from catalog._cluster.log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._node.providers import Providers
+from catalog._node.route import HomeRoute
 from catalog._registry.kept import Holder, Holders
 from catalog._registry.kept_services import (
     KeptServices,
@@ -38,6 +44,7 @@ from catalog._registry.services.part import UNKNOWN_SERVICE
 from catalog._registry.services.values import Service
 from catalog.errors import (
     Indeterminate,
+    NoLeader,
     NotRegistered,
     ProtocolError,
     QuorumError,
@@ -45,12 +52,15 @@ from catalog.errors import (
     ServersNeeded,
     Unavailable,
 )
+from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_task
 
 RENEW_FRACTION: Final = 1 / 3
 """The fraction of its TTL after which a block without a TTL check renews its claim."""
-HOLD_PAUSE_SECONDS: Final = (0.05, 1.0)
-"""The pause after `Providers.hold` has lost its connection, and after it has reached no server."""
+REWRITE_SECONDS: Final = 0.05
+"""The pause between a lost connection and the next write."""
+PROBE_SECONDS: Final = 4.0
+"""A probe that takes longer than a dial has reached a frozen server, so the write is tried."""
 FIND_SECONDS: Final = 2.0
 """How long a program with an agent asks the servers about an ID that its agent does not know."""
 OWN_IDS_MAX: Final = 1024
@@ -116,8 +126,11 @@ class OwnClaim:
     async def _send(self, write: Callable[[], Awaitable[None]]) -> None:
         """Run one of the two writes below, and note what it reveals about the instance."""
         try:
-            if not self.is_revoked:
-                await write()
+            if self.is_revoked:
+                return
+            if not self.listing.connected:
+                await self._probe()
+            await write()
         except (QuorumError, Refused) as error:
             self.listing.connected = False
             if not isinstance(error, Refused) or error.code != UNKNOWN_SERVICE:
@@ -126,6 +139,15 @@ class OwnClaim:
             text = "service %(service)r was deregistered while this program provides it"
             log_event(WARNING, "service_revoked", text, service=self.service.id)
         self.listing.connected = not self.is_revoked
+
+    async def _probe(self) -> None:
+        """Raise an error at once if the outage continues.
+
+        A write would redial for its whole timeout. If all providers did that, they would reach a
+        returning server in the same second, and their handshakes would time out again and again.
+        """
+        with trio.move_on_after(PROBE_SECONDS), suppress(NoLeader):  # a write can wait for one
+            await self._catalog.call(HomeRoute.diagnose)
 
     async def _renew(self) -> None:
         key, claim = key_of(self.service), claim_key_of(self.service, self.holder)
@@ -152,16 +174,20 @@ class OwnClaim:
         """Show a server that this process lives, and write the claim after each lost connection."""
         assert self.holder is not None, "only a block has a connection"
         while True:
-            try:
-                await self._catalog.call(Providers.hold, self.holder)
-            except Indeterminate:
-                await trio.sleep(HOLD_PAUSE_SECONDS[0])
-            except QuorumError:
-                await trio.sleep(HOLD_PAUSE_SECONDS[1])
-                continue
+            await self._hold_until_lost(self.holder)
+            await trio.sleep(REWRITE_SECONDS)
             # With a new attempt, the servers ignore a late report of the old connection.
             self.holder = evolve(self.holder, attempt=self.holder.attempt + 1)
             await self._send_until_done(self._write_if_alive)
+
+    async def _hold_until_lost(self, holder: Holder) -> None:
+        for pause in pauses(*REGISTER_PAUSE_SECONDS, self._catalog.random):
+            try:
+                await self._catalog.call(Providers.hold, holder)
+            except Indeterminate:
+                return
+            except QuorumError:  # no server has got the call, so none will report its end
+                await trio.sleep(pause)
 
     async def _write_if_alive(self) -> None:
         """Write the claim again, unless the program has stopped its heartbeats."""

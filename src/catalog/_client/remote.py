@@ -26,7 +26,7 @@ from catalog._cluster.agent_info import AgentInfo, Role
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.connections import Connections
-from catalog._cluster.rpc.identity import OtherCluster
+from catalog._cluster.rpc.identity import ClusterIdentity, OtherCluster
 from catalog._cluster.rpc.network import REGISTRY
 from catalog._cluster.rpc.offers import AgentCall, call_of
 from catalog._cluster.status import AgentStatus
@@ -50,6 +50,7 @@ from catalog.errors import (
     Unavailable,
 )
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
+from quorumkit._error_codes import ErrorCode, code_of
 from quorumkit._net.addresses import (
     Address,
     format_address,
@@ -70,6 +71,8 @@ ANSWER_SECONDS: Final = 1.0
 """An agent that takes longer to describe itself may be paused, so the next one may answer."""
 FIRST_AGENT_HINT: Final = "The others were not tried, because services belong to the first agent"
 _ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
+_TRIED_ONCE: Final = (Providers.hold, HomeRoute.diagnose)
+"""A provider repeats these calls at its own pace."""
 
 
 class RemoteAgent:
@@ -88,8 +91,12 @@ class RemoteAgent:
         token: str = "",
         random: Random | None = None,
     ) -> None:
-        self.nursery, self.random, self.identity = nursery, random or Random(), connections.identity
-        self.servers = Servers(self._route_to, QueryCache(nursery.start_soon), registry_type)
+        self.nursery: trio.Nursery = nursery
+        self.random: Random = random or Random()
+        self.identity: ClusterIdentity = connections.identity
+        self.servers: Servers = Servers(
+            self._route_to, QueryCache(nursery.start_soon), registry_type
+        )
         self._connections, self._timeout, self._token = connections, timeout, token
         self._configured_addresses = self.random.sample(addresses, len(addresses))
         self._given_addresses = addresses
@@ -144,10 +151,10 @@ class RemoteAgent:
                 return await self._connections.send_to_any(
                     lambda: self._configured_addresses, call, timeout
                 )
+        elif call.offer.method in _TRIED_ONCE:
+            return await self._connections.send_to_any(self._all_addresses, call, 0.0)
         elif call.offer.any_datacenter:
             return await self._call_any_agent(call, timeout)
-        elif call.offer.method is Providers.hold:
-            return await self._connections.send_to_any(self._all_addresses, call, timeout)
         self._uses_first_agent = True
         if call.offer.name.startswith(f"{Registrar.__name__}."):
             return await self._call_own_agent(call, timeout)
@@ -261,14 +268,19 @@ class RemoteAgent:
     async def _find_reachable(
         self, addresses: Sequence[Address], seconds: float, *, in_order: bool = False
     ) -> Address:
-        """Return an address that answers. If all refuse the handshake, do not try again."""
+        """Return an address that answers. If all refuse the handshake, do not try again.
+
+        A balancer that has no server for a connection closes it, which is no refusal.
+        """
         deadline = trio.current_time() + seconds
         pause = pauses(BACKOFF_MIN, BACKOFF_MAX, self.random)
         while True:
             try:
                 return await self._connections.reach(addresses, in_order=in_order)
             except NoServers as error:
-                if trio.current_time() >= deadline or not isinstance(error.__cause__, OSError):
+                cause = error.__cause__ or error
+                may_pass = isinstance(cause, OSError) or code_of(cause) == ErrorCode.NO_REPLY
+                if trio.current_time() >= deadline or not may_pass:
                     raise
             await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
 
