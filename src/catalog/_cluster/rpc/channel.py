@@ -82,10 +82,10 @@ class FrameStream:
         self.last_contact = trio.current_time()
         """The time at which the last bytes arrived."""
 
-    def put(self, frame: Frame) -> None:
-        """Send what the kernel accepts of a frame, and queue the rest; see `wait_writable`."""
+    def put(self, *frames: Frame) -> None:
+        """Send what the kernel accepts of the frames, and queue the rest; see `wait_writable`."""
         prepare = encrypt_for if self._send_buffer else send_now
-        if rest := prepare(self.stream, frame.to_bytes()):
+        if rest := prepare(self.stream, b"".join(map(Frame.to_bytes, frames))):
             self._send_buffer += rest
             self._has_unsent.set()
 

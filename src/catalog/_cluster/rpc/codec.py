@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from functools import cache
 from typing import Any, Final, get_type_hints
 
@@ -25,8 +25,8 @@ FRAMING_BYTES: Final = 1024
 class DeltaCodec:
     """Encodes the results of some methods as deltas. Both ends keep state for each connection."""
 
-    new_encoder: Callable[[], Callable[[AgentCall, Any], bytes | None]]
-    """An encoder returns `None` for the results of other methods."""
+    new_encoder: Callable[[], Callable[[AgentCall, Any, dict[Hashable, Any]], bytes | None]]
+    """An encoder takes the fields of a `Result`. It returns `None` for other methods' results."""
     new_decoder: Callable[[], Callable[[bytes], object]]
 
 

@@ -2,11 +2,12 @@
 
 Invalid input affects only its own connection, which is closed with a logged reason. Each call runs
 in its own task and responds as soon as it finishes, so a slow call does not block others.
+Subscribers share their tasks (`shared_calls`), and get their results in batches.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -22,6 +23,7 @@ from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.channel import (
     CALL,
     CANCEL,
+    CHUNK_BYTES,
     DELTA,
     PING,
     RESULT,
@@ -32,7 +34,8 @@ from catalog._cluster.rpc.channel import (
 from catalog._cluster.rpc.errors import failure_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, HandshakeAborted, Hello, refuse
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, Offers
-from catalog._cluster.turns import Turns, current_turns
+from catalog._cluster.rpc.shared_calls import Outcome, Result, SharedCall, SharedCalls
+from catalog._cluster.turns import Turns, current_turns, take_turn
 from catalog.errors import Overloaded, ProtocolError, QuorumError
 from quorumkit._errors import first_error
 from quorumkit._net.handshakes import Handshakes
@@ -51,6 +54,8 @@ CALL_BYTES: Final = 10_000
 """The memory of a call, besides its arguments."""
 MEMORY_BYTES_MAX: Final = 1 << 30
 """The memory limit for the calls of all connections together."""
+RESPONSES_PER_TURN: Final = 32
+"""The maximum number of shared results that a connection sends in one turn, and in one write."""
 HANDSHAKE_SECONDS_MAX: Final = 5.0
 IDLE_SECONDS_MAX: Final = 300.0
 """A connection that is idle for this time is closed."""
@@ -77,6 +82,8 @@ class Serving:
         self._per_host_max = per_host_max
         self.purposes: dict[str, StreamHandler] = {}
         """The handlers of the streams that are not for calls."""
+        self.shared_calls: SharedCalls | None = None
+        """Without it, each call has its own run."""
         self.memory = 0
         """The bytes that all calls under way take."""
         self.local_turns: Turns = Turns()
@@ -161,7 +168,10 @@ class _Calls:
 
     def __init__(self, serving: Serving, answer: Answer, offers: Offers, caller: Hello) -> None:
         self._serving, self._answer, self._offers, self._caller = serving, answer, offers, caller
-        self._in_flight: dict[int, trio.CancelScope] = {}
+        self._in_flight: dict[int, trio.CancelScope | SharedCall] = {}
+        self._finished: deque[tuple[SharedCall, Outcome]] = deque()
+        """The shared calls whose responses have yet to be sent."""
+        self._has_sender, self._idle_sender = False, trio.lowlevel.ParkingLot()
         self._encode_delta = serving.deltas.new_encoder() if serving.deltas else None
         self._sent_cluster_id, self._progress_at = serving.handshake.identity.id, -inf
 
@@ -174,54 +184,110 @@ class _Calls:
             # An agent also calls peers of other clusters, and must not adopt their ID.
             if not self._caller.name:
                 nursery.start_soon(self._send_first_cluster_id, channel)
-            while frame := await channel.receive(partial(self._report_progress, channel)):
-                await channel.wait_writable()
-                if frame.kind == PING:
-                    channel.put(Frame(PING))
-                elif frame.kind == CANCEL:
-                    self._in_flight.get(frame.number, trio.CancelScope()).cancel()
-                elif frame.kind == CALL and frame.number not in self._in_flight:
-                    self._start(nursery, channel, frame)
-                else:
-                    raise ProtocolError(f"its frame {frame.number} is not a new call")
+            try:
+                await self._receive(nursery, channel)
+            finally:
+                for number in list(self._in_flight):
+                    self._end(number)
             nursery.cancel_scope.cancel()
 
-    def _start(self, nursery: trio.Nursery, channel: FrameStream, frame: Frame) -> None:
-        if len(self._in_flight) >= CALLS_MAX:
-            overload_error = Overloaded(
-                f"{CALLS_MAX} requests are under way on this connection; back off"
-            )
-        elif self._serving.memory >= MEMORY_BYTES_MAX:
-            overload_error = Overloaded(
-                "too many requests are under way at this agent; ask another"
-            )
-        else:
-            self._serving.memory += CALL_BYTES + len(frame.body)
-            self._in_flight[frame.number] = trio.CancelScope()
-            nursery.start_soon(self._respond, channel, frame)
-            return
-        channel.put(failure_of(frame.number, overload_error))
+    async def _receive(self, nursery: trio.Nursery, channel: FrameStream) -> None:
+        while frame := await channel.receive(partial(self._report_progress, channel)):
+            await channel.wait_writable()
+            if frame.kind == PING:
+                channel.put(Frame(PING))
+            elif frame.kind == CANCEL:
+                self._end(frame.number)
+            elif frame.kind == CALL and frame.number not in self._in_flight:
+                self._start(nursery, channel, frame)
+            else:
+                raise ProtocolError(f"its frame {frame.number} is not a new call")
 
-    async def _respond(self, channel: FrameStream, frame: Frame) -> None:
+    def _start(self, nursery: trio.Nursery, channel: FrameStream, frame: Frame) -> None:
+        if refusal := self._refusal():
+            channel.put(failure_of(frame.number, Overloaded(refusal)))
+            return
+        size, shared_calls = CALL_BYTES + len(frame.body), self._serving.shared_calls
+        self._serving.memory += size
+        if shared_calls is None or not shared_calls.accepts(frame.label):
+            scope = self._in_flight[frame.number] = trio.CancelScope()
+            nursery.start_soon(self._respond, channel, frame, scope)
+            return
+        if not self._has_sender:
+            self._has_sender = True
+            nursery.start_soon(self._send_shared_results, channel)
+        call = self._in_flight[frame.number] = SharedCall(frame.number, size, self._on_finished)
+        shared_calls.join(call, frame, partial(self._execute, channel, frame))
+
+    def _refusal(self) -> str:
+        if len(self._in_flight) >= CALLS_MAX:
+            return f"{CALLS_MAX} requests are under way on this connection; back off"
+        if self._serving.memory >= MEMORY_BYTES_MAX:
+            return "too many requests are under way at this agent; ask another"
+        return ""
+
+    def _end(self, number: int) -> None:
+        """Cancel a call's task, or forget a shared call."""
+        call = self._in_flight.get(number)
+        if call is not None:
+            call.cancel()
+        if isinstance(call, SharedCall):
+            self._serving.memory -= call.size
+            del self._in_flight[number]
+
+    async def _respond(self, channel: FrameStream, frame: Frame, scope: trio.CancelScope) -> None:
         try:
-            with self._in_flight[frame.number]:
+            with scope:
                 await self._turns_for(frame).take()
-                call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
-                if call.offer.servers_only:
-                    check_role(channel.stream, ("server",))
-                result = await self._answer(call)
+                outcome = await self._execute(channel, frame)
                 await channel.wait_writable()
                 self._send_cluster_id(channel)
-                if self._encode_delta and (delta := self._encode_delta(call, result)):
-                    kind, body = DELTA, delta
-                else:
-                    kind, body = RESULT, codec.encode_result(call.offer, result)
-                channel.put(Frame(kind, frame.number, body=body))
-        except Exception as error:  # noqa: BLE001 - the caller gets any error
-            channel.put(_failure_frame(frame, error))
+                channel.put(self._response(frame.number, outcome))
         finally:
             self._serving.memory -= CALL_BYTES + len(frame.body)
             del self._in_flight[frame.number]
+
+    async def _execute(self, channel: FrameStream, frame: Frame) -> Outcome:
+        try:
+            call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
+            if call.offer.servers_only:
+                check_role(channel.stream, ("server",))
+            return Result(call, await self._answer(call), {})
+        except Exception as error:  # noqa: BLE001 - the caller gets any error
+            return _failure_frame(frame.number, frame.label, error)
+
+    def _response(self, number: int, outcome: Outcome) -> Frame:
+        """Encode an outcome. The frame must be sent, because later deltas build on it."""
+        if isinstance(outcome, Frame):
+            return outcome._replace(number=number)
+        call, value, deltas = outcome
+        try:
+            if self._encode_delta and (delta := self._encode_delta(call, value, deltas)):
+                return Frame(DELTA, number, body=delta)
+            return Frame(RESULT, number, body=codec.encode_result(call.offer, value))
+        except Exception as error:  # noqa: BLE001 - the caller gets any error
+            return _failure_frame(number, call.offer.name, error)
+
+    def _on_finished(self, call: SharedCall, outcome: Outcome) -> None:
+        self._finished.append((call, outcome))
+        self._idle_sender.unpark()
+
+    async def _send_shared_results(self, channel: FrameStream) -> None:
+        while True:
+            if not self._finished:
+                await self._idle_sender.park()
+            await take_turn()
+            await channel.wait_writable()
+            frames: list[Frame] = []
+            size = 0
+            while self._finished and len(frames) < RESPONSES_PER_TURN and size < CHUNK_BYTES:
+                call, outcome = self._finished.popleft()
+                if self._in_flight.get(call.number) is call:
+                    self._end(call.number)
+                    frames.append(self._response(call.number, outcome))
+                    size += len(frames[-1].body)
+            self._send_cluster_id(channel)
+            channel.put(*frames)
 
     def _turns_for(self, frame: Frame) -> Turns:
         offer = self._offers.by_name.get(frame.label)
@@ -250,10 +316,10 @@ class _Calls:
         scope.cancel()
 
 
-def _failure_frame(call: Frame, error: Exception) -> Frame:
+def _failure_frame(number: int, method: str, error: Exception) -> Frame:
     try:
-        return failure_of(call.number, error)
+        return failure_of(number, error)
     except LookupError:
         text = "a call of %(method)s failed"
-        log_event(ERROR, "request_failed", text, method=call.label, exc_info=error)
-        return failure_of(call.number, QuorumError(f"the agent failed to answer: {error!r:.200}"))
+        log_event(ERROR, "request_failed", text, method=method, exc_info=error)
+        return failure_of(number, QuorumError(f"the agent failed to answer: {error!r:.200}"))

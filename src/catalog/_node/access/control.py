@@ -127,15 +127,22 @@ class AccessControl:
         """Report each change to the caller's token until the block exits. Use within a call."""
         return self._token_cache.listening(token, lambda _: changed())
 
+    def may_share(self) -> bool:
+        """Return whether one decision may stand for several identical calls.
+
+        Each call must be checked if decisions are logged, or if the application has its own
+        `_allows`, which may read a clock.
+        """
+        is_logged = self._authorizer.is_audited or self.enforcement.value.report_only
+        return not (is_logged or self._has_own_check or self.enforcement.is_in_doubt)
+
     def reuse_key(self, token: str) -> Hashable | None:
         """Return a value that stays equal while this server's state and a token's rights do.
 
-        Return None if each call must be checked: to log the decision, because the token may be
-        invalid, or because the application has its own `_allows`, which may read a clock.
+        Return None if each call must be checked, for example because the token may be invalid.
         """
         mode, version = self.enforcement.value, self._servers.routes("").local_version()
-        is_logged = self._authorizer.is_audited or mode.report_only
-        if version is None or is_logged or self._has_own_check or self.enforcement.is_in_doubt:
+        if version is None or not self.may_share():
             return None
         if mode.enabled and not self._token_cache.is_valid_at(version, token):
             return None

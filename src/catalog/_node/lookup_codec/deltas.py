@@ -11,7 +11,7 @@ Permissions are applied before this, and spans reveal nothing (`quorumkit._delta
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from functools import cache
 from itertools import count
 from typing import Any, Final, NamedTuple, get_type_hints
@@ -24,7 +24,7 @@ from catalog._node.lookup_codec.instances import decode_instances, encode_instan
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import Instance, View
 from catalog.errors import ProtocolError
-from quorumkit._deltas import apply_spans, new_items, spans_between
+from quorumkit._deltas import Span, apply_spans, new_items, spans_between
 from quorumkit._net.strict_cbor import load_message
 
 INSTANCES_MAX: Final = 200_000
@@ -47,6 +47,16 @@ class _Slot(NamedTuple):
         return SLOT_INSTANCES + len(self.instances)
 
 
+class _Delta(NamedTuple):
+    base: list[bytes]
+    """The encodings of the old instances. This reference keeps their `id` unique."""
+    parts: list[bytes]
+    envelope: Any
+    """The reply without instances."""
+    spans: Sequence[Span]
+    new_parts: Sequence[bytes]
+
+
 class SentLookups:
     """The agent's side of a connection, which encodes lookup results as deltas."""
 
@@ -54,25 +64,26 @@ class SentLookups:
         self._slots: dict[Hashable, _Slot] = {}
         self._numbers, self._size = count(), 0
 
-    def encode(self, call: AgentCall, reply: Reply[View]) -> bytes | None:
-        """Return the body of a lookup's frame, which must be sent next; raise if too large."""
+    def encode(
+        self, call: AgentCall, reply: Reply[View], deltas: dict[Hashable, _Delta] | None = None
+    ) -> bytes | None:
+        """Return the body of a lookup's frame, which must be sent next; raise if too large.
+
+        The connections that send the same `reply` may share its `deltas`, which are keyed by base.
+        """
         if not _is_lookup(call.offer.method):
             return None
         view, arguments = reply.value, call.arguments
         selection = bool(arguments.get("healthy")), arguments.get("tag")
         key = call.token, call.datacenter, view.name, selection
         old = self._slots.get(key) or _Slot(next(self._numbers))
-        if view.instances is old.instances:
-            parts, spans = old.parts, [(0, len(old.parts))]
-        else:
-            parts = encode_instances(view.name, view.instances, (old.instances, old.parts))
-            _check_whole_size(view.name, parts)
-            spans = spans_between(old.parts, parts)
-        new = _Slot(old.number, view.instances, parts)
+        deltas = {} if deltas is None else deltas
+        if (delta := deltas.get(id(old.parts))) is None:
+            delta = deltas[id(old.parts)] = _delta_between(old, reply)
+        new = _Slot(old.number, view.instances, delta.parts)
         ended = self._slots_to_evict(key, new.size - (old.size if key in self._slots else 0))
-        frame = _serializer().plain(_with_instances(reply, ()))
         numbers = [self._slots[ended_key].number for ended_key in ended]
-        fields = [frame, new.number, spans, new_items(spans, parts), numbers]
+        fields = [delta.envelope, new.number, delta.spans, delta.new_parts, numbers]
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
         for ended_key in (*ended, key):  # only now, because the caller must get the same changes
             self._size -= self._slots.pop(ended_key).size if ended_key in self._slots else 0
@@ -89,6 +100,18 @@ class SentLookups:
                 keys.append(key)
                 excess -= slot.size
         return keys
+
+
+def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
+    view = reply.value
+    if view.instances is old.instances:
+        parts, spans = old.parts, [(0, len(old.parts))]
+    else:
+        parts = encode_instances(view.name, view.instances, (old.instances, old.parts))
+        _check_whole_size(view.name, parts)
+        spans = spans_between(old.parts, parts)
+    envelope = _serializer().plain(_with_instances(reply, ()))
+    return _Delta(old.parts, parts, envelope, spans, new_items(spans, parts))
 
 
 def _check_whole_size(name: str, parts: list[bytes]) -> None:

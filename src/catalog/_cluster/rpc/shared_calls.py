@@ -1,0 +1,111 @@
+"""Lets identical calls share one run, so that a further subscriber costs a record and no task.
+
+Calls are identical if their frames are equal. A frame contains the caller's token, so all callers
+of a run have the same rights, and a revocation that ends the run ends all their calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any, NamedTuple, TypeAlias
+
+import trio
+from attrs import Factory, define
+
+from catalog._cluster.rpc.channel import Frame
+from catalog._cluster.rpc.offers import AgentCall
+from catalog._cluster.turns import current_turns, take_turn
+
+
+class Result(NamedTuple):
+    """The result of one run of a call."""
+
+    call: AgentCall
+    value: Any
+    deltas: dict[Hashable, Any]
+    """What the `DeltaCodec` has computed from this result, to be reused for other callers."""
+
+
+Outcome: TypeAlias = Result | Frame
+"""A result, or the frame of a failure."""
+
+
+@define(eq=False)
+class _Run:
+    key: tuple[str, bytes]
+    """The method, and the encoded token and arguments."""
+    callers: dict[SharedCall, None] = Factory(dict)
+    scope: trio.CancelScope = Factory(trio.CancelScope)
+
+
+@define(eq=False, weakref_slot=False)
+class SharedCall:
+    """A call that waits for the outcome of a shared run."""
+
+    number: int
+    size: int
+    """The bytes that are charged for this call."""
+    on_finished: Callable[[SharedCall, Outcome], None]
+    run: _Run | None = None
+
+    def cancel(self) -> None:
+        """Stop waiting. The last caller cancels the run."""
+        if self.run is not None:
+            del self.run.callers[self]
+            if not self.run.callers:
+                self.run.scope.cancel()
+
+
+class SharedCalls:
+    """The shared runs of an agent.
+
+    Args:
+        nursery: the agent's own, so that a run outlives the connection that began it.
+        may_share: returns whether one access decision may stand for several calls.
+        waits: the method that waits for a change. A call may join its run at any time.
+        reads: the method that reads the current state. A call may join its run only until that
+            begins, because the result must include all writes that preceded the call.
+
+    """
+
+    def __init__(
+        self, nursery: trio.Nursery, may_share: Callable[[], bool], *, waits: str, reads: str
+    ) -> None:
+        self._nursery, self._may_share, self._waits, self._reads = nursery, may_share, waits, reads
+        self._open_runs: dict[tuple[str, bytes], _Run] = {}
+
+    @property
+    def joined_count(self) -> int:
+        """The number of calls that wait for a change in the run of another call."""
+        runs = (run for (method, _), run in self._open_runs.items() if method == self._waits)
+        return sum(max(0, len(run.callers) - 1) for run in runs)
+
+    def accepts(self, method: str) -> bool:
+        """Return whether to share a call. A read that can begin at once is quicker on its own."""
+        is_shareable = method == self._waits or (method == self._reads and current_turns().is_busy)
+        return is_shareable and self._may_share()
+
+    def join(
+        self, call: SharedCall, frame: Frame, execute: Callable[[], Awaitable[Outcome]]
+    ) -> None:
+        """Add a call to the run of an identical one, or else start a run with `execute`."""
+        run = self._open_runs.get(key := (frame.label, frame.body))
+        if run is None or run.scope.cancel_called:
+            run = self._open_runs[key] = _Run(key)
+            self._nursery.start_soon(self._run, run, execute)
+        call.run, run.callers[call] = run, None
+
+    async def _run(self, run: _Run, execute: Callable[[], Awaitable[Outcome]]) -> None:
+        with run.scope:
+            await take_turn()
+            if run.key[0] == self._reads:
+                self._close(run)
+            outcome = await execute()
+            for call in run.callers:
+                call.on_finished(call, outcome)
+        self._close(run)
+
+    def _close(self, run: _Run) -> None:
+        """Let no further call join."""
+        if self._open_runs.get(run.key) is run:
+            del self._open_runs[run.key]
