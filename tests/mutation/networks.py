@@ -43,6 +43,7 @@ def server_listens_everywhere(patch):
 def waits_stay_behind(patch):
     """A server that falls behind or differs keeps the requests that wait at it."""
     patch.setattr(InterruptibleWaits, "interrupt", lambda *_: None)
+    patch.setattr("quorum._remote.polls.Polls.interrupt", lambda *_: None)
 
 
 @caught_by(NamedTest(f"{SLOW}request_that_makes_progress_outlasts_the_timeout"))

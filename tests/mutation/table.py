@@ -42,6 +42,7 @@ from tests.mutation import (
     storage,
     table_rules,
     twins,
+    watches,
 )
 from tests.mutation.framework import ROOT, Mutation
 
@@ -55,6 +56,7 @@ MODULES = (
     releases,
     catch_up,
     client,
+    watches,
     confirmation,
     contact,
     scheduler,

@@ -3,7 +3,7 @@
 A server reruns the queries after commands. Three rules keep that cheap. They may delay a result,
 but never lose the last one.
 
-1. Identical watches share one run. Their callers sleep until the result changes.
+1. Identical watches share one run. Their callers are records, and need no task.
 2. The watches of one function form a *group*, which has one task. The busy groups divide
    `TIME_SHARE` equally, and so do the busy watches of a group. A watch waits only if both it and
    its group have used up their shares, and cheap watches run first, so an expensive watch delays
@@ -13,6 +13,7 @@ but never lose the last one.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context
@@ -67,7 +68,7 @@ class Update(NamedTuple):
 _NO_RESULT: Final = Update(-1, _UNKNOWN, _UNKNOWN)
 
 
-@define
+@define(weakref_slot=False)
 class _TimeBudget:
     """Limits work to a fraction of the elapsed time."""
 
@@ -81,20 +82,44 @@ class _TimeBudget:
         )
 
 
-@define(eq=False)
-class _Caller:
+@define(eq=False, weakref_slot=False, kw_only=True)
+class Watcher(ABC):
+    """A caller that waits for a result which differs from its own; see `Watches.add`."""
+
     known_fingerprint: Any
-    """The fingerprint of the result that the caller has."""
-    index_min: Index
+    """The `Update.fingerprint` of the result that the caller has."""
+    index_min: Index = 0
+    """The new result must be from a state with at least this entry."""
     run_min: int = 0
     """The first run that began after this call. An earlier one may have an older result."""
     differing_run: int = -1
     """The last run whose result `compare_in_thread` found to differ from `known_fingerprint`."""
-    woken: trio.Event = field(factory=trio.Event)
-    update: Update | None = None
+    watch: _SharedWatch | None = None
+    """None unless the caller is waiting."""
+
+    @abstractmethod
+    def wake(self, update: Update | None) -> None:
+        """Take the new result. None means that the query has failed, or the server is stopping."""
+
+    def leave(self) -> None:
+        """Stop waiting."""
+        if (watch := self.watch) is not None:
+            del watch.callers[self]
+            watch.new_callers.pop(self, None)
+            self.watch, watch.was_used = None, True
 
 
 @define(eq=False)
+class _WaitingTask(Watcher):
+    woken: trio.Event = field(factory=trio.Event)
+    update: Update | None = None
+
+    def wake(self, update: Update | None) -> None:
+        self.update = update
+        self.woken.set()
+
+
+@define(eq=False, weakref_slot=False)
 class _SharedWatch:
     """A query with its arguments, its last result, and the callers that wait for another one."""
 
@@ -107,14 +132,16 @@ class _SharedWatch:
     """How many runs have begun."""
     is_run_requested: bool = False
     """True if a caller waits for a run, even without a new entry."""
-    seconds: float = 0.0
-    """The duration of the last run."""
+    milliseconds: int = 0
+    """The duration of the last run. It is rounded down, so that cheap watches run in the order of
+    their creation, and the results for one client are ready together."""
     budget: _TimeBudget = field(factory=_TimeBudget)
-    callers: dict[_Caller, None] = field(factory=dict)
-    new_callers: dict[_Caller, None] = field(factory=dict)
+    callers: dict[Watcher, None] = field(factory=dict)
+    new_callers: dict[Watcher, None] = field(factory=dict)
     """The callers that are not known to have the `last` result."""
-    used_at: float = 0.0
-    topics: set[Topic] = field(factory=set)
+    was_used: bool = True
+    """True if a caller has left since the group last looked for unused watches."""
+    topics: tuple[Topic, ...] = ()
     """The topics that the last run has read, until one changes. Empty if the watch is awake."""
 
     async def compare_in_thread(self, update: Update) -> Update:
@@ -156,9 +183,10 @@ class _SharedWatch:
             if is_equal[id(caller.known_fingerprint)]:
                 del self.new_callers[caller]
             elif update.applied >= caller.index_min and self.run_count >= caller.run_min:
-                caller.update = update
-                self.release(caller)
-        self.last = update._replace(answer=_UNKNOWN)
+                caller.leave()
+                caller.wake(update)
+        self.new_callers = dict(self.new_callers)  # an emptied dict would keep its memory
+        self.last = Update(update.applied, _UNKNOWN, update.fingerprint)
         # Only the rows that were sent stay in memory, so prefer a caller's equal fingerprint.
         current = next(
             (caller.known_fingerprint for caller in self.callers if caller not in self.new_callers),
@@ -172,18 +200,12 @@ class _SharedWatch:
         known_fingerprint = next((caller.known_fingerprint for caller in self.callers), None)
         return known_fingerprint.rows() if isinstance(known_fingerprint, RowsFingerprint) else None
 
-    def release(self, caller: _Caller) -> None:
-        """End the wait of a caller."""
-        self.callers.pop(caller, None)
-        self.new_callers.pop(caller, None)
-        self.used_at = trio.current_time()
-        caller.woken.set()
-
     def release_all(self) -> None:
         """Release all callers, so that each runs the query itself and gets its own error."""
         self.last = _NO_RESULT
         for caller in list(self.callers):
-            self.release(caller)
+            caller.leave()
+            caller.wake(None)
 
 
 class Watches:
@@ -191,6 +213,7 @@ class Watches:
 
     def __init__(self, runner: QueryRunner) -> None:
         self.runner = runner
+        self._loop = loop_of(runner.server)
         self._groups: dict[Hashable, _WatchGroup] = {}
 
     async def wait(
@@ -207,15 +230,24 @@ class Watches:
             after: the result must be from a later entry than this one.
 
         """
-        loop, name = loop_of(self.runner.server), (query.path, query.code)
+        caller = _WaitingTask(known_fingerprint=known_fingerprint, index_min=after + 1)
+        self.add(key, query, caller)
+        try:
+            await caller.woken.wait()
+        finally:
+            caller.leave()
+        return caller.update
+
+    def add(self, key: Hashable, query: Query, caller: Watcher) -> None:
+        """Like `wait`, but return at once. The caller waits until it is woken, or leaves."""
+        loop, name = self._loop, (query.path, query.code)
         loop.pending.raise_if_closed()
         if name not in self._groups:
             self._groups[name] = _WatchGroup(self.runner, query, self._groups)
             # The task serves many callers, so it must not inherit this one's context variables.
             Context().run(loop.nursery.start_soon, self._run_group, name)
-        caller = _Caller(known_fingerprint, max(after + 1, loop.applier.index))
-        await self._groups[name].wait(key, query, caller)
-        return caller.update
+        caller.index_min = max(caller.index_min, loop.applier.index)
+        self._groups[name].add(key, query, caller)
 
     async def _run_group(self, name: Hashable) -> None:
         try:
@@ -249,22 +281,17 @@ class _WatchGroup:
         self._recently_due: set[_SharedWatch] = set()
         """The watches that have been due since the group last had time to spare."""
 
-    async def wait(self, key: Hashable, query: Query, caller: _Caller) -> None:
-        """Add a caller to the watch with this key, until it is woken."""
+    def add(self, key: Hashable, query: Query, caller: Watcher) -> None:
+        """Add a caller to the watch with this key."""
         watch = self.watches.get(key) or self.watches.setdefault(key, _SharedWatch(query))
-        watch.callers[caller] = watch.new_callers[caller] = None
-        try:
-            # The last result is never handed out. If the query reads a clock, the caller's may be
-            # newer although no entry has been applied.
-            if self._is_outdated(watch) or watch.last.fingerprint != caller.known_fingerprint:
-                caller.run_min, watch.is_run_requested = watch.run_count + 1, True
-                self._wake(watch)
-                self._idle_scope.cancel()
-            else:
-                del watch.new_callers[caller]
-            await caller.woken.wait()
-        finally:
-            watch.release(caller)
+        watch.callers[caller], caller.watch = None, watch
+        # The last result is never handed out. If the query reads a clock, the caller's may be
+        # newer although no entry has been applied.
+        if self._is_outdated(watch) or watch.last.fingerprint != caller.known_fingerprint:
+            watch.new_callers[caller] = None
+            caller.run_min, watch.is_run_requested = watch.run_count + 1, True
+            self._wake(watch)
+            self._idle_scope.cancel()
 
     async def run(self) -> None:
         """Keep the results current, until no watch is left."""
@@ -273,7 +300,8 @@ class _WatchGroup:
             while self._now() < started_at + UNUSED_SECONDS:
                 await self._run_round(deadline=started_at + UNUSED_SECONDS)
             for key, watch in list(self.watches.items()):
-                if not watch.callers and watch.used_at <= started_at:
+                was_used, watch.was_used = watch.was_used, False
+                if not (watch.callers or was_used):
                     self._wake(watch)
                     self._active_watches.remove(watch)
                     self._recently_due.discard(watch)
@@ -318,7 +346,7 @@ class _WatchGroup:
             watch for watch in self._active_watches if watch.callers and self._is_outdated(watch)
         ]
         # The order of a set depends on addresses in memory, but a simulation must be repeatable.
-        due.sort(key=attrgetter("seconds", "number"))
+        due.sort(key=attrgetter("milliseconds", "number"))
         if self.budget.throttled_until <= started_at:
             self._recently_due.clear()
         self._recently_due.update(due)
@@ -334,7 +362,7 @@ class _WatchGroup:
     def _is_outdated(self, watch: _SharedWatch) -> bool:
         """Return whether the result may have changed since the last run."""
         if watch.topics:
-            return not watch.topics.isdisjoint(self._listener.changed)
+            return not self._listener.changed.isdisjoint(watch.topics)
         return watch.is_run_requested or watch.last.applied != self._server.applied_index
 
     async def _run(self, watch: _SharedWatch) -> None:
@@ -349,7 +377,7 @@ class _WatchGroup:
                 raise
             watch.release_all()
         ended_at, share = self._now(), self._time_share()
-        watch.seconds = ended_at - started_at
+        watch.milliseconds = int((ended_at - started_at) * 1000)
         watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
         self.budget.spend(started_at, ended_at, share)
 
@@ -361,7 +389,7 @@ class _WatchGroup:
             if isinstance(answer, Rows):
                 answer = await self._runner.patch(query, answer, watch.base())
         if isinstance(answer, Patch):
-            update = Update(index, answer, RowsFingerprint(answer.rows))
+            update = Update(index, answer, answer.rows.fingerprint)
         elif query.encode is not None:
             update = Update(index, answer, digest_of_answer(answer))
         else:
@@ -372,9 +400,9 @@ class _WatchGroup:
         watch.publish(update)
         # A caller that is still new has come during the run, and needs the result of a later one.
         if topics and not watch.new_callers and self._listener in self._machine.listeners:
-            self._mark_idle(watch, {EVERYTHING, *topics})
+            self._mark_idle(watch, (EVERYTHING, *topics))
 
-    def _mark_idle(self, watch: _SharedWatch, topics: set[Topic]) -> None:
+    def _mark_idle(self, watch: _SharedWatch, topics: tuple[Topic, ...]) -> None:
         self._active_watches.remove(watch)
         watch.topics = topics
         for topic in topics:
@@ -392,5 +420,5 @@ class _WatchGroup:
             self._idle_by_topic[topic].remove(watch)
             if not self._idle_by_topic[topic]:
                 del self._idle_by_topic[topic]
-        watch.topics = set()
+        watch.topics = ()
         self._active_watches.add(watch)

@@ -65,6 +65,7 @@ class Rows(_SplitResult):
     """The digest of the whole answer, if it was ever encoded."""
     answer_bytes: int = 0
     """The length of the last whole answer, plus the most that it may have grown since."""
+    _fingerprint: RowsFingerprint | None = None
 
     @classmethod
     def of(cls, location: RowLocation, result: Any) -> Rows | None:
@@ -76,6 +77,13 @@ class Rows(_SplitResult):
         if has_more_values(envelope, INLINE_VALUES_MAX) or not is_immutable(first_rows):
             return None
         return cls(location, defensive_copy(envelope), tuple(map(tuple, found)))
+
+    @property
+    def fingerprint(self) -> RowsFingerprint:
+        """One object for all watchers that have this result, so that it is compared only once."""
+        if self._fingerprint is None or self._fingerprint.digest != self.digest:
+            self._fingerprint = RowsFingerprint(self)
+        return self._fingerprint
 
     @cached_property
     def envelope_bytes(self) -> int:
@@ -160,13 +168,13 @@ class RowsFingerprint:
     """
 
     def __init__(self, rows: Rows) -> None:
-        self.rows, self._digest = weakref.ref(rows), rows.digest
+        self.rows, self.digest = weakref.ref(rows), rows.digest
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RowsFingerprint):
-            return other == self._digest != b""
-        if self._digest and other._digest:
-            return self._digest == other._digest
+            return other == self.digest != b""
+        if self.digest and other.digest:
+            return self.digest == other.digest
         ours, theirs = self.rows(), other.rows()
         return ours is not None and theirs is not None and ours.is_same(theirs)
 
@@ -183,7 +191,7 @@ class Patch(NamedTuple):
 
     def fits(self, base: Rows | None) -> bool:
         """Return whether a client with this result can read the patch."""
-        return self.spans is None or base is self.base
+        return self.base is None or (base is not None and base.is_same(self.base))
 
     def to_bytes(self, client_digest: bytes) -> bytes:
         """Return the answer for a client whose last one had this digest.

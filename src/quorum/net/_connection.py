@@ -124,9 +124,13 @@ class Connection:
             self._buffers_grew(len(data))
             self._nursery.start_soon(self._drain, unsent)
 
+    def has_capacity(self, size: int) -> bool:
+        """Return whether `send` can take this many bytes without dropping any."""
+        return not self._outbox or self._outbox_bytes + size <= OUTBOX_BYTES_MAX
+
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until `send` can take this many bytes without dropping any. Not a checkpoint."""
-        while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
+        """Wait until `has_capacity` is true. Not a checkpoint."""
+        while not self.has_capacity(size):
             await self._blocked_senders.park()
 
     async def receive(self) -> list[bytes]:

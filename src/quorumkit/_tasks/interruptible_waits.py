@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import copy
-from itertools import islice
 
 import trio
 
@@ -31,8 +30,8 @@ class InterruptibleWaits:
         if scope.cancelled_caught and error is not None:
             raise copy(error)  # each task needs a traceback of its own
 
-    def interrupt(self, error: Exception, count_max: int | None = None) -> None:
-        """Raise the error in all tasks that wait now, or in the `count_max` oldest ones."""
-        for scope in islice(self._waits, count_max):
+    def interrupt(self, error: Exception) -> None:
+        """Raise the error in all tasks that wait now."""
+        for scope in self._waits:
             self._waits[scope] = error
             scope.cancel()

@@ -203,14 +203,13 @@ class Blocker:
         return 7
 
 
-async def test_a_query_that_blocks_its_server_runs_once(monkeypatch):
-    """The client takes the server for dead, and its retry gets the first run's answer."""
+async def test_a_query_that_blocks_its_server_is_answered(monkeypatch):
+    """The client takes the server for dead, and its retry runs in a thread."""
     monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
-    monkeypatch.setattr(service, "SLOW_SECONDS", 0.1)
     address, options = parts()
     with blocking.open_replica("a", Blocker(), **options):  # in another thread than the client
         async with quorum.connect(address, timeout=10) as client:
             await client.read(Blocker.report, 0)  # now the server takes the query for quick
             assert await client.read(Blocker.report, 1) == 7
 
-    assert RUNS.count("1 s") == 1
+    assert RUNS.count("1 s") == 2

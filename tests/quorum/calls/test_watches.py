@@ -233,7 +233,7 @@ async def test_a_new_watch_never_gets_the_result_of_an_older_one(open_shop):
 async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
     """The client does not ask repeatedly, and still learns that its server is cut off."""
     monkeypatch.setattr("quorum._remote.protocol.POLL_SECONDS", 0.01)
-    monkeypatch.setattr("quorum._remote.service.BEHIND_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("quorum._remote.service_health.BEHIND_CHECK_SECONDS", 0.01)
     address, options = parts()
 
     async def fail():
@@ -259,7 +259,7 @@ async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
 async def test_a_large_result_is_not_repeated_after_a_change_that_its_caller_has_missed():
     """The caller arrives during a run, whose result it must not get. The next run undoes that."""
     watch = watches._SharedWatch(Query((), Shop.all_flags, (), {}))
-    caller = watches._Caller("old", index_min=1, run_min=2)
+    caller = watches._WaitingTask(known_fingerprint="old", index_min=1, run_min=2, watch=watch)
     watch.callers[caller] = watch.new_callers[caller] = None
     for result in ("missed", "old", "new"):
         watch.run_count += 1

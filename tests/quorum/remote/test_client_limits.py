@@ -13,7 +13,7 @@ import trio.testing
 
 import quorum
 from quorum._calls import batches
-from quorum._remote import answers, protocol, service
+from quorum._remote import answers, polls, protocol, service
 from quorum._remote.core import client as client_core
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.net import _client_port as client_port
@@ -97,8 +97,9 @@ async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch
 
 @pytest.fixture
 def room_for_ten_watches(monkeypatch):
-    for limit in ("REQUEST_BYTES_MAX", "WATCH_BYTES_MAX"):
-        monkeypatch.setattr(service, limit, 11 * service.TASK_BYTES)
+    monkeypatch.setattr(service, "REQUEST_BYTES_MAX", 11 * service.TASK_BYTES)
+    monkeypatch.setattr(polls, "POLL_BYTES", 100_000)
+    monkeypatch.setattr(polls, "WATCH_BYTES_MAX", 1_099_999)
 
 
 async def start_watches(tasks, client, count):
@@ -133,22 +134,20 @@ async def test_excess_watches_wait_for_room_and_block_no_other_call(servers, cap
 
 
 @pytest.mark.usefixtures("room_for_ten_watches")
-async def test_a_server_with_many_watches_invites_no_more_clients(servers):
-    """Otherwise every client that also writes would take its watches to the leader."""
-
-    async def has_capacity():
-        async with quorum.connect(servers.at["a"]) as newcomer:
-            await newcomer.read(App.get)
-            return current_connection(newcomer).hello_reply.has_capacity
-
+async def test_a_watch_that_a_full_server_refuses_is_not_connected(servers):
+    """It used to miss all changes without saying so. It resumes once the server has room."""
     await servers.start("a")
-    async with quorum.connect(servers.at["a"]) as watcher:
-        async with trio.open_nursery() as tasks:
-            await start_watches(tasks, watcher, 6)
-            await watcher.read(App.get)  # the watches arrive before this
-            assert not await has_capacity()
-            await watcher.do(App.add, 1)
-        assert await has_capacity()
+    async with quorum.connect(servers.at["a"]) as client, trio.open_nursery() as tasks:
+        watch = client.watch(App.get)
+        assert await anext(watch) == 0
+        async with trio.open_nursery() as crowd:
+            await start_watches(crowd, client, 10)
+            await client.read(App.get)  # the crowd's watches arrive before this
+            tasks.start_soon(watch.__anext__)
+            await until(lambda: not watch.connected)
+            crowd.cancel_scope.cancel()
+        await until(lambda: watch.connected)
+        await client.do(App.add, 1)
 
 
 async def test_a_connected_client_learns_of_new_members(servers, monkeypatch):

@@ -14,7 +14,7 @@ import trio
 
 import quorum
 from quorum import aio, blocking
-from quorum._remote import protocol, service
+from quorum._remote import protocol, service_health
 from quorum._remote.core import client as client_core
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
@@ -204,8 +204,8 @@ async def test_a_client_moves_to_the_leader(servers):
 async def test_a_server_without_a_leader_rejects_its_watches(servers, nursery, monkeypatch):
     """The server does this itself, without help from the client or from a barrier that fails."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 600)
-    monkeypatch.setattr(service, "BEHIND_CHECK_SECONDS", 0.05)
-    monkeypatch.setattr(service.Service, "_confirm_watches", AsyncMock())
+    monkeypatch.setattr(service_health, "BEHIND_CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(service_health.ServiceHealth, "_confirm_watches", AsyncMock())
     monkeypatch.setattr(ClientConnection, "suspect_reason", "")
     await servers.start("abc")
     async with quorum.connect(servers.at["a"]) as client:

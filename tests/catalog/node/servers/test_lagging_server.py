@@ -25,7 +25,7 @@ class Scene:
     def __init__(self, cluster, nursery, monkeypatch):
         self.nodes, self.nursery, self.cut_off = cluster.nodes, nursery, set()
         self._cluster, self._waited_at = cluster, ""
-        raft, wait = cluster._network.raft, Watches.wait
+        raft, wait = cluster._network.raft, Watches.add
         reach = raft.reach
         raft.reach = lambda source, target: (
             None if self.cut_off & {source, target} else reach(source, target)
@@ -36,7 +36,7 @@ class Scene:
                 self._waited_at = watches.runner.server.name
             return wait(watches, key, query, *rest)
 
-        monkeypatch.setattr(Watches, "wait", note)
+        monkeypatch.setattr(Watches, "add", note)
 
     async def let_the_server_in_use_leave(self):
         """Return another server. The one that has left keeps running."""
