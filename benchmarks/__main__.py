@@ -20,6 +20,7 @@ BENCHMARKS = {
     "reads": "read throughput: ReadIndex and lease reads",
     "failover": "failover time of a killed leader; with --clients, also a frozen or isolated one",
     "overload": "twice the calls that a class or a registry can answer: goodput and outcomes",
+    "watch_cost": "the memory and CPU time that a watch costs the servers, compared with etcd",
     "watch_failover": "recovery of thousands of watches or subscriptions from a killed leader",
     "catch_up": "the time until a server is ready after an outage, compared with etcd",
     "large": "large states: snapshot, restart, and lookups during a backup, compared with Consul",

@@ -78,6 +78,7 @@ def render(results: str) -> dict[Path, str]:
         "calls": all_calls,
         "main_latencies": main_latencies,
         "latencies": all_latencies,
+        "watches": watch_costs,
     }
 
     def replace(found: re.Match[str]) -> str:
@@ -101,7 +102,7 @@ def summary(tables: Tables) -> Iterator[str]:
     ours, row = (tables["sqlite"].row(f"writes, {kind}", "1") for kind in ("threads", "dqlite"))
     yield line("SQLite commit", "1", ours["per second"], "dqlite", row["per second"], row)
     crash, (catch_up,) = tables["gossip"].row("killed, failed, all, s"), tables["catch_up"].rows
-    used = [table for name, table in tables.items() if name != "network"]
+    used = [table for name, table in tables.items() if name not in ("network", "watch_cost")]
     yield ""
     yield (
         f"All 50 gossip members know of a crashed process after {median(crash['rumor'])} s; "
@@ -118,6 +119,17 @@ def all_calls(tables: Tables) -> Iterator[str]:
     yield from (call_line(row["call"], row) for row in tables["calls"].rows)
     yield ""
     yield origin(tables["calls"])
+
+
+def watch_costs(tables: Tables) -> Iterator[str]:
+    """Yield the README's figures for watches."""
+    yield "| For each watch | quorumkit | etcd | Ratio (95% interval) |"
+    yield "|---|--:|--:|--:|"
+    for row in tables["watch_cost"].rows:
+        cells = row["for each watch"], median(row["quorum"]), median(row["etcd"])
+        yield f"| {' | '.join(cells)} | {row[RATIO_HEADING]} |"
+    yield ""
+    yield origin(tables["watch_cost"])
 
 
 def main_latencies(tables: Tables) -> Iterator[str]:
