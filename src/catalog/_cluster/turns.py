@@ -26,11 +26,6 @@ class Turns:
         self._remaining = self._round_size = TURNS_MAX
         self._waiters = trio.lowlevel.ParkingLot()
 
-    @property
-    def is_busy(self) -> bool:
-        """True if `take` would wait."""
-        return not self._remaining
-
     async def take(self) -> None:
         """See `take_turn`."""
         if self._remaining:

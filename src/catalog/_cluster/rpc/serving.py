@@ -209,7 +209,9 @@ class _Calls:
             return
         size, shared_calls = CALL_BYTES + len(frame.body), self._serving.shared_calls
         self._serving.memory += size
-        if shared_calls is None or not shared_calls.accepts(frame.label):
+        if shared_calls is None or not shared_calls.accepts(
+            frame.label, is_alone=not self._in_flight
+        ):
             scope = self._in_flight[frame.number] = trio.CancelScope()
             nursery.start_soon(self._respond, channel, frame, scope)
             return

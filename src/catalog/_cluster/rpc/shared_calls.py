@@ -14,7 +14,7 @@ from attrs import Factory, define
 
 from catalog._cluster.rpc.channel import Frame
 from catalog._cluster.rpc.offers import AgentCall
-from catalog._cluster.turns import current_turns, take_turn
+from catalog._cluster.turns import take_turn
 
 
 class Result(NamedTuple):
@@ -80,9 +80,9 @@ class SharedCalls:
         runs = (run for (method, _), run in self._open_runs.items() if method == self._waits)
         return sum(max(0, len(run.callers) - 1) for run in runs)
 
-    def accepts(self, method: str) -> bool:
-        """Return whether to share a call. A read that can begin at once is quicker on its own."""
-        is_shareable = method == self._waits or (method == self._reads and current_turns().is_busy)
+    def accepts(self, method: str, *, is_alone: bool) -> bool:
+        """Return whether to share a call. A lone read is quicker with a task of its own."""
+        is_shareable = method == self._waits or (method == self._reads and not is_alone)
         return is_shareable and self._may_share()
 
     def join(

@@ -18,7 +18,6 @@ from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._cluster.rpc.serving import Serving
 from catalog._cluster.rpc.shared_calls import SharedCalls
-from catalog._cluster.turns import Turns
 from catalog._node.lookup_codec.deltas import ReceivedLookups, SentLookups
 from catalog._registry.access.authorizer import Authorizer
 from catalog._registry.access.part import Tokens
@@ -93,7 +92,7 @@ async def test_the_last_caller_cancels_a_shared_run(nursery):
 
 async def test_a_read_does_not_join_a_run_that_has_begun(nursery, monkeypatch):
     """Its result could lack a write that was acknowledged before the call."""
-    monkeypatch.setattr(Turns, "is_busy", True)
+    monkeypatch.setattr(SharedCalls, "accepts", lambda *_, **__: True)
     callers = Callers(nursery, reads="SampleApi.get")
     for _ in range(2):
         await callers.add()
@@ -184,16 +183,13 @@ async def test_a_revocation_ends_all_subscriptions_of_its_token_and_no_other(
                     await anext(subscription)
 
 
-async def test_a_crowd_of_identical_lookups_shares_runs(
-    autojump_clock, cluster, checks, monkeypatch
-):
+async def test_a_crowd_of_identical_lookups_shares_runs(autojump_clock, cluster, checks):
     """This happens when many programs subscribe at once."""
     views = []
 
     async def look_up():
         views.append(await client.lookup("db", healthy=False))
 
-    monkeypatch.setattr(Turns, "is_busy", True)
     async with cluster.connect("s1", token=TOKEN.secret) as client, trio.open_nursery() as nursery:
         for _ in range(200):
             nursery.start_soon(look_up)
