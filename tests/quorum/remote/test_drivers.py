@@ -253,7 +253,7 @@ async def test_idle_clients_of_all_drivers_return_to_their_only_address(servers,
         async with quorum.connect(address) as client:
             await client.do(App.add, 1)
             await until(lambda: len(port._connections) == 3)
-            with patch.object(port.serve.__self__, "_lag_reason", return_value="a fault"):
+            with patch.object(port.serve.__self__._health, "_lag_reason", return_value="a fault"):
                 await until(lambda: clients_elsewhere() == 3 and not port._connections)
             await until(lambda: len(port._connections) == 3 and not clients_elsewhere())
     finally:
