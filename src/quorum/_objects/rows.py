@@ -161,14 +161,15 @@ def saves_bytes(spans: Spans) -> bool:
     return bool(reused_lengths) and len(reused_lengths) <= sum(reused_lengths) // 2 + 1
 
 
-class RowsFingerprint:
+class RowsFingerprint:  # noqa: PLW1641 - `__eq__` makes it unhashable
     """Stands for a result while a watch waits. Only `SentRows` keeps the rows in memory.
 
     It also equals the digest of the whole answer, which is all that remains after an eviction.
     """
 
     def __init__(self, rows: Rows) -> None:
-        self.rows, self.digest = weakref.ref(rows), rows.digest
+        self.rows: weakref.ref[Rows] = weakref.ref(rows)
+        self.digest: bytes = rows.digest
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, RowsFingerprint):
@@ -177,8 +178,6 @@ class RowsFingerprint:
             return self.digest == other.digest
         ours, theirs = self.rows(), other.rows()
         return ours is not None and theirs is not None and ours.is_same(theirs)
-
-    __hash__ = None  # type: ignore[assignment]
 
 
 class Patch(NamedTuple):

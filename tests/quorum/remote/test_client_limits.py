@@ -97,7 +97,7 @@ async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch
 
 @pytest.fixture
 def room_for_ten_watches(monkeypatch):
-    monkeypatch.setattr(service, "REQUEST_BYTES_MAX", 11 * service.TASK_BYTES)
+    monkeypatch.setattr(service, "REQUEST_BYTES_MAX", 11 * polls.TASK_BYTES)
     monkeypatch.setattr(polls, "POLL_BYTES", 100_000)
     monkeypatch.setattr(polls, "WATCH_BYTES_MAX", 1_099_999)
 
