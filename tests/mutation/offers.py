@@ -59,6 +59,12 @@ def offer_without_a_majority(patch):
     patch.setattr(offers, "won", lambda *_: True)
 
 
+@caught_by(Scenario("offers", "only_a_follower_with_a_caller_or_a_watch_gets_an_offer"))
+def offer_to_an_idle_follower(patch):
+    """A leader makes offers to a follower at which nobody waits, and its reads wait for them."""
+    patch.setattr(offers, "_is_worth_offering", lambda *_: True)
+
+
 @caught_by(Scenario("offers", "a_new_disk_gets_no_offer_before_its_vote_counts"))
 def offer_to_a_new_disk(patch):
     """A leader makes offers to a disk that the configuration does not name."""

@@ -250,11 +250,14 @@ class Watches:
         self._groups[name].add(key, query, caller)
 
     async def _run_group(self, name: Hashable) -> None:
+        loop = loop_of(self.runner.server)
+        loop.set_watched(is_watched=True)
         try:
             with suppress(QuorumError):  # the server has stopped
                 await self._groups[name].run()
         finally:
             self._groups.pop(name).close()
+            loop.set_watched(is_watched=bool(self._groups))
 
 
 class _WatchGroup:

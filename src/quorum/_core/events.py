@@ -130,6 +130,9 @@ class ReadRequested:
     """If True, the read uses this server's lease, or asks for one (`Config.read_lease`)."""
     max_age: float = 0.0
     """The maximum staleness in seconds; 0 requests a linearizable read."""
+    has_watches: bool = False
+    """True if watches on this server wait for new entries. Until its next read, a follower then
+    gets commit offers even for the writes of other servers."""
 
 
 @frozen

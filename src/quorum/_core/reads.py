@@ -69,7 +69,8 @@ def begin(
 
 def _request_read_index(state: State, leader: NodeId, read: ReadRequested) -> None:
     """Request a read index from the leader. All reads of one step share the request."""
-    tag, wants_lease = read.tag, read.lease and state.log.members.read_lease > 0
+    tag = read.tag
+    wants_lease = read.lease if state.log.members.read_lease else read.has_watches
     newest = state.read_requests.get(state.last_request_id)
     if (
         newest is not None

@@ -129,6 +129,8 @@ class Pending(Generic[F, S]):
         """
         self.silent_voters: Callable[[], tuple[NodeId, ...]] = tuple
         """Returns the unresponsive voters, for use in error messages."""
+        self.has_watches: bool = False
+        """The value of `ReadRequested.has_watches` for the next reads."""
         self.timeout = inf
         """The request timeout, in seconds."""
         self.deadline: float = inf
@@ -180,7 +182,7 @@ class Pending(Generic[F, S]):
             tag = next(self._tags)
             waiter = self._new_reads[lease, max_age] = self._reads[tag] = self._shared_future()
             waiter.expires = self._next_expiry()
-            self._events.append(ReadRequested(tag, lease, max_age))
+            self._events.append(ReadRequested(tag, lease, max_age, self.has_watches))
             self.on_request()
         else:
             waiter.callers += 1

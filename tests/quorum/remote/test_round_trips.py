@@ -99,3 +99,31 @@ async def test_each_kind_of_call_takes_a_fixed_number_of_round_trips(
             await trio.sleep(5 * ROUND_TRIP)
             nursery.start_soon(leader.do, Counter.add)
             assert watch == await round_trips_of(changed.wait())
+
+
+@pytest.mark.parametrize("kind", ["replica", "client"])
+async def test_a_follower_gets_offers_only_while_it_has_watches(autojump_clock, kind):
+    """Without an offer, it learns of a commit after the leader. Reads must not end the offers."""
+
+    async def is_first():
+        await leader.do(Counter.add)
+        return await leader.read_stale(Counter.get) == await caller.read_stale(Counter.get)
+
+    async def keep_watching():
+        async for _ in caller.watch(Counter.get):
+            pass
+
+    async with open_callers("abc", FOLLOWER, kind) as (leader, caller):
+        await caller.do(Counter.add)
+        assert not await is_first()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_watching)
+            for _ in range(3):
+                await trio.sleep(20)
+                await caller.read(Counter.get)
+                assert await is_first()
+            nursery.cancel_scope.cancel()
+
+        await trio.sleep(60)
+        assert not await is_first()

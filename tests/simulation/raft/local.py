@@ -161,6 +161,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool) -> None:
     for peer in state.peers.values():
         peer.last_sent_round, peer.read_lease = 0, None
         peer.last_contact = 0.0
+        peer.has_watches = True  # so that the leader makes every offer that the rules allow
         if not rounds:
             peer.first_round = peer.acked_round = peer.match_round = 0
             peer.stale_round = -1
@@ -257,7 +258,7 @@ class Servers:
 
     def read(self, before: Local, tag: Tag) -> Outcome:
         """A client wants to read."""
-        return self._step(before, fork(before.disk), ReadRequested(tag))
+        return self._step(before, fork(before.disk), ReadRequested(tag, has_watches=True))
 
     def transfer(self, before: Local, to: NodeId) -> Outcome:
         """An operator requests a leadership transfer."""

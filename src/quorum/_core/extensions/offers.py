@@ -25,12 +25,19 @@ and refuse a candidate without it (§5.4.1).
 - **A transfer** needs no exception: the successor is elected like any other leader.
 - **An offer replaces the notice of the commit.** If it is lost, the follower learns of the commit
   from the next AppendEntries.
+
+Offers have a price: reads wait for them, and the follower applies the entry while the leader is
+still answering, which delays that answer if they share processors. So a follower gets one only if a
+caller or a watch is waiting there. Each `ReadIndex` tells the leader about the follower's watches,
+in the field `wants_lease`, which rule 5 leaves free.
+
+`tests/specification/raft.pml` models these rules. Change it whenever you change them.
 """
 
 from __future__ import annotations
 
 from quorum._core.majority import won
-from quorum._core.messages import CommitOffer
+from quorum._core.messages import CommitOffer, NodeId, ReadIndex
 from quorum._core.progress import Mode, Progress
 from quorum._core.state import State
 
@@ -60,9 +67,16 @@ def send(state: State) -> None:
 
 
 def _is_worth_offering(state: State, peer: Progress) -> bool:
-    """Return False on a busy leader (see `thrift`), unless a caller at the follower is waiting."""
+    """Return whether anybody waits at the follower. A busy leader (`thrift`) ignores watches."""
     is_awaited = peer.awaited_index > max(state.commit, peer.offered)
-    return (is_awaited or not state.thrift.deferred) and peer.mode is Mode.REPLICATE
+    is_watched = peer.has_watches and not state.thrift.deferred
+    return (is_awaited or is_watched) and peer.mode is Mode.REPLICATE
+
+
+def note_watches(state: State, follower: NodeId, request: ReadIndex) -> None:
+    """On the leader: learn from a follower's read whether watches are waiting there."""
+    if (peer := state.peers.get(follower)) is not None:
+        peer.has_watches = request.wants_lease
 
 
 def on_commit_offer(state: State, offer: CommitOffer) -> None:

@@ -11,7 +11,6 @@ from quorum._core.events import Proposed, ReadRequested, Received
 from quorum._core.extensions import confirmation
 from quorum._core.messages import (
     AppendEntries,
-    CommitOffer,
     ConfirmLeader,
     ConfirmReply,
     Identity,
@@ -59,7 +58,7 @@ def test_a_read_shares_the_round_of_a_write(make_group):
     group.step("a", ReadRequested(101), Proposed(102, (b"x",)))
 
     sent = [type(message) for _, _, message in group.in_flight]
-    assert sent == [AppendEntries] * 2 + [CommitOffer] * 2
+    assert sent == [AppendEntries] * 2
 
 
 def test_the_next_heartbeat_replaces_a_lost_request(make_group):

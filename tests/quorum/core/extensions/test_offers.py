@@ -11,6 +11,7 @@ from quorum.core import (
     CommitOffer,
     Members,
     MembersProposed,
+    ReadIndex,
     ReadRequested,
     Received,
     Refuse,
@@ -21,7 +22,7 @@ from quorum.core import (
 from tests.quorum.core.conftest import Group
 
 CONFIG = Config(forward=True)
-READ = 100
+WATCH, READ = 50, 100
 
 
 def led_by_a(voters="abc", learners="", config=CONFIG):
@@ -30,7 +31,14 @@ def led_by_a(voters="abc", learners="", config=CONFIG):
         group.add(name, members, server_id=f"disk-{name}")
     group.elect("a")
     group.advance_time(1.0)
+    watch_at(group, *members.everyone)
     return group
+
+
+def watch_at(group, *names, has_watches=True):
+    for name in names:
+        group.step(name, ReadRequested(WATCH, has_watches=has_watches))
+    group.advance_time(CONFIG.heartbeat)
 
 
 def only_to(name):
@@ -68,6 +76,22 @@ def test_a_write_at_a_follower_takes_one_round_trip():
     group.deliver()
 
     assert [b"x"] == group.applied["b"]
+
+
+def test_only_a_follower_with_a_caller_or_a_watch_gets_an_offer():
+    group = led_by_a()
+    watch_at(group, "b", has_watches=False)
+    group.propose("a", b"x")
+    assert ["c"] == offered_to(group)
+
+    watch_at(group, "c", has_watches=False)
+    group.propose("a", b"y")
+    assert [] == offered_to(group)
+
+    group.settle()
+    group.propose("b", b"z")
+    group.deliver()
+    assert ["b"] == offered_to(group)
 
 
 def test_the_next_leader_has_what_only_a_follower_has_committed():
@@ -111,6 +135,8 @@ def test_a_new_disk_gets_no_offer_before_its_vote_counts():
     group.add("c", Members(), server_id="new-disk")
     while not commit_of(group, "c"):
         group.advance_time(CONFIG.heartbeat)
+    group.step("c", ReadRequested(WATCH, has_watches=True))
+    group.deliver(lambda _sender, _to, message: isinstance(message, ReadIndex))
     assert ("c", "disk-c") in group.nodes["a"].statistics().members.server_ids
 
     group.propose("a", b"x")

@@ -143,7 +143,8 @@ class Clients:
             age = age if stale else 0.0
             calls = [Call(node, self._tag, key, None, now, commit_at(age), stale)]
             lease = self.random.random() < client.leases
-            event: Event = ReadRequested(self._tag, lease=lease, max_age=age)
+            has_watches = self._tag % 4 > 0  # so that followers get commit offers most of the time
+            event: Event = ReadRequested(self._tag, lease, age, has_watches)
         else:
             calls, commands = [], []
             for _ in range(self.random.choice((1, 1, 1, 3))):
