@@ -125,6 +125,16 @@ def transfer_within_a_change(patch):
     )
 
 
+@caught_by(Scenario("transfer", "a_transfer_waits_until_the_log_is_committed"))
+def transfer_before_the_commit(patch):
+    """Sends TimeoutNow while entries are uncommitted, as 0.10 did."""
+
+    def is_ready(state, it):
+        return state.peers[it.to].match == state.log.last_index and not state.log.members.joint
+
+    patch.setattr(transfer, "is_ready", is_ready)
+
+
 @caught_by(Scenario("transfer", "a_removed_leader_transfers_leadership_at_once"))
 def removed_leader_just_leaves(patch):
     """A removed leader lets the others wait for an election timeout."""

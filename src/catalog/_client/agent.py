@@ -78,7 +78,7 @@ class Agent(Catalog):
         self.left.set()
 
     async def hand_over(self) -> None:
-        """Transfer leadership if this server is the leader. Call this before a restart."""
+        """Transfer leadership if this server is the leader, as it does when it stops."""
         await self.node.hand_over()
 
     def renew_certificates(self) -> datetime | None:

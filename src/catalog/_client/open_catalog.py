@@ -91,4 +91,3 @@ async def open_catalog(
             )
         )
         yield Agent(node)
-        await node.hand_over()

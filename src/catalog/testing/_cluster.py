@@ -315,6 +315,8 @@ async def open_cluster(
             await cluster.leader()
             yield cluster
             await cluster.wait_compared()
+            for server in cluster.servers:  # or the leader would wait for a successor
+                simulate_crash(server.raft)
 
 
 async def _poll_until(find: Callable[[], T | None], problem: str) -> T:

@@ -63,8 +63,11 @@ def is_ready(state: State, transfer: Transfer) -> bool:
 
     After a joint configuration the leader still has to append the final one. A target that lacked
     that entry would lose the election to voters that have it.
+
+    The log must be committed too, so that a leader that stops next has applied its whole term.
     """
-    return state.peers[transfer.to].match == state.log.last_index and not state.log.members.joint
+    match = state.peers[transfer.to].match
+    return match == state.commit == state.log.last_index and not state.log.members.joint
 
 
 def transfer_after_removal(state: State) -> None:

@@ -38,6 +38,22 @@ def test_a_transfer_waits_for_the_end_of_a_membership_change(make_group):
     assert (outcome(group, 99), group.leader()) == ("success", "b")
 
 
+def test_a_transfer_waits_until_the_log_is_committed(make_group):
+    """Otherwise the successor would commit entries that the old leader does not know about."""
+    group = make_group("abcde")
+    group.elect("a")
+    group.slow_disks.update("cde")
+    group.propose("a", b"x")
+    group.step("a", TransferRequested(99, "b"))
+    group.settle()
+    assert group.leader() == "a"
+
+    group.slow_disks.clear()
+    group.sync("c")
+    group.settle()
+    assert (outcome(group, 99), group.leader()) == ("success", "b")
+
+
 def test_a_removed_leader_transfers_leadership_at_once(make_group):
     """No time passes, although commands keep arriving."""
     group = make_group()

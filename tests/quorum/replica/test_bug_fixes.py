@@ -12,7 +12,7 @@ import trio
 from quorum import Config, QuorumError
 from quorum._trio.backup_file import open_backup
 from quorum._trio.server import loop_of
-from quorum.core import Forward
+from quorum.core import Forward, ReadIndex, Send
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import (
@@ -45,11 +45,11 @@ def large_state(monkeypatch):
 
 
 @asynccontextmanager
-async def led_by_a(directory=None):
+async def led_by_a(directory=None, kind=Servers):
     """Yield three idle servers, which have a snapshot and some later calls."""
     with without_threads(), without_stopwatches():
         async with trio.open_nursery() as nursery:
-            servers = Servers(nursery, OLD, Members(voters=tuple("abc")), Config(heartbeat=0.2))
+            servers = kind(nursery, OLD, Members(voters=tuple("abc")), Config(heartbeat=0.2))
             if directory is not None:
                 servers.make_storage = lambda name: journal(directory / name, servers.members)
             await servers.run(OLD)
@@ -164,7 +164,7 @@ async def test_an_edit_of_a_call_whose_commit_the_leader_has_missed_is_reported(
     autojump_clock, caplog
 ):
     """The follower has answered the call, but its acknowledgement is lost. See limits.md."""
-    async with led_by_a() as servers:
+    async with led_by_a(kind=HandingOver) as servers:
         await servers.add("b", "dan")
         await servers.end("c", kill=False)
         send = servers.links["b"].send
@@ -181,6 +181,47 @@ async def test_an_edit_of_a_call_whose_commit_the_leader_has_missed_is_reported(
             assert await servers.is_ready_soon(name)
         assert 1 == len({tuple(await servers.names(name)) for name in "abc"})
         assert "its state differs" in caplog.text
+
+
+async def assert_edit_spares(servers, *users):
+    """Start the edited release on b last, so that the others would outvote its state."""
+    await servers.run(SUFFIXED, "a", "c")
+    await trio.sleep(3)
+    await servers.run(SUFFIXED, "b")
+    for name in "abc":
+        assert await servers.is_ready_soon(name)
+        assert [*NAMES, *users] == await servers.names(name)
+
+
+async def test_a_leader_that_stops_without_a_transfer_distrusts_its_offers(autojump_clock):
+    """The follower answers a call whose acknowledgement is still on its way."""
+    async with led_by_a() as servers:
+        await servers.add("b", "dan")
+        await servers.end("c", kill=False)
+        servers.network.delay = 0.01
+        await servers.add("b", "eve")
+        await servers.end("a", "b", kill=False)
+
+        await assert_edit_spares(servers, "dan", "eve")
+
+
+async def test_a_deposed_leader_distrusts_its_offers(autojump_clock):
+    """It learns of a new term instead of the acknowledgement, so it has nothing to transfer."""
+    async with led_by_a(kind=HandingOver) as servers:
+        await servers.add("b", "dan")
+        await servers.end("c", kill=False)
+        send, leader = servers.links["b"].send, servers.servers["a"]
+        servers.links["b"].send = lambda orders: send(
+            [order for order in orders if isinstance(order.message, Forward)]
+        )
+        await servers.add("b", "eve")
+        send([Send("a", ReadIndex(leader.statistics().term + 1, 0))])
+        await trio.sleep(0.01)
+        assert not leader.is_leader
+        await servers.end("a", "b", kill=False)
+        servers.links["b"].send = send
+
+        await assert_edit_spares(servers, "dan", "eve")
 
 
 @pytest.mark.parametrize("order", [["abc"], "abc", "cba"], ids=["together", "first", "last"])

@@ -11,9 +11,10 @@ from typing import Any, TypeVar
 
 import trio
 
-from quorum import Config, QuorumError, Replica
+from quorum import Config, QuorumError, Replica, Server
 from quorum._core.effects import Persist, Trim
 from quorum._core.messages import SnapshotMark
+from quorum._trio.server import skip_transfer
 from quorum.errors import WrongCluster
 from quorum.health import check
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica
@@ -122,6 +123,7 @@ class Host:
         """True while the server runs with the data of a cluster that has been recovered since."""
         self.failures: list[str] = []
         """The errors with which the server has stopped because of a fault."""
+        self._server: Server | None = None
         self._disk_fault: tuple[int, OSError] | None = None
         self._may_fail = self._has_lost_power = self._is_killed = self._is_running = False
         self._network, self._config, self._nursery = network, config, nursery
@@ -205,6 +207,8 @@ class Host:
         self._network.disconnect(self.name, silently=power_cut)
         self._is_killed = self._is_running
         self._process.cancel()
+        if self._server is not None:
+            skip_transfer(self._server)
 
     def fail_disk(self, *, power_cut: bool) -> None:
         """Let one of the next operations of the disk fail."""
@@ -288,6 +292,7 @@ class Host:
             random=random,
             timeout=TIMEOUT,
         ) as replica:
+            self._server = replica.server
             if not self._process.cancel_called:
                 self.replica = replica
             if self.work is not None:

@@ -1,12 +1,14 @@
 """Graceful shutdown when a server's `async with` block exits, even on error or cancellation.
 
-A leader first transfers leadership, so that the others need not wait for an election. Once its port
-is closed, the server saves a snapshot and deletes the log before it. The next start therefore
-replays no commands, and the user is free to edit their code in the meantime.
+A leader first transfers leadership, so that the others need not wait for an election, and so that
+it learns which entries its followers have committed. Once its port is closed, the server saves a
+snapshot and deletes the log before it. The next start therefore replays no commands, and the user
+is free to edit their code in the meantime.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from logging import WARNING
 from typing import Final
 
@@ -18,12 +20,31 @@ from quorum._core.messages import SnapshotMark
 from quorum._log import log_event
 from quorum._machine.state_machine import SnapshotData
 from quorum._trio.loop import Loop
+from quorum._trio.server import Server, loop_of
+from quorum.errors import QuorumError
+
+TRANSFER_TIMEOUTS: Final = 2
+"""Election timeouts for which a stopping leader tries to transfer its leadership."""
 
 SAVE_SECONDS_MAX: Final = 60.0
 """The time for which a stopping server waits for its disk, which may just have begun to hang.
 
 The journal cannot interrupt a write of the snapshot that hangs in the operating system.
 """
+
+
+async def hand_over(server: Server) -> None:
+    """Transfer leadership if this server leads, even if the caller is cancelled.
+
+    But the last server with the right state leads to the end. As a follower it could be left with
+    commands that it has not applied, and after an edit it would then wait for a state that no other
+    server has (see `replay_check`).
+    """
+    loop = loop_of(server)
+    if loop.is_shielded and server.is_leader and _has_successor(server.statistics()):
+        seconds = TRANSFER_TIMEOUTS * loop.config.election_timeout
+        with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
+            await server.transfer_leadership()
 
 
 async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
@@ -41,7 +62,9 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
         loop.applier.matches_index and statistics.snapshot_index <= index <= statistics.durable
     ):
         return  # the stop has interrupted a command, or the installation of the leader's snapshot
-    if loop.last_led_term and (index >= statistics.commit or _is_only_serving_member(statistics)):
+    if loop.last_led_term and (
+        _has_applied_all_commits(loop, statistics) or _is_only_serving_member(statistics)
+    ):
         recorder.write(last_led_term=loop.last_led_term)
     if index == stored_mark.index:
         return
@@ -57,6 +80,24 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
             server=loop.id,
             error=f"{error!r:.400}",
         )
+
+
+def _has_successor(statistics: Statistics) -> bool:
+    return bool(set(statistics.members.voters) - {statistics.name, *statistics.diverged})
+
+
+def _has_applied_all_commits(loop: Loop, statistics: Statistics) -> bool:
+    """Return whether this server was the last leader, and has applied what any server committed.
+
+    In a later term, another leader may have committed anything. And a follower may commit an
+    offered entry first, but acknowledges it before it answers a caller. So offers count as commits,
+    unless the leader has waited in vain and its followers have fallen silent. If they always
+    counted, a cluster that stopped under writes often could not start after an edit.
+    """
+    silent_since = trio.current_time() - loop.config.election_timeout / 2
+    has_waited = all(last_contact <= silent_since for _, last_contact in statistics.contacts)
+    commit = statistics.commit if has_waited else loop.core.commit_bound
+    return statistics.term == loop.last_led_term and loop.applier.index >= commit
 
 
 def _is_only_serving_member(statistics: Statistics) -> bool:

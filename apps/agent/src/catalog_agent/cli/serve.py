@@ -227,8 +227,10 @@ class Run:
         if agent.left.is_set():
             return
         log.info("%s; a second signal ends the agent at once", "leaving" if leaves else "stopping")
+        if not leaves:
+            return
         with trio.move_on_after(LEAVE_SECONDS) as limit:
-            await (agent.leave() if leaves else agent.hand_over())
+            await agent.leave()
         if limit.cancelled_caught:
             log.warning("could not leave within %g s; others will see a failure", LEAVE_SECONDS)
 
