@@ -7,6 +7,8 @@ ignores candidates, unless that leader requested the election (TimeoutNow).
 
 The term and the vote are durable before the reply is sent, and a candidate counts its own vote only
 then (see `durability`).
+
+`tests/specification/raft.pml` models the rules for votes. Change it whenever you change them.
 """
 
 from __future__ import annotations
