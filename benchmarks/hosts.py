@@ -117,14 +117,19 @@ class Host:
             f"ip -n {self.name} route replace default via {HUB}",
         )
 
-    def cut_off(self, *others: Host) -> None:
-        """Drop all packets between this host and the others, without telling either end."""
-        self._route("add", others)
+    def cut_off(self, *others: Host, one_way: bool = False) -> None:
+        """Drop all packets between this host and the others, without telling either end.
 
-    def reconnect(self, *others: Host) -> None:
+        With `one_way`, only the packets from this host are dropped.
+        """
+        self._route("add", others, one_way=one_way)
+
+    def reconnect(self, *others: Host, one_way: bool = False) -> None:
         """End `cut_off`."""
-        self._route("delete", others)
+        self._route("delete", others, one_way=one_way)
 
-    def _route(self, verb: str, others: tuple[Host, ...]) -> None:
-        pairs = [pair for other in others for pair in ((self, other), (other, self))]
+    def _route(self, verb: str, others: tuple[Host, ...], *, one_way: bool) -> None:
+        pairs = [(self, other) for other in others]
+        if not one_way:
+            pairs += [(other, self) for other in others]
         shell(*(f"ip -n {host.name} route {verb} {to.ip}/32 via {HUB}" for host, to in pairs))
