@@ -49,6 +49,8 @@ LONG_TESTS = {
         "tests/rumor/trio/test_half_reachable.py",
         "tests/rumor/trio/test_lost_events.py::test_lost_datagrams_alone",
     ),
+    "specification": ("tests/specification/",),
+    "partitions": ("tests/partitions/",),
     "upgrades": (
         "tests/compatibility/",
         "*/test_soak.py",

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, simulations, mutations, upgrades, soak, load, docs, benchmarks, apps, sqlite, portable]
+        part: [gate, simulations, specification, partitions, mutations, upgrades, soak, load, docs, benchmarks, apps, sqlite, portable]
     runs-on: ubuntu-latest
     timeout-minutes: 45
     steps:
