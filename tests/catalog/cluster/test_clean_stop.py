@@ -37,7 +37,7 @@ class Servers:
 
     def start(self, open_server, *names):
         for name in names:
-            settings = FAST | {"join": list(self.addresses.values()), "raft": RAFT}
+            settings: dict[str, Any] = FAST | {"join": list(self.addresses.values()), "raft": RAFT}
             settings |= {"bind": self.addresses[name], "data_dir": self.directory / name}
             config = catalog.AgentConfig(name, bootstrap_expect=3, **settings)
             self._exits[name], exits = trio.open_memory_channel[str](0)

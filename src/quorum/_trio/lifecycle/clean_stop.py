@@ -8,19 +8,19 @@ is free to edit their code in the meantime.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import WARNING
 from typing import Final
 
 import trio
 
-from quorum._core.effects import Trim
+from quorum._core.effects import Role, Trim
 from quorum._core.extensions.statistics import Statistics
 from quorum._core.messages import SnapshotMark
 from quorum._log import log_event
 from quorum._machine.state_machine import SnapshotData
 from quorum._trio.loop import Loop
-from quorum._trio.server import Server, loop_of
 from quorum.errors import QuorumError
 
 TRANSFER_TIMEOUTS: Final = 2
@@ -33,18 +33,19 @@ The journal cannot interrupt a write of the snapshot that hangs in the operating
 """
 
 
-async def hand_over(server: Server) -> None:
+async def hand_over(loop: Loop, transfer_leadership: Callable[[], Awaitable[None]]) -> None:
     """Transfer leadership if this server leads, even if the caller is cancelled.
 
     But the last server with the right state leads to the end. As a follower it could be left with
     commands that it has not applied, and after an edit it would then wait for a state that no other
     server has (see `replay_check`).
     """
-    loop = loop_of(server)
-    if loop.is_shielded and server.is_leader and _has_successor(server.statistics()):
+    statistics = loop.core.statistics()
+    successors = set(statistics.members.voters) - {loop.id, *statistics.diverged}
+    if loop.is_shielded and loop.role_state.role is Role.LEADER and successors:
         seconds = TRANSFER_TIMEOUTS * loop.config.election_timeout
         with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
-            await server.transfer_leadership()
+            await transfer_leadership()
 
 
 async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
@@ -80,10 +81,6 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
             server=loop.id,
             error=f"{error!r:.400}",
         )
-
-
-def _has_successor(statistics: Statistics) -> bool:
-    return bool(set(statistics.members.voters) - {statistics.name, *statistics.diverged})
 
 
 def _has_applied_all_commits(loop: Loop, statistics: Statistics) -> bool:
