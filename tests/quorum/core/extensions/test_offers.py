@@ -278,7 +278,8 @@ def test_a_follower_that_is_ahead_of_the_leader_gets_a_state_that_is_new_enough(
 def test_a_cluster_with_leases_makes_no_offers():
     """The leader would answer this read at once, and miss the follower's commit."""
     group = led_by_a(config=Config(read_lease=0.1))
-    group.step("a", ReadRequested(READ - 1, lease=True))
+    for name in "ab":  # the request of b would also ask for offers
+        group.step(name, ReadRequested(READ - 1, lease=True))
     group.settle()
     group.propose("a", b"x")
     group.settle(only_to("b"))
