@@ -27,6 +27,9 @@ GRACE_SECONDS: Final = 2.0
 """The time that a provider has to reconnect, because a proxy may have cut its connection."""
 RECONNECT_SECONDS: Final = 0.01
 """The additional time for each provider that must reconnect at the same moment."""
+RESTART_SECONDS: Final = 0.1
+"""Replaces `RECONNECT_SECONDS` if the leader has just started, because all servers may have."""
+EXTENSION_SECONDS_MAX: Final = 120.0
 BATCH_SECONDS: Final = 0.25
 """Connections that close within this time are reported together."""
 CLOSED_MAX: Final = 10_000
@@ -68,7 +71,9 @@ class Providers:
         if term != self._term or self._servers - servers:
             count = await server.replica.read(lambda registry: len(registry.kept_services.claims))
             if count:
-                await server.servers.do(KeptServices.extend, RECONNECT_SECONDS * count)
+                seconds = RECONNECT_SECONDS if server.knows_all_members else RESTART_SECONDS
+                seconds = min(seconds * count, EXTENSION_SECONDS_MAX)
+                await server.servers.do(KeptServices.extend, seconds)
         self._term, self._servers = term, servers
 
     async def report_closed(self, server: RunningServer) -> None:

@@ -278,9 +278,11 @@ class Connections:
         if not in_order and (connected := next(filter(self._usable_connection, addresses), None)):
             return connected
         attempts: list[_DialAttempt] = []
-        for address in addresses:
-            if self._usable_connection(address):
-                return address
+        for number, address in enumerate(addresses, 1):
+            if not self._usable_connection(address):
+                await self._wait_to_dial()
+            if connected := next(filter(self._usable_connection, addresses[:number]), None):
+                return connected
             attempts.append(self._start_dial(address))
             with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
                 while not all(attempt.has_ended for attempt in attempts):
@@ -318,9 +320,15 @@ class Connections:
 
         `relayed` tells the agent that the stream will carry the bytes of a program.
         """
+        await self._wait_to_dial()
         stream, hello = await self._dial(address, purpose, detail, relayed=relayed)
         self.identity.learn(hello.cluster_id)
         return stream
+
+    async def _wait_to_dial(self) -> None:
+        """Let the clients in one process take turns, or their handshakes would all time out."""
+        if not self._handshake.name:
+            await take_turn()
 
     def _usable_connection(self, address: Address) -> Connection | None:
         connection = self._open_connections.get(address)
