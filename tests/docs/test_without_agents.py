@@ -81,7 +81,10 @@ def wait_for_answers(consumer, output, ports, count=20):
 
 @pytest.mark.long
 def test_no_call_fails_while_each_server_and_then_a_provider_is_killed(terminals, tmp_path):
-    """The balancer would hide a short gap, so the test also checks that no instance is replaced."""
+    """The balancer would hide a short gap, so the test also checks that no instance is replaced.
+
+    At the end, all servers are down, and a new consumer still gets answers.
+    """
     commands, output = terminals.commands, tmp_path / "answers"
     first, second = ports = [terminals.ports[port] for port in PORTS[3:]]
     terminals.run("secret")
@@ -93,16 +96,23 @@ def test_no_call_fails_while_each_server_and_then_a_provider_is_killed(terminals
         consumer = terminals.start(*commands["consumer"], stdout=file)
     wait_for_answers(consumer, output, ports)
 
-    for line, server in servers.items():
+    for line, server in list(servers.items()):
         terminals.run("health")
         server.kill()
         wait_for_answers(consumer, output, ports, count=50)  # longer than gossip needs to notice
         listing = terminals.run("lookup")
         assert [] == [port for port in ports if str(port) not in listing]
-        terminals.start(line)
+        servers[line] = terminals.start(line)
     terminals.run("health")
     assert registered == terminals.instances()
 
     providers[0].kill()
     wait_until(lambda: terminals.instances() == {second: registered[second]})
+    wait_for_answers(consumer, output, [second])
+
+    for process in (*servers.values(), consumer):
+        process.kill()
+        process.wait()
+    with output.open("w") as file:
+        consumer = terminals.start(*commands["consumer"], stdout=file)
     wait_for_answers(consumer, output, [second])

@@ -262,6 +262,7 @@ def test_the_head_of_a_response_decides_a_probe(adapter, agent, provide, body, c
 
     events = [record.event for record in caplog.records if hasattr(record, "instance")]
     assert {"instance_ejected": 2, "instance_returned": 1} == Counter(events)
+    assert all(":" not in getattr(record, "reason", "") for record in caplog.records)  # no URL
 
 
 def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, provide):

@@ -153,7 +153,7 @@ class Catalog(BaseCatalog):
 
         """
         at_agent = partial(self.call, Registrar.deregister, service_id)
-        at_servers = partial(self.do, KeptServices.deregister)
+        at_servers = lambda key: self.do(KeptServices.deregister, key)
         index = await self._router.change(self, service_id, at_agent, at_servers, is_removal=True)
         self._router.forget(service_id)
         return index
@@ -168,7 +168,7 @@ class Catalog(BaseCatalog):
 
         """
         at_agent = partial(self.call, Registrar.drain, service_id, terminating=terminating)
-        at_servers = partial(self.do, KeptServices.drain, terminating=terminating)
+        at_servers = lambda key: self.do(KeptServices.drain, key, terminating=terminating)
         return await self._router.change(self, service_id, at_agent, at_servers)
 
     async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
@@ -184,9 +184,8 @@ class Catalog(BaseCatalog):
         if not service_id and (ids := self._router.kept_ids):
             return max([await self.maintain(own, enable=enable, reason=reason) for own in ids])
         at_agent = partial(self.call, Registrar.maintain, service_id, enable=enable, reason=reason)
-        at_servers = partial(
-            self.do, KeptServices.maintain, reason=clip(reason) if enable else None
-        )
+        notes = clip(reason) if enable else None
+        at_servers = lambda key: self.do(KeptServices.maintain, key, notes)
         return await self._router.change(self, service_id, at_agent, at_servers)
 
     async def register_check(self, check: Check, service_id: str = "") -> int:
@@ -248,11 +247,11 @@ class Catalog(BaseCatalog):
         sends the heartbeats itself, for a TTL of 10 s.
 
         With the `cache_dir` of `connect`, the block is entered even during an outage. Its value is
-        then 0, and `connected` is false until the service has been registered in the background.
+        then 0. Until an agent or the servers have accepted the service, `connected` is false.
         """
-        open_block = partial(self._router.registered, self, service)
         if self._late_start is None or self._datacenter:
-            return open_block()
+            return self._router.registered(self, service)
+        open_block = partial(self._router.registered, self, service, needs_servers=False)
         return self._late_start.registered(open_block, service.id)
 
     async def lookup(

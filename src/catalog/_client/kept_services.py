@@ -105,7 +105,7 @@ class OwnClaim:
         index = await self.define(catalog, service)
         if self.holder is None and former_key != key_of(service):  # the servers move only a block
             with suppress(NotRegistered):
-                await _change_kept(partial(catalog.do, KeptServices.deregister), former_key)
+                await _change_kept(lambda key: catalog.do(KeptServices.deregister, key), former_key)
         return index
 
     async def change(self, change: Callable[[str], Awaitable[int]]) -> int:
@@ -233,8 +233,10 @@ class ServiceRouter:
         return await catalog.call(Registrar.register, service, keep=keep)
 
     @asynccontextmanager
-    async def registered(self, catalog: BaseCatalog, service: Service) -> AsyncIterator[Listing]:
-        """See `Catalog.registered`."""
+    async def registered(
+        self, catalog: BaseCatalog, service: Service, *, needs_servers: bool = True
+    ) -> AsyncIterator[Listing]:
+        """See `Catalog.registered`, and for `needs_servers`, `open_registration`."""
         async with AsyncExitStack() as stack:
             listing = None
             if claim := await self._new_claim(catalog, service, Holder(uuid4().hex, begins=False)):
@@ -243,7 +245,8 @@ class ServiceRouter:
                 except ProtocolError:
                     self._warn_of_agent(service, NO_PART)
             if listing is None:
-                listing = await stack.enter_async_context(open_registration(catalog, service))
+                at_agent = open_registration(catalog, service, needs_servers=needs_servers)
+                listing = await stack.enter_async_context(at_agent)
             yield listing
 
     async def heartbeat(self, catalog: BaseCatalog, service_id: str, report: Report) -> None:
@@ -259,7 +262,7 @@ class ServiceRouter:
             )
         else:
             key = await self._find(catalog, service_id) if await self._lacks_agent() else ""
-            if not (key and await catalog.do(KeptServices.heartbeat, key, report)):
+            if key == "" or not await catalog.do(KeptServices.heartbeat, key, report):
                 await catalog.call(Registrar.heartbeat, service_id, report.status, report.output)
 
     async def change(

@@ -42,28 +42,32 @@ class LateStart:
 
     def __init__(self, remote: RemoteAgent) -> None:
         self._remote = remote
-        self._has_connected = False
+        self._first_attempt_ended = trio.Event()
+        self._error: QuorumError | None = None
+        """Why the last attempt to connect has failed, or `None` if it has not."""
         self._pending_ids: list[str] = []
         """The service ID of each open block that is not registered yet."""
 
     async def connect(self) -> None:
         """Make the first connection, or keep trying in the background. Raise only a rejection."""
-        try:
-            with trio.move_on_after(START_SECONDS):
-                await self._connect_once()
-        except QuorumError as error:
-            cause = error.__cause__
-            if isinstance(cause, ProtocolError) and code_of(cause) != ErrorCode.NO_REPLY:
-                raise
-        if not self._has_connected:
-            self._remote.nursery.start_soon(self._connect_later)
+        self._remote.nursery.start_soon(self._keep_connecting)
+        with trio.move_on_after(START_SECONDS):
+            await self._first_attempt_ended.wait()
+        cause = self._error and self._error.__cause__
+        if (
+            self._error
+            and isinstance(cause, ProtocolError)
+            and code_of(cause) != ErrorCode.NO_REPLY
+        ):
+            raise self._error
 
     @asynccontextmanager
     async def registered(self, open_block: OpenBlock, service_id: str) -> AsyncIterator[Listing]:
         """Enter a `registered` block as usual if possible, or else in the background."""
+        await self._first_attempt_ended.wait()  # a slow link is not an outage
         async with AsyncExitStack() as stack:
             listing = None
-            if self._has_connected:
+            if self._error is None:
                 with suppress(Unavailable, Indeterminate):
                     listing = await stack.enter_async_context(open_block())
             if listing is None:
@@ -79,20 +83,20 @@ class LateStart:
                 f"logs the reason"
             )
 
-    async def _connect_once(self) -> None:
-        await self._remote.start(wait=False)
-        self._has_connected = True
-
-    async def _connect_later(self) -> None:
+    async def _keep_connecting(self) -> None:
         outage = Outage()
         for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._remote.random):
             try:
-                await self._connect_once()
+                await self._remote.start(wait=False)
+                self._error = None
                 break
             except QuorumError as error:
+                self._error = error
                 if outage.failed(type(error.__cause__).__name__, trio.current_time()):
                     text = "this program runs without the registry, and keeps trying: %(error)s"
                     log_event(WARNING, "not_connected", text, error=str(error))
+            finally:
+                self._first_attempt_ended.set()
             await trio.sleep(pause)
         if outage.ended():
             log_event(WARNING, "connected_late", "this program has reached the registry")

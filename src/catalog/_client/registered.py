@@ -21,7 +21,15 @@ from catalog._client.base import BaseCatalog
 from catalog._cluster.log import log_event
 from catalog._node.local.registrar import Registrar
 from catalog._registry.services.values import Service
-from catalog.errors import Denied, Indeterminate, NotRegistered, QuorumError, Unavailable
+from catalog.errors import (
+    Denied,
+    Indeterminate,
+    NoLeader,
+    NoServers,
+    NotRegistered,
+    QuorumError,
+    Unavailable,
+)
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_task
 from quorumkit._tasks.outage import Outage
@@ -44,8 +52,13 @@ class Listing(int):
 
 
 @asynccontextmanager
-async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIterator[Listing]:
-    """Register a service until the block ends; yield the index at which the catalog has it."""
+async def open_registration(
+    catalog: BaseCatalog, service: Service, *, needs_servers: bool = True
+) -> AsyncIterator[Listing]:
+    """Register a service until the block ends; yield the index at which the catalog has it.
+
+    Without `needs_servers`, it is enough that the agent has the service, and the index may be 0.
+    """
     owner = f"{time_ns():020}-{uuid4().hex[:8]}-{PROGRAM}.{os.getpid()}"
     refused, listing = False, Listing()
 
@@ -76,6 +89,9 @@ async def open_registration(catalog: BaseCatalog, service: Service) -> AsyncIter
             except ValueError:
                 refused = True  # after any other error the agent may have it, and would keep it
                 raise
+            except (NoLeader, NoServers) as error:
+                if needs_servers or error.__cause__ is not None:  # the agent was not reached
+                    raise
             yield listing
     finally:
         if not refused:

@@ -131,12 +131,19 @@ class ListDirectory:
         return tuple(self._form.typed(rows))
 
     def _write_pending(self) -> None:
-        with self._write_lock:
+        """Write the lists. Those that fail stay pending, for the next write or the last one."""
+        if not self._write_lock.acquire(timeout=CLOSE_SECONDS):  # the disk hangs
+            return
+        try:
             for key in list(self._pending):
+                instances = self._pending.pop(key)
                 try:
-                    self._write(key, self._pending.pop(key))
+                    self._write(key, instances)
                 except OSError as error:
+                    self._pending.setdefault(key, instances)
                     self._warn(error)
+        finally:
+            self._write_lock.release()
 
     def _write(self, key: bytes, instances: Instances | None) -> None:
         file = self._file_of(key)

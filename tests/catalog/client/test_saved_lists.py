@@ -9,6 +9,7 @@ import threading
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from pathlib import Path
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -30,6 +31,7 @@ from catalog import (
     connect,
 )
 from catalog._client import saved_lists, subscriptions
+from catalog.lowlevel import Registrar
 from quorumkit._tls.secret import new_secret
 from tests.catalog.conftest import TEST_TIMEOUT, Agents
 
@@ -272,7 +274,8 @@ async def test_a_thread_enters_and_leaves_a_registration_during_an_outage(site):
 
 
 async def test_without_an_outage_a_registration_is_confirmed_or_denied_as_usual(site, monkeypatch):
-    monkeypatch.setattr("catalog._client.late_start.START_SECONDS", TEST_TIMEOUT)
+    """The link is so slow that `connect` has returned before its first answer."""
+    monkeypatch.setattr("catalog._client.late_start.START_SECONDS", 0)
     token = str(uuid4())
     await site.start(acl=access(token))
 
@@ -282,6 +285,39 @@ async def test_without_an_outage_a_registration_is_confirmed_or_denied_as_usual(
         with pytest.raises(Denied):
             async with client.registered(WEB):
                 pass
+
+
+async def test_a_provider_that_starts_beside_its_agent_is_healthy_without_servers(site):
+    """The agent has the service, and takes its heartbeats."""
+    server = await site.start()
+    agent = await site.agents.start("c1", join=[server.address], timeout=0.5)
+    await agent.services()
+    await site.stop()
+
+    async with (
+        site.connect(agent.address) as client,
+        client.registered(Service("shop", checks=[TtlCheck(600)])),
+    ):
+        await client.heartbeat("shop")
+        assert {"shop": "passing"} == await client.call(Registrar.health, "shop")
+
+
+async def test_a_list_that_could_not_be_written_is_saved_when_the_client_closes(
+    site, monkeypatch, caplog, eventually
+):
+    """The disk has recovered, and the service does not change."""
+    await site.start(WEB)
+
+    async def has_failed():
+        return "No space" in caplog.text
+
+    with monkeypatch.context() as patch:
+        patch.setattr(saved_lists, "write_durably", Mock(side_effect=OSError("No space")))
+        async with site.subscribe() as web:
+            await anext(web)
+            await eventually(has_failed)
+            patch.undo()
+    assert 1 == len(list(site.directory.iterdir()))
 
 
 async def test_a_list_belongs_to_one_cluster_query_and_token(site, loads):

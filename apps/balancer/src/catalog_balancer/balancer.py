@@ -171,7 +171,8 @@ class Balancer:
 
     def _log(self, changes: Iterable[tuple[Endpoint, str]]) -> None:
         """Log ejections and returns. Do not hold the lock, because a handler may call a service."""
-        for endpoint, reason in changes:
+        for endpoint, failure in changes:
+            reason = failure.partition(":")[0]  # an error's text may contain the request's URL
             service, name = self.service, f"{endpoint.name} at {endpoint.address}"
             if reason:
                 text = "service %(service)r: %(instance)s is ejected until it recovers: %(reason)s"
