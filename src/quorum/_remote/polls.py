@@ -84,8 +84,11 @@ class _Poll(Watcher):
         self.client.enqueue(self, _MUST_RUN if update is None else update.answer)
 
     def drop_result(self) -> None:
-        """Free the queued result. The poll gets a newer one when its turn comes."""
-        if isinstance(self.outcome, bytes | Patch):
+        """Free the queued result. The poll gets a newer one when its turn comes.
+
+        A task's result stays, because the next one would join the queue's end and be dropped too.
+        """
+        if self.scope is None and isinstance(self.outcome, bytes | Patch):
             self.outcome = _MUST_RUN
 
 
@@ -131,7 +134,6 @@ class Polls:
         decode_query: decodes a call, given the location of its rows.
         read_barrier: waits until the server's state is current.
         sent_rows: the bases for patches.
-        time_slices: the server's time for the queries of clients.
 
     """
 
@@ -141,10 +143,10 @@ class Polls:
         decode_query: Callable[[bytes, str], Query],
         read_barrier: Callable[[], Awaitable[None]],
         sent_rows: SentRows,
-        time_slices: TimeSlices,
     ) -> None:
         self._watches, self._decode_query, self._read_barrier = watches, decode_query, read_barrier
-        self._sent_rows, self._time_slices = sent_rows, time_slices
+        self._sent_rows = sent_rows
+        self._time_slices = TimeSlices()  # not those of reads, whose backlog would delay results
         self._clients: dict[Connection, _Client] = {}
         self._queries: WeakValueDictionary[tuple[bytes, str], Query] = WeakValueDictionary()
         """The watched queries. A call includes its token, so only equal callers share a query."""
@@ -210,6 +212,13 @@ class Polls:
     def _check_room(self, size: int) -> None:
         if self._bytes_used + size + QUERY_BYTES * len(self._queries) > WATCH_BYTES_MAX:
             raise Overloaded("this server has no room for more watches: use fewer, broader ones")
+
+    def _charge(self, poll: _Poll, size: int) -> None:
+        """Count more memory for a poll that has not been forgotten; raise if the server is full."""
+        if poll.client.polls.get(poll.number) is poll:
+            self._check_room(size)
+            poll.size += size
+            self._bytes_used += size
 
     def _admit(self, client: _Client, fields: list[Any], size: int, now: float) -> _Poll:
         """Make the poll for a request. Raise if the server is full, or the call is invalid."""
@@ -302,9 +311,7 @@ class Polls:
                 outcome = self._answer_with_patch(poll, outcome)
         except Postponed as postponed:
             if poll.scope is None:
-                self._check_room(TASK_BYTES)
-                poll.size += TASK_BYTES
-                self._bytes_used += TASK_BYTES
+                self._charge(poll, TASK_BYTES)
             poll.scope = trio.CancelScope()
             poll.client.nursery.start_soon(self._finish, poll, poll.scope, postponed.finish)
             return None
@@ -333,6 +340,7 @@ class Polls:
                 if isinstance(outcome, Rows):
                     outcome = await self._encode_rows(poll, outcome)
                 if isinstance(outcome, bytes):
+                    self._charge(poll, len(outcome))
                     outcome = _if_new(poll, outcome)
             except Exception as error:  # noqa: BLE001 - no request may stop the server
                 outcome = _failure(error)

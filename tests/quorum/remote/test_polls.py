@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count
 from random import Random
 from typing import ClassVar
 
 import pytest
 import trio
-from attrs import Factory, define
-from trio.testing import memory_stream_pair, wait_all_tasks_blocked
+from attrs import Factory, define, frozen
+from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 
 import quorum
 from quorum._objects.commands import CommandMethod
@@ -276,3 +277,82 @@ async def test_watchers_with_different_bases_each_get_a_patch_that_fits(answers)
                 nursery.start_soon(check, watch)
 
     assert max(answers[3:]) < min(answers[:3]) / 4
+
+
+@frozen
+class Line:
+    text: str
+
+
+@define
+class BusyBoard(Board):
+    lines: Table[str, Line] = Factory(Table)
+
+    @quorum.command
+    def add(self, text: str) -> None:
+        self.lines.put(text, Line(text))
+
+    def all_lines(self) -> list[Line]:
+        return list(self.lines.values())
+
+    def slow_read(self) -> None:
+        RUNS.append("read")
+        clock = trio.lowlevel.current_clock()
+        assert isinstance(clock, MockClock)
+        clock.jump(0.02)
+
+
+@pytest.fixture
+async def busy_board(autojump_clock):
+    async with open_cluster(BusyBoard, names=["n1"]) as cluster:
+        await cluster.leader()
+        yield cluster.replicas["n1"]
+
+
+async def test_a_result_does_not_wait_for_the_backlog_of_reads(autojump_clock, busy_board):
+    """Forty other clients each have a read waiting, and each read uses up a time slice."""
+
+    async def keep_reading(client):
+        while True:
+            await client.read(BusyBoard.slow_read)
+
+    async with AsyncExitStack() as stack:
+        watcher, *readers = [
+            (await stack.enter_async_context(client_of(busy_board)))[0] for _ in range(41)
+        ]
+        nursery = await stack.enter_async_context(background_tasks())
+        results = await follow(nursery, watcher, "a")
+        RUNS.clear()
+        for reader in readers:
+            nursery.start_soon(keep_reading, reader)
+        await until(lambda: len(RUNS) > 80)
+        await busy_board.do(Board.write, ["a"], "new")
+        RUNS.clear()
+        while not results:
+            await trio.lowlevel.checkpoint()
+        assert len(RUNS) < 20
+
+
+async def test_a_watch_of_rows_gets_results_on_a_congested_connection(
+    autojump_clock, busy_board, monkeypatch
+):
+    """Its results need a task, while other watches fill the connection again and again."""
+    monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 4 << 10)
+    monkeypatch.setattr(polls, "BATCH_BYTES_MAX", 128)
+    keys = [str(number) for number in range(20)]
+
+    async def keep_congested():
+        for number in count():
+            await busy_board.do(Board.write, keys, f"{number:1000}")
+            async with wire.stall:
+                await trio.sleep(0.25)
+
+    await busy_board.do(BusyBoard.add, "first")
+    async with client_of(busy_board) as (client, wire), background_tasks() as nursery:
+        await anext(lines := client.watch(BusyBoard.all_lines))
+        await follow(nursery, client, keys)
+        nursery.start_soon(keep_congested)
+        await trio.sleep(2)
+        await busy_board.do(BusyBoard.add, "second")
+        with trio.fail_after(20):
+            assert 2 == len(await anext(lines))
