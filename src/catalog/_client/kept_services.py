@@ -146,7 +146,7 @@ class OwnClaim:
         A write would redial for its whole timeout. If all providers did that, they would reach a
         returning server in the same second, and their handshakes would time out again and again.
         """
-        with trio.move_on_after(PROBE_SECONDS), suppress(NoLeader):  # a write can wait for one
+        with trio.move_on_after(PROBE_SECONDS), suppress(NoLeader):  # an election may be ending
             await self._catalog.call(HomeRoute.diagnose)
 
     async def _renew(self) -> None:

@@ -65,9 +65,12 @@ def is_ready(state: State, transfer: Transfer) -> bool:
     that entry would lose the election to voters that have it.
 
     The log must be committed too, so that a leader that stops next has applied its whole term.
+    With read leases that is not worth waiting for: no entry is offered, and a commit may wait for a
+    dead lease holder.
     """
     match = state.peers[transfer.to].match
-    return match == state.commit == state.log.last_index and not state.log.members.joint
+    is_committed = match == state.commit or state.log.members.read_lease > 0
+    return match == state.log.last_index and is_committed and not state.log.members.joint
 
 
 def transfer_after_removal(state: State) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from quorum import Config
 from quorum._core.effects import Answer, Refusal, Refuse
 from quorum._core.events import MembersProposed, TransferRequested
 from quorum._core.messages import Members, VoteReply
@@ -52,6 +53,17 @@ def test_a_transfer_waits_until_the_log_is_committed(make_group):
     group.sync("c")
     group.settle()
     assert (outcome(group, 99), group.leader()) == ("success", "b")
+
+
+def test_with_read_leases_a_transfer_does_not_wait_for_the_commit(make_group):
+    """A commit can wait for a dead lease holder for longer than a transfer may take."""
+    group = make_group("abcde", Config(read_lease=0.1))
+    group.elect("a")
+    group.slow_disks.update("cde")
+    group.propose("a", b"x")
+    group.step("a", TransferRequested(99, "b"))
+    group.settle()
+    assert group.leader() != "a"
 
 
 def test_a_removed_leader_transfers_leadership_at_once(make_group):

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from logging import WARNING
+from math import inf
 from typing import Final
 
 import trio
@@ -43,6 +44,7 @@ async def hand_over(loop: Loop, transfer_leadership: Callable[[], Awaitable[None
     statistics = loop.core.statistics()
     successors = set(statistics.members.voters) - {loop.id, *statistics.diverged}
     if loop.is_shielded and loop.role_state.role is Role.LEADER and successors:
+        loop.pending.timeout = inf  # a short timeout for calls must not end the wait
         seconds = TRANSFER_TIMEOUTS * loop.config.election_timeout
         with trio.move_on_after(seconds, shield=True), suppress(QuorumError):
             await transfer_leadership()
@@ -91,8 +93,9 @@ def _has_applied_all_commits(loop: Loop, statistics: Statistics) -> bool:
     unless the leader has waited in vain and its followers have fallen silent. If they always
     counted, a cluster that stopped under writes often could not start after an edit.
     """
-    silent_since = trio.current_time() - loop.config.election_timeout / 2
-    has_waited = all(last_contact <= silent_since for _, last_contact in statistics.contacts)
+    silent_since = loop.closed_at - loop.config.election_timeout / 2  # it has been deaf since
+    learners = statistics.members.learners  # they get no offers
+    has_waited = all(at <= silent_since for name, at in statistics.contacts if name not in learners)
     commit = statistics.commit if has_waited else loop.core.commit_bound
     return statistics.term == loop.last_led_term and loop.applier.index >= commit
 
