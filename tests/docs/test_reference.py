@@ -52,6 +52,9 @@ def test_the_documents_and_examples_import_only_what_is_in_the_reference():
         r"(?m)^ *from ((?:quorum|rumor|catalog)\S*) import (\([^)]*|[\w, ]*)", text
     )
     used = {(module, name) for module, names in imports for name in re.findall(r"\w+", names)}
+    of_balancer = {(module, name) for module, name in used if module.startswith("catalog_balancer")}
+    guide = (ROOT / "apps" / "balancer" / "docs" / "calling.md").read_text()
+    used -= {(module, name) for module, name in of_balancer if name in guide}
 
     assert set() == {
         f"{module}.{name}"

@@ -25,6 +25,7 @@ from catalog.operator import KeyAction, Membership, Operator
 from quorum import health
 from quorum._cli.app import main
 from quorum.batteries import Counter
+from quorum.testing import simulate_crash
 from quorumkit import free_ports
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "counter_cluster.py"
@@ -166,6 +167,7 @@ async def test_the_surviving_server_reports_quorum_loss(nursery, eventually, cap
     async with quorum.connect([servers.addresses["c"]], timeout=40) as client:
         await client.do(Counter.add, 1)
     for name in "ab":
+        simulate_crash(servers.replicas[name].server)
         servers.scopes[name].cancel()
     await trio.sleep(0.5)
     for name in "ab":
