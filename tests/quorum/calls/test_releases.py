@@ -21,7 +21,7 @@ from quorum._machine import session_snapshot
 from quorum._machine.snapshot_header import split_header
 from quorum._objects.commands import command_of
 from quorum._objects.object_snapshot import plain_fields
-from quorum._trio.server import simulate_crash
+from quorum._trio.server import simulate_crash, skip_transfer
 from quorum.batteries import Value
 from quorum.errors import ChangeRefused, MachineTooOld, NotLeader, SnapshotFailed
 from quorum.lowlevel import (
@@ -147,6 +147,7 @@ class Cluster:
         config, random = Config(tail_entries=0), Random(name)
         with trio.CancelScope() as self.scopes[name]:
             async with open_replica(name, release(), config=config, random=random, **parts) as it:
+                skip_transfer(it.server)  # `start` waits neither for the stop, nor for readiness
                 self.replicas[name] = it
                 task_status.started()
                 await trio.sleep_forever()

@@ -125,9 +125,10 @@ class Process:
         finally:
             context.__dict__.clear()
 
-    def kill(self) -> None:
-        """Kill the process; its later actions have no external effect."""
+    def kill(self, prepare: Callable[[], object] = lambda: None) -> None:
+        """Run `prepare` in the process and kill it; its later actions have no external effect."""
         self._inbox.clear()
+        self.post(prepare)
         self.post(self._scope.cancel)
         while self.running:
             seconds = self.resume()

@@ -98,10 +98,9 @@ class World:
         """Kill the process of an agent."""
         process, site.process = site.process, None
         if process is not None:
-            if site.agent is not None and site.agent.raft is not None:
-                simulate_crash(site.agent.raft)
+            raft = None if site.agent is None else site.agent.raft
             site.forget()
-            process.kill()
+            process.kill(lambda: raft and simulate_crash(raft))
             self._check(process)
 
     def freeze(self, site: Site, seconds: float) -> None:
