@@ -45,16 +45,13 @@ def test_each_package_with_public_names_is_in_the_reference():
 
 
 def test_the_documents_and_examples_import_only_what_is_in_the_reference():
-    """A reader can look up each name that we show."""
+    """A reader can look up each name that we show. The applications have their own references."""
     paths = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.py")]
     text = "".join(path.read_text() for path in paths)
     imports = re.findall(
-        r"(?m)^ *from ((?:quorum|rumor|catalog)\S*) import (\([^)]*|[\w, ]*)", text
+        r"(?m)^ *from ((?:quorum|rumor|catalog)(?!_)\S*) import (\([^)]*|[\w, ]*)", text
     )
     used = {(module, name) for module, names in imports for name in re.findall(r"\w+", names)}
-    of_balancer = {(module, name) for module, name in used if module.startswith("catalog_balancer")}
-    guide = (ROOT / "apps" / "balancer" / "docs" / "calling.md").read_text()
-    used -= {(module, name) for module, name in of_balancer if name in guide}
 
     assert set() == {
         f"{module}.{name}"

@@ -10,8 +10,9 @@ import trio
 from quorum import QuorumError
 from quorum._trio.server import loop_of
 from quorum.lowlevel import Members, MemoryStorage
-from tests.quorum.replica.test_bug_fixes import without_stopwatches, without_threads
+from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import OLD, SUFFIXED, HandingOver
+from tests.simulation.stopwatches import without_stopwatches
 
 
 class SlowDisk(MemoryStorage):

@@ -100,7 +100,7 @@ class World:
         if process is not None:
             raft = None if site.agent is None else site.agent.raft
             site.forget()
-            process.kill(lambda: raft and simulate_crash(raft))
+            process.kill(lambda: None if raft is None else simulate_crash(raft))
             self._check(process)
 
     def freeze(self, site: Site, seconds: float) -> None:
