@@ -25,3 +25,8 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 @pytest.fixture(scope="session")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
     return unpack_release(tmp_path_factory.mktemp("old"))
+
+
+@pytest.fixture(scope="session")
+def release_0_10(tmp_path_factory: pytest.TempPathFactory) -> Library:
+    return unpack_release(tmp_path_factory.mktemp("old"), "0.10.0", "1c12d9a8")

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from quorumkit._tls.secret import new_secret
-from tests.compatibility.releases import NEW, Library, unpack_release
+from tests.compatibility.releases import NEW, Library
 from tests.compatibility.test_rolling_upgrade import (
     ANN,
     BOB,
@@ -91,9 +91,9 @@ class Registry(Cluster):
         return [it.split("WARNING ")[1].split(f" {WARNING}")[0] for it in lines if WARNING in it]
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
-    return unpack_release(tmp_path_factory.mktemp("old"), "0.10.0", "1c12d9a8")
+@pytest.fixture
+def old(release_0_10: Library) -> Library:
+    return release_0_10
 
 
 @pytest.fixture
