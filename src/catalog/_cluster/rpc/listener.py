@@ -3,13 +3,18 @@
 These bytes are only peeked at (`MSG_PEEK`), so the protocol's server reads the connection from the
 start, as if it had accepted it. Connections that have not sent them yet are limited in number and
 subject to a timeout. Connections with an unknown protocol are closed.
+
+After an outage, thousands of programs connect at once. In the system's single queue, the other
+servers would wait behind them, and no leader could be elected. So that queue is emptied quickly,
+and each protocol has its own.
 """
 
 from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from logging import ERROR, WARNING
 from typing import Final, cast
@@ -27,8 +32,10 @@ from quorumkit._tasks.outage import Outage
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
-WAITING_MAX = 64
-"""The maximum number of connections queued for one protocol; further ones are closed."""
+BATCH_MAX: Final = 32
+"""The most connections that are taken from the system in one iteration of the event loop."""
+WAITING_MAX = 1024
+"""The maximum number of connections queued for one protocol; the oldest is closed."""
 HOLD_SECONDS_MAX = 10.0
 """A connection for a protocol that is not ready yet is closed after this time. Callers give up
 earlier, with the message that there is no answer."""
@@ -40,33 +47,43 @@ FULL = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
 class ProtocolListener(trio.abc.Listener[trio.SocketStream]):
-    """Accepts the connections of one protocol."""
+    """Accepts the connections of one protocol, one in each iteration of the event loop.
+
+    The newest comes first. If a long queue were served in order, each caller would have given up by
+    the time of its handshake, and would already be in the queue again.
+    """
 
     def __init__(self) -> None:
         self.ready = trio.Event()
         """Connections are held until this is set."""
-        self._in, self._out = trio.open_memory_channel[trio.SocketStream](WAITING_MAX)
+        self._waiting: deque[trio.SocketStream] = deque()
+        self._acceptors, self._is_closed = trio.lowlevel.ParkingLot(), False
 
     async def accept(self) -> trio.SocketStream:
         """Wait for a connection; raise `trio.ClosedResourceError` once closed."""
-        return await self._out.receive()
+        await trio.lowlevel.checkpoint()
+        while not self._waiting:
+            if self._is_closed:
+                raise trio.ClosedResourceError("this listener is closed")
+            await self._acceptors.park()
+        return self._waiting.pop()
 
     def offer(self, stream: trio.SocketStream) -> bool:
-        """Queue a connection to be accepted; return false if there is no room."""
-        try:
-            self._in.send_nowait(stream)
-        except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
+        """Queue a connection to be accepted; return false if this listener is closed."""
+        if self._is_closed:
             return False
+        if len(self._waiting) >= WAITING_MAX:
+            self._waiting.popleft().socket.close()
+        self._waiting.append(stream)
+        self._acceptors.unpark()
         return True
 
     async def aclose(self) -> None:
         """Close the listener, and the connections that were not accepted."""
-        self._in.close()
-        try:
-            while True:
-                await trio.aclose_forcefully(self._out.receive_nowait())
-        except (trio.WouldBlock, trio.EndOfChannel, trio.ClosedResourceError):
-            self._out.close()
+        self._is_closed = True
+        self._acceptors.unpark_all()
+        while self._waiting:
+            self._waiting.pop().socket.close()
         await trio.lowlevel.checkpoint()
 
 
@@ -105,7 +122,7 @@ class SharedListener:
         async with trio.open_nursery() as nursery:
             while True:
                 try:
-                    stream = await self._listener.accept()
+                    first = await self._listener.accept()
                 except OSError as error:
                     if error.errno not in FULL:
                         raise
@@ -113,8 +130,21 @@ class SharedListener:
                     log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
-                close_in_children(stream)  # gossip gets it only after its first bytes
-                nursery.start_soon(self._dispatch, stream)
+                for stream in (first, *self._accept_waiting()):
+                    close_in_children(stream)  # gossip gets it only after its first bytes
+                    nursery.start_soon(self._dispatch, stream)
+
+    def _accept_waiting(self) -> Iterator[trio.SocketStream]:
+        """Yield the rest of a batch. trio's `accept` returns only one connection per iteration."""
+        listening = socket.socket(fileno=self._listener.socket.fileno())
+        try:
+            listening.setblocking(False)  # noqa: FBT003
+            for _ in range(BATCH_MAX - 1):
+                yield trio.SocketStream(trio.socket.from_stdlib_socket(listening.accept()[0]))
+        except OSError:
+            pass  # usually none is left; trio's next `accept` handles any other error
+        finally:
+            listening.detach()
 
     async def _dispatch(self, stream: trio.SocketStream) -> None:
         accepted, host = False, peer_host(stream)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import socket
+from contextlib import ExitStack
+
 import pytest
 import trio
+import trio.testing
 
 from catalog._cluster.rpc import listener as listener_module
 from catalog._cluster.rpc.listener import open_listener
@@ -86,6 +90,42 @@ async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch
         nursery.cancel_scope.cancel()
 
 
+async def test_a_flood_of_one_protocol_does_not_delay_another(nursery):
+    """After an outage, programs filled the system's queue, and the servers elected no leader."""
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        with ExitStack() as stack:
+            for magic in [b"AAA1"] * 100 + [b"BBB1"]:
+                connect(stack, shared_listener.address).sendall(magic)
+            handshakes = 0
+
+            async def shake_hands(stream):
+                nonlocal handshakes
+                handshakes += 1
+                await stream.aclose()
+
+            nursery.start_soon(shared_listener.run)
+            programs = shared_listener.protocol(b"AAA1")
+            nursery.start_soon(trio.serve_listeners, shake_hands, [programs])
+            await (await shared_listener.protocol(b"BBB1").accept()).aclose()
+            nursery.cancel_scope.cancel()
+
+    assert handshakes < 20
+
+
+async def test_the_newest_waiting_connection_is_accepted_first(nursery):
+    """In a long queue, only its caller is sure to be still waiting."""
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        with ExitStack() as stack:
+            for data in (b"AAA1 old", b"AAA1 new", b"BBB1"):
+                connect(stack, shared_listener.address).sendall(data)
+                await trio.testing.wait_all_tasks_blocked(0.05)
+            await (await shared_listener.protocol(b"BBB1").accept()).aclose()
+            async with await shared_listener.protocol(b"AAA1").accept() as stream:
+                assert b"AAA1 new" == await stream.receive_some()
+        nursery.cancel_scope.cancel()
+
+
 async def test_closing_the_listener_closes_its_protocol_listeners():
     """Pending accepts raise, and the port is free again."""
     async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
@@ -95,6 +135,11 @@ async def test_closing_the_listener_closes_its_protocol_listeners():
         await protocol_listener.accept()
     async with open_listener(address, MAGICS) as shared_listener:
         assert address == shared_listener.address
+
+
+def connect(stack, address):
+    """Return a connection that the system has accepted, without running the event loop."""
+    return stack.enter_context(socket.create_connection(address))
 
 
 async def is_closed(stream, *, timeout=10.0):
