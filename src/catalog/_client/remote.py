@@ -103,6 +103,8 @@ class RemoteAgent:
         self._uses_first_agent = False
         """True once a call has concerned the first agent, which `info` then describes as well."""
         self._first_info: AgentInfo | None = None
+        self._local_hosts: tuple[str, ...] | None = None
+        """The hosts of the server that is this program's agent, if any; see `has_agent`."""
         self._warned_of: set[str] = set()
         """The reasons that `warn_of_server` has logged."""
         self._is_leaderless = False
@@ -169,11 +171,13 @@ class RemoteAgent:
         info = await self._describe_first_agent()
         if info.agent is Role.CLIENT:
             return True
-        (given_host, given_port), *others = self._given_addresses
-        server_host, server_port = parse_address(info.address)
-        hosts = given_host, server_host
-        is_local = not others and given_port == server_port and all(map(is_this_machine, hosts))
-        return is_local and (host in hosts or not is_ip_address(host))
+        if self._local_hosts is None:
+            (given_host, given_port), *others = self._given_addresses
+            server_host, server_port = parse_address(info.address)
+            hosts = given_host, server_host
+            is_local = not others and given_port == server_port and all(map(is_this_machine, hosts))
+            self._local_hosts = hosts if is_local else ()
+        return host in self._local_hosts if is_ip_address(host) else bool(self._local_hosts)
 
     async def datacenter(self) -> str:
         """Return the name of the given agents' data centre."""

@@ -142,9 +142,7 @@ class KeptServices:
     # What providers call.
 
     def _permissions_to_register(self, service: Service) -> list[Need]:
-        old = _services().instance_rows.get((node_name_of(service), service.id))
-        names = dict.fromkeys((service.name, old.service.name if old else service.name))
-        return [Need("service", WRITE, name) for name in names]
+        return _services()._permissions_for_service(node_name_of(service), service)  # noqa: SLF001 - hidden from clients
 
     def _permissions_to_change(self, key: str) -> Need:
         row = self._instance(key)
