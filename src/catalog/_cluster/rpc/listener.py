@@ -138,7 +138,7 @@ class SharedListener:
         """Yield the rest of a batch. trio's `accept` returns only one connection per iteration."""
         listening = socket.socket(fileno=self._listener.socket.fileno())
         try:
-            listening.setblocking(False)  # noqa: FBT003
+            listening.setblocking(False)
             for _ in range(BATCH_MAX - 1):
                 yield trio.SocketStream(trio.socket.from_stdlib_socket(listening.accept()[0]))
         except OSError:
