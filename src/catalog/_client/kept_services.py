@@ -84,6 +84,8 @@ class OwnClaim:
         self._write_lock = trio.Lock()
         self.is_revoked = False
         """True once somebody has deregistered the instance. Only `define` brings it back."""
+        self.retry = trio.CancelScope()
+        """Cancels the background attempts that follow a failed `redefine`."""
 
     async def define(self, catalog: BaseCatalog, service: Service) -> int:
         """Register this definition as the instance's newest, and return the index."""
@@ -100,8 +102,24 @@ class OwnClaim:
         return is_same and not why_agent_is_needed(service)
 
     async def redefine(self, catalog: BaseCatalog, service: Service) -> int:
+        """Like `define`, but keep trying in the background after an outage, as an agent does."""
+        self.retry.cancel()
+        retry = self.retry = trio.CancelScope()
+        attempt = partial(self._replace, catalog, service, key_of(self.service))
+
+        async def keep_trying() -> None:
+            with retry:
+                await trio.sleep(REGISTER_PAUSE_SECONDS[0])
+                await repeat_until_done(attempt, service.id, catalog.random)
+
+        try:
+            return await attempt()
+        except (Unavailable, Indeterminate):
+            catalog.nursery.start_soon(keep_trying)
+            raise
+
+    async def _replace(self, catalog: BaseCatalog, service: Service, former_key: str) -> int:
         """Like `define`, but leave nothing behind at the former address."""
-        former_key = key_of(self.service)
         index = await self.define(catalog, service)
         if self.holder is None and former_key != key_of(service):  # the servers move only a block
             with suppress(NotRegistered):
@@ -150,6 +168,9 @@ class OwnClaim:
             await self._catalog.call(HomeRoute.diagnose)
 
     async def _renew(self) -> None:
+        if not self._written_at:  # the servers may still have a revoked claim with the same key
+            await self._write_again()
+            return
         key, claim = key_of(self.service), claim_key_of(self.service, self.holder)
         written_at = self._written_at if self.holder else 0  # other programs may share the claim
         report = self._report or Report()
@@ -222,14 +243,21 @@ class ServiceRouter:
 
     async def register(self, catalog: BaseCatalog, service: Service, *, keep: bool) -> int:
         """See `Catalog.register`. Within a `registered` block, it redefines the block's service."""
-        if replaced := [claim for claim in self.claims_on(service.id) if claim.is_like(service)]:
-            return await replaced[-1].redefine(catalog, service)
-        if claim := await self._new_claim(catalog, service, None):
-            with suppress(ProtocolError):
-                index = await claim.define(catalog, service)
-                self._claims.setdefault(service.id, []).append(claim)
+        replaced = [claim for claim in self.claims_on(service.id) if claim.is_like(service)]
+        if claim := replaced[-1] if replaced else await self._new_claim(catalog, service, None):
+            try:
+                index = await claim.redefine(catalog, service)
+            except (Unavailable, Indeterminate):
+                if not replaced:  # a heartbeat may write it, and `deregister` must find it
+                    self._add(claim)
+                raise
+            except ProtocolError:
+                self.forget(service.id)
+                self._warn_of_agent(service, NO_PART)
+            else:
+                if not replaced:
+                    self._add(claim)
                 return index
-            self._warn_of_agent(service, NO_PART)
         return await catalog.call(Registrar.register, service, keep=keep)
 
     @asynccontextmanager
@@ -275,6 +303,9 @@ class ServiceRouter:
         is_removal: bool = False,
     ) -> int:
         """Change a service wherever it is, and return the index. `at_servers` gets `NODE/ID`."""
+        if is_removal:
+            for claim in self.claims_on(service_id):
+                claim.retry.cancel()
         if own := {key_of(claim.service): claim for claim in self.claims_on(service_id)}:
             return max([await claim.change(at_servers) for claim in own.values()])
         if await self._lacks_agent():
@@ -314,7 +345,7 @@ class ServiceRouter:
 
     @asynccontextmanager
     async def _keep(self, catalog: BaseCatalog, claim: OwnClaim) -> AsyncIterator[Listing]:
-        self._claims.setdefault(claim.service.id, []).append(claim)
+        self._add(claim)
         try:
             claim.listing = Listing(await claim.define(catalog, claim.service))
             async with (
@@ -327,7 +358,11 @@ class ServiceRouter:
             self.forget(claim.service.id, key_of(claim.service))
             await release_soon(claim.release, catalog.nursery)
 
+    def _add(self, claim: OwnClaim) -> None:
+        self._claims.setdefault(claim.service.id, []).append(claim)
+
     def _remove(self, claim: OwnClaim) -> None:
+        claim.retry.cancel()
         self._claims[claim.service.id].remove(claim)
         if not self._claims[claim.service.id]:
             del self._claims[claim.service.id]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -16,8 +17,11 @@ from catalog import (
     AgentConfig,
     BaseRegistry,
     Denied,
+    Indeterminate,
     KeptTable,
+    NoLeader,
     NotRegistered,
+    Overloaded,
     Registry,
     Service,
     SessionLost,
@@ -26,7 +30,8 @@ from catalog import (
     TtlCheck,
 )
 from catalog._node.providers import Providers
-from catalog.parts import Policy, Services, Token, Tokens
+from catalog.lowlevel import Servers
+from catalog.parts import KeptServices, Policy, Services, Token, Tokens
 from catalog.testing import open_cluster
 from quorumkit import background_tasks, free_ports
 from tests.catalog.client.programs import SERVERS, Programs
@@ -296,6 +301,54 @@ async def test_a_registration_without_a_block_outlives_its_connection(autojump_c
         assert (await client.lookup("db")).instances
         await client.deregister("db")
         assert len(SERVERS) == len(await client.nodes())
+
+
+@contextmanager
+def failing_writes(error):
+    """Expect a registration to fail with this error. After `Indeterminate` it was applied."""
+    do = Servers.do
+
+    async def fail(servers, command, *args, **kwargs):
+        if command is not KeptServices.register:
+            return await do(servers, command, *args, **kwargs)
+        if error is Indeterminate:
+            await do(servers, command, *args, **kwargs)
+        raise error("injected")
+
+    with patch.object(Servers, "do", fail), pytest.raises(error):
+        yield
+
+
+@pytest.mark.parametrize("error", [Overloaded, NoLeader, Indeterminate])
+async def test_a_program_keeps_a_registration_that_it_could_not_write(autojump_clock, error):
+    """As an agent does, until a later call replaces or removes it."""
+    async with open_site() as (_, programs), programs.connect() as client:
+
+        async def fail_to_register(service):
+            with failing_writes(error):
+                await client.register(service)
+
+        async def ports():
+            await trio.sleep(3)
+            return [instance.service.port for instance in await listed(client)]
+
+        await fail_to_register(WEB)
+        assert [80] == await ports()
+        await fail_to_register(evolve(WEB, port=81))
+        assert [81] == await ports()
+
+        await fail_to_register(evolve(WEB, port=81, tags=["superseded"]))
+        await client.register(WEB)
+        assert [80] == await ports()
+
+        await client.deregister("web")
+        await fail_to_register(WEB)
+        await client.deregister("web")
+        assert [] == await ports()
+
+        await fail_to_register(CHECKED)
+        await client.heartbeat("web")
+        assert await healthy(client)
 
 
 async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(autojump_clock):

@@ -56,10 +56,6 @@ class NodeWriter:
             if not self._pending_registrations[key]:
                 del self._pending_registrations[key]
 
-    def is_registering(self, key: str) -> bool:
-        """Return whether a caller is waiting for the servers to accept this registration."""
-        return key in self._pending_registrations
-
     def servers(self, token: str = AGENT) -> Servers:
         """Return the servers for the holder of a token."""
         own = self._own_servers()
@@ -87,7 +83,7 @@ class NodeWriter:
         try:
             index = await self._write_as(known.token if known else AGENT, key)
         except Denied as denial:
-            if self.is_registering(key):
+            if key in self._pending_registrations:
                 raise
             index = await self._retry_with_other_tokens(key, denial)
         if key not in self._local.registrations:

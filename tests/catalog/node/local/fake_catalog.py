@@ -19,7 +19,7 @@ from catalog._node.local.registrar import Registrar
 from catalog._node.local.registrations import LocalState
 from catalog._node.local.writer import NodeWriter
 from catalog._registry.services.part import Services
-from catalog.errors import Indeterminate, NoLeader
+from catalog.errors import Indeterminate, NoLeader, Overloaded
 from tests.catalog.stores import Store
 
 
@@ -28,7 +28,7 @@ class Catalog:
 
     def __init__(self) -> None:
         self.store = Store()
-        self.down = self.loses_answers = False
+        self.down = self.loses_answers = self.is_overloaded = False
         self.seconds = 0.01
         """The time that each call takes."""
         self.attempts = self.writes = self.asked = 0
@@ -46,6 +46,8 @@ class Catalog:
             raise ValueError("the command has too many bytes")
         self.write_times.add(trio.current_time())
         await self._travel()
+        if self.is_overloaded:
+            raise Overloaded("busy")
         self.writes += 1
         answer = self.store.do(command, *args, **kwargs)
         if self.loses_answers:

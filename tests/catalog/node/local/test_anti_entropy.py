@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from time import time
 
 import pytest
@@ -16,9 +17,18 @@ from catalog._node.local.registrar import Registrar
 from catalog._registry.services.checks import Status, TcpCheck, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Service
-from catalog.errors import Indeterminate, NoLeader, NotRegistered, QuorumError
+from catalog.errors import (
+    Indeterminate,
+    NoLeader,
+    NotRegistered,
+    Overloaded,
+    QuorumError,
+    Unavailable,
+)
 from catalog.limits import META_VALUE_CHARS_MAX
 from catalog.testing import open_cluster
+from quorum import Config
+from quorum.lowlevel import MemoryStorage
 from tests.catalog.node.local.fake_catalog import Catalog, KnownAgents, registrar_for
 
 
@@ -509,3 +519,46 @@ async def test_registering_again_during_a_write_repairs_the_catalog(
     await registrar.register(ANYONE, Service("web"))
 
     assert {"web": Status.PASSING} == catalog.statuses()
+
+
+async def test_a_shed_registration_is_kept_and_retried_with_backoff(
+    catalog, registrar, autojump_clock
+):
+    """A full disk refuses at once, so without a pause the agent would flood the servers."""
+    await trio.sleep(1)
+    catalog.is_overloaded = True
+    with pytest.raises(Overloaded, match="the agent keeps the change"):
+        await registrar.register(ANYONE, Service("web"))
+    await trio.sleep(100)
+    assert catalog.attempts < 50
+    catalog.is_overloaded = False
+    await trio.sleep(16)
+
+    assert {"web": Status.PASSING} == catalog.statuses()
+
+
+async def test_no_provider_is_lost_if_all_register_while_syncs_are_slow(
+    autojump_clock, monkeypatch
+):
+    """They register only once, and leave the retries to their agent."""
+    providers, persist = 300, MemoryStorage.persist
+
+    async def persist_slowly(storage, batch):
+        await trio.sleep(0.8)
+        await persist(storage, batch)
+
+    async def provide(number):
+        with suppress(Unavailable, Indeterminate):
+            await agent.register(Service("web", f"web-{number}", port=1000 + number))
+
+    async with open_cluster(configure=lambda config: evolve(config, raft=Config())) as cluster:
+        agent = cluster.nodes["c1"]
+        await agent.register(Service("logs"))
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryStorage, "persist", persist_slowly)
+            patch.setattr(MemoryStorage, "persist_nowait", lambda *_: False)
+            async with trio.open_nursery() as nursery:
+                for number in range(providers):
+                    nursery.start_soon(provide, number)
+        await trio.sleep(10)
+        assert providers == len((await agent.lookup("web")).instances)
