@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from functools import partial
 from ipaddress import ip_address
 from uuid import uuid4
@@ -16,11 +17,14 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 import catalog_agent.dns.server
+import catalog_agent.dns.upstreams
 from catalog._cluster.config.agent import AgentConfig
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Node, Service, Weights
 from catalog.errors import StartError
+from catalog_agent.dns.names import QueryName
+from catalog_agent.dns.resolve import Resolver
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.features.queries import (
@@ -255,6 +259,73 @@ async def test_an_alias_comes_with_the_records_of_its_target(agent, serve):
         assert "10.0.0.1" in texts(reply)
         assert chain + 1 == len(reply.answer)
     assert 2 == len((await ask(address, "round.service.consul", "A")).answer)
+
+
+@pytest.fixture
+def _silent_dc2(monkeypatch):
+    """Lookups in dc2 never end, nor do the prepared queries that fail over to it."""
+    at, find = Resolver.at, Resolver.find
+
+    async def hang_at(resolver, datacenter):
+        if datacenter == "dc2":
+            await trio.sleep_forever()
+        return await at(resolver, datacenter)
+
+    async def hang_find(resolver, asked, kind, **more):
+        if isinstance(asked, QueryName) and asked.name.startswith("far"):
+            await trio.sleep_forever()
+        return await find(resolver, asked, kind, **more)
+
+    monkeypatch.setattr(Resolver, "at", hang_at)
+    monkeypatch.setattr(Resolver, "find", hang_find)
+
+
+@pytest.mark.usefixtures("_silent_dc2")
+@pytest.mark.parametrize(
+    "name",
+    [
+        "web.service.dc2.consul",
+        "web{}.service.dc2.consul",
+        "far{}.query.consul",
+        "host{}.example.org",
+        "alias.service.consul",
+        "{}.2.0.192.in-addr.arpa",
+    ],
+)
+async def test_local_names_are_resolved_while_an_upstream_is_silent(
+    agent, serve, monkeypatch, name
+):
+    """Nor does that upstream starve another one, such as a prepared query that stays local."""
+    limit = 8
+    monkeypatch.setattr(catalog_agent.dns.server, "QUERIES_MAX", limit)
+    monkeypatch.setattr(catalog_agent.dns.server, "REMOTE_SECONDS_MAX", 600)
+    monkeypatch.setattr(catalog_agent.dns.upstreams, "UPSTREAM_LOOKUPS_MAX", limit)
+    await agent.register(instance(1))
+    await agent.register(Service("alias", address="db.example.org"))
+    udp = partial(trio.socket.socket, type=trio.socket.SOCK_DGRAM)
+    with udp() as recursor, udp() as flooder:
+        await recursor.bind(("127.0.0.1", 0))
+        recursors = (f"127.0.0.1:{recursor.getsockname()[1]}",)
+        address = await serve(recursors=recursors, recursor_timeout=60)
+        for number in range(4 * limit):
+            query = dns.message.make_query(name.format(number), "A")
+            for _ in range(2):
+                await flooder.sendto(query.to_wire(), address)
+            assert ["10.0.0.1"] == texts(await ask(address, "web.service.consul", "A"))
+        assert not texts(await ask(address, "near.query.consul", "A"))
+
+
+@pytest.mark.usefixtures("_silent_dc2")
+async def test_connections_that_wait_for_an_upstream_leave_room_for_others(serve, monkeypatch):
+    monkeypatch.setattr(catalog_agent.dns.server, "CONNECTIONS_MAX", 4)
+    monkeypatch.setattr(catalog_agent.dns.server, "REMOTE_SECONDS_MAX", 600)
+    address = await serve()
+    query = dns.message.make_query("web.service.dc2.consul", "A").to_wire(prepend_length=True)
+    async with AsyncExitStack() as stack:
+        for _ in range(8):
+            stream = await stack.enter_async_context(await trio.open_tcp_stream(*address))
+            await stream.send_all(query)
+            assert ["127.0.0.1"] == texts(await ask(address, "n1.node.consul", "A", tcp=True))
 
 
 async def test_invalid_data_does_not_stop_the_server(serve):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import nullcontext
 from random import Random
 from typing import Final
 
@@ -51,6 +52,7 @@ from catalog_agent.dns.replies import (
 )
 from catalog_agent.dns.resolve import Found, Resolver
 from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.dns.upstreams import Dropped, Upstreams
 from catalog_agent.dns.watchdog import Watchdog
 from catalog_agent.dns.zone import Zone
 from quorumkit import Address, format_address, open_tcp_listeners, plain_host
@@ -58,7 +60,7 @@ from quorumkit import Address, format_address, open_tcp_listeners, plain_host
 log = logging.getLogger("catalog")
 
 QUERIES_MAX: Final = 256
-"""Queries by UDP at a time; another datagram is dropped."""
+"""Lookups by UDP at a time, plus one for each lookup in `Upstreams`; another query is dropped."""
 DATAGRAMS_MAX: Final = 64
 """Datagrams that are received in one step; then Raft and gossip get their turn."""
 CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -68,7 +70,7 @@ ENTRY_BYTES: Final = 2048
 PARSED_FACTOR: Final = 64
 """The memory of a parsed query for each of its bytes, if it consists of tiny labels or options."""
 CONNECTIONS_MAX: Final = 128
-"""Connections by TCP at a time; another one is closed."""
+"""Connections by TCP at a time, plus one for each lookup in `Upstreams`; another one is closed."""
 IDLE_SECONDS: Final = 10.0
 """Time in which a connection must send a query, or read its response (RFC 7766, section 6.2.3)."""
 QUERY_BYTES_MAX: Final = 4096
@@ -124,7 +126,8 @@ class DnsServer:
             CACHE_BYTES_MAX
         )
         """By the arguments of `_answer`, and the digest of the records."""
-        self._queries = 0
+        self._upstreams = Upstreams()
+        self._udp_lookups = 0
         self._connections = 0
 
     async def respond(
@@ -138,7 +141,10 @@ class DnsServer:
             client: the address of the client.
 
         """
-        encoded = await self._answer(data[2:], client, size_max)
+        try:
+            encoded = await self._answer(data[2:], client, size_max)
+        except Dropped:
+            return None
         return None if encoded is None else encoded.to_wire(data[:2])
 
     async def _answer(self, body: bytes, client: str, size_max: int | None) -> Encoded | None:
@@ -201,7 +207,8 @@ class DnsServer:
         if isinstance(meaning, ForeignName) or (
             found is None and isinstance(meaning, ReverseName) and recursion
         ):
-            return await self._forward(query)
+            with self._upstreams.waiting_for(self._settings.recursors):
+                return await self._forward(query)
         name, start = query.question[0].name, question.zone.start(serial=int(time.time()))
         own = name.canonicalize().to_wire()
         assert own is not None, "without a file the name is returned"
@@ -226,11 +233,13 @@ class DnsServer:
         """Find records, and give up as soon as no server can answer."""
         meaning, datacenter = question.meaning, question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
-        may_be_remote = remote or isinstance(meaning, QueryName)
+        # A prepared query may fail over to another data centre, so each counts as an upstream.
+        upstream = datacenter.lower() if remote else isinstance(meaning, QueryName) and meaning
         service = meaning.name.lower() if isinstance(meaning, ServiceName) and not remote else None
-        with trio.move_on_after(
-            REMOTE_SECONDS_MAX if may_be_remote else LOCAL_SECONDS_MAX
-        ) as scope:
+        with (
+            self._upstreams.waiting_for(upstream) if upstream else nullcontext(),
+            trio.move_on_after(REMOTE_SECONDS_MAX if upstream else LOCAL_SECONDS_MAX) as scope,
+        ):
             self._watchdog.add(scope, service)
             try:
                 resolver = await self._resolvers[question.zone.domain].at(datacenter)
@@ -302,9 +311,12 @@ class DnsServer:
             except OSError as error:  # an ICMP message for an earlier response
                 log.debug("dns: %s", error)
                 continue
-            if self._queries < QUERIES_MAX:
-                self._queries += 1
-                groups.setdefault((query.data[2:], query.sender[0]), []).append(query)
+            key = query.data[2:], query.sender[0]
+            if key in groups:  # it shares that lookup, so only its ID is kept
+                groups[key].append(query._replace(data=query.data[:2]))
+            elif self._udp_lookups - self._upstreams.lookup_count < QUERIES_MAX:
+                self._udp_lookups += 1
+                groups[key] = [query]
         return groups
 
     async def _respond_datagrams(
@@ -319,10 +331,12 @@ class DnsServer:
                     datagrams.respond(query, encoded.to_wire(query.data[:2]))
                 except OSError as error:
                     log.debug("dns: cannot respond to %s: %s", query.sender, error)
+        except Dropped:
+            pass
         except Exception:  # one query must not end the server
             log.exception("dns: a query failed because of a bug")
         finally:
-            self._queries -= len(queries)
+            self._udp_lookups -= 1
 
     # TCP.
 
@@ -330,8 +344,9 @@ class DnsServer:
         """Respond to the queries of one connection, one after the other (RFC 1035, 4.2.2)."""
         self._connections += 1
         try:
-            while self._connections <= CONNECTIONS_MAX and await self._respond_next(stream):
-                pass
+            while self._connections - self._upstreams.lookup_count <= CONNECTIONS_MAX:
+                if not await self._respond_next(stream):
+                    break
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError):
             pass  # disconnected, or too slow
         except Exception:
