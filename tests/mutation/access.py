@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalog._cluster.callers import UNRESTRICTED, needs_of
 from catalog._cluster.rpc import handshake
-from catalog._node.access import server
+from catalog._node.access import buckets, server
 from catalog._node.access.enforcement import EnforcementFollower
 from catalog._node.access.known_tokens import KnownTokens
 from catalog._node.access.replication import Replication
@@ -230,3 +230,11 @@ def agent_trusts_its_settings(patch):
 def empty_primary_is_copied(patch):
     """A secondary data centre copies the empty tables of a rebuilt primary."""
     patch.setattr(Replication, "_tokens_at_risk", lambda *_: [])
+
+
+@caught_by(
+    NamedTest(f"{ACCESS}test_replication.py::test_a_digest_covers_every_field_but_the_secret")
+)
+def digest_covers_only_keys(patch):
+    """A secondary data centre misses that a token has lost a policy."""
+    patch.setattr(buckets, "_digest_of", lambda rows: "".join(rows).encode())

@@ -271,6 +271,7 @@ CALLS: dict[str, list[Case]] = {
 
 FOR_SERVERS = [
     case(AccessServer.export),
+    case(AccessServer.difference, {}),
     case(Operator.admit, "s9", "registry", checks_tokens=True),
     case(AgentStatus.commands),
     case(AgentStatus.why_excluded, "s9"),
