@@ -115,7 +115,8 @@ class OwnClaim:
         try:
             return await attempt()
         except (Unavailable, Indeterminate):
-            catalog.nursery.start_soon(keep_trying)
+            with suppress(RuntimeError):  # the connection is closed
+                catalog.nursery.start_soon(keep_trying)
             raise
 
     async def _replace(self, catalog: BaseCatalog, service: Service, former_key: str) -> int:

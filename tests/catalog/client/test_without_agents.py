@@ -20,6 +20,7 @@ from catalog import (
     Indeterminate,
     KeptTable,
     NoLeader,
+    NoServers,
     NotRegistered,
     Overloaded,
     Registry,
@@ -349,6 +350,14 @@ async def test_a_program_keeps_a_registration_that_it_could_not_write(autojump_c
         await fail_to_register(CHECKED)
         await client.heartbeat("web")
         assert await healthy(client)
+
+
+async def test_a_closed_connection_does_not_keep_trying_to_register(autojump_clock):
+    async with open_site() as (_, programs):
+        async with programs.connect() as client:
+            await client.register(WEB)
+        with failing_writes(NoServers):
+            await client.register(WEB)
 
 
 async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(autojump_clock):
