@@ -50,7 +50,7 @@ from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
 from quorum.net._peer import Peer, PeerProcess, frames_by_peer
-from quorum.net._tls import BaseTls, Tls, check_own_role, choose_tls, expiry_of
+from quorum.net._tls import BaseTls, Tls, check_own_role, choose_tls, watch_certificates
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit._dialer import Dialer, DialError, on_trio
@@ -156,7 +156,7 @@ class TcpLinks(FindsCluster):
         check_own_role(self.tls)
         self.clients: ClientPort = ClientPort(name, self.tls)
         self.certificate_expiry: CertificateExpiry | None = (
-            expiry_of(name, tls) if isinstance(tls, Tls) else None
+            watch_certificates(name, tls) if isinstance(tls, Tls) else None
         )
         self._bind, self._listener = bind, listener
         self._random = random or Random()

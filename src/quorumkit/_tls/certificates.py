@@ -97,7 +97,8 @@ class Certificates:
 
     The PEM files are read on construction and reloaded before a handshake if they have changed, so
     a renewed certificate takes effect on the next connection, without a restart. If the new files
-    do not match each other yet, the old ones stay in use and `on_error` is called with the reason.
+    do not match each other yet, or the certificate has expired, the old ones stay in use and
+    `on_error` is called with the reason.
 
     Raises:
         OSError, ValueError: the files cannot be used.
@@ -115,10 +116,15 @@ class Certificates:
     ) -> None:
         self._certificate, self._key = absolute_path(certificate), absolute_path(key)
         self._authority = None if authority is None else absolute_path(authority)
+        self.served_names: set[str] = set()
+        """The names under which this program accepts connections, which a renewal must keep."""
         self._minimum_version = oldest
         self._on_error = on_error
         self._rejected_stats: object = None
         """The state of the files when they last could not be used."""
+        self._retry_at = -inf
+        """When to try those files again, because a certificate may only become valid later."""
+        self._expiries: tuple[Expiry, ...] = ()
         self.reload()
 
     def client_context(self) -> ssl.SSLContext:
@@ -137,7 +143,10 @@ class Certificates:
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         server.num_tickets = 0  # sessions are not resumed
-        self._accept_names(_alternative_names(self._certificate))
+        expires, *_ = _expiry_times(self._certificate)
+        if self._expiries and expires < min(datetime.now(UTC), self._expiries[0].time):
+            raise ValueError(f"it expired at {expires:%Y-%m-%d %H:%M} UTC")
+        self._accept(frozenset(_alternative_names(self._certificate)), client, server)
         self._expiries = tuple(
             Expiry(file, min(_expiry_times(file)), is_authority)
             for file, is_authority in ((self._certificate, False), (self._authority, True))
@@ -145,8 +154,26 @@ class Certificates:
         )
         self._client, self._server, self._loaded_stats = client, server, stats
 
-    def _accept_names(self, names: Iterator[str]) -> None:
-        """Let a subclass see the names in a new certificate, and refuse it with `ValueError`."""
+    def _accept(
+        self, names: frozenset[str], client: ssl.SSLContext, server: ssl.SSLContext
+    ) -> None:
+        """Let a subclass see a new certificate, and refuse it with `ValueError`."""
+
+    def _verification_errors(
+        self, client: ssl.SSLContext, server: ssl.SSLContext
+    ) -> dict[str, str]:
+        """Return why a peer with our CA file would refuse our certificate, for each key usage."""
+        trusting_client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        trusting_server = self._context(ssl.PROTOCOL_TLS_SERVER)
+        trusting_client.verify_mode = trusting_server.verify_mode = ssl.CERT_NONE
+        ends = {"clientAuth": (trusting_client, server), "serverAuth": (client, trusting_server)}
+        errors = {}
+        for usage, contexts in ends.items():
+            try:
+                _handshake_in_memory(*contexts)
+            except ssl.SSLError as error:
+                errors[usage] = getattr(error, "verify_message", "") or str(error.reason)
+        return errors
 
     def expiries(self) -> tuple[Expiry, ...]:
         """Return when the current certificate and certificate authority expire."""
@@ -159,26 +186,22 @@ class Certificates:
         This performs a handshake with ourselves, so it raises `ssl.SSLError` if peers would reject
         the certificate because it has expired or was signed by a different authority.
         """
-        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client = self._client.wrap_bio(to_client, to_server)
-        server = self._server.wrap_bio(to_server, to_client, server_side=True)
-        for _ in range(HANDSHAKE_ROUNDS):
-            for end in (client, server):
-                with suppress(ssl.SSLWantReadError):
-                    end.do_handshake()
+        client = _handshake_in_memory(self._client, self._server)
         certificate: Any = client.getpeercert() or {}
         expires = datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate["notAfter"]), UTC)
         return certificate_names(client), expires
 
     def _reload_if_changed(self) -> None:
         stats = self._file_stats()
-        if stats in (self._loaded_stats, self._rejected_stats):
+        is_rejected = stats == self._rejected_stats
+        if stats == self._loaded_stats or (is_rejected and time.monotonic() < self._retry_at):
             return
         try:
             self.reload()
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-            self._rejected_stats = stats
-            self._on_error(error)
+            self._rejected_stats, self._retry_at = stats, time.monotonic() + POLL_SECONDS
+            if not is_rejected:
+                self._on_error(error)
 
     def _file_stats(self) -> object:
         """Return a value that changes with the files."""
@@ -199,6 +222,20 @@ class Certificates:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cafile=self._authority)
         return context
+
+
+def _handshake_in_memory(
+    client_context: ssl.SSLContext, server_context: ssl.SSLContext
+) -> ssl.SSLObject:
+    """Return the client's end after a handshake, or raise the `ssl.SSLError` of either end."""
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = client_context.wrap_bio(to_client, to_server)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    for _ in range(HANDSHAKE_ROUNDS):
+        for end in (client, server):
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    return client
 
 
 @frozen

@@ -350,6 +350,7 @@ class AgentConfig:
             return SecretTls(secret)
         if (tls := self._load_tls_files()) is not None:
             check_own_certificate(tls, self.certificate_names)
+            tls.certificates.served_names.update(self.certificate_names)
         return tls
 
     def check_certificate(self) -> datetime | None:

@@ -225,6 +225,22 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
     assert ("s1", "renewed", ROLE) == await names()
 
 
+@pytest.mark.parametrize("names", [("c2", CLIENT), ("c1", USER)])
+async def test_a_client_agent_rejects_a_renewal_without_its_name_or_role(
+    agents, issue, caplog, names
+):
+    """It keeps the old certificate, so users can still connect."""
+    server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
+    files, renewed = issue("c1", CLIENT), tls_of(issue(*names))
+    client = await agents.start("c1", join=[server.address], **files)
+    renewed.cert.replace(files["tls"].cert)
+    renewed.key.replace(files["tls"].key)
+
+    async with connect(client.address, tls=tls_of(issue(USER))) as user:
+        assert "c1" == (await user.info())["name"]
+    assert "the old one stays: it lacks the name" in caplog.text
+
+
 WAN = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local()}
 
 
