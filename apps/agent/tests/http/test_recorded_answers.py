@@ -14,6 +14,7 @@ import trio
 
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
+from quorum._cli.app import main as quorum_main
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
@@ -164,6 +165,24 @@ async def test_a_snapshot_is_an_archive_with_checksums(web):
     assert len(files["state.bin"]) == json.loads(files["meta.json"])["Size"]
     assert 200 == (await web.put("snapshot", content=answer.content)).status_code
     assert "1" == (await web.get("kv/a?raw")).text
+
+
+async def test_quorum_backup_restore_says_how_to_unpack_a_snapshot(web, tmp_path, capsys):
+    """It does not call the archive damaged, and the extracted file is restored."""
+
+    async def restore(file):
+        options = [str(tmp_path / "drill"), "--name=drill", "--cluster=default", "--copy"]
+        return await trio.to_thread.run_sync(
+            quorum_main, ["backup", "restore", str(file), *options]
+        )
+
+    archive = tmp_path / "nightly.snap"
+    archive.write_bytes((await web.get("snapshot")).content)
+
+    assert 1 == await restore(archive)
+    assert "`tar -xzf FILE state.bin`" in capsys.readouterr().err
+    await trio.run_process(["tar", "-xzf", archive, "state.bin"], cwd=tmp_path)
+    assert 0 == await restore(tmp_path / "state.bin")
 
 
 async def test_the_agent_shows_its_version_and_its_dns_port(agent):
