@@ -8,9 +8,10 @@ from threading import Lock
 from typing import Final
 
 from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import Metric
+from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from quorumkit._library_status import shown_release
 from quorumkit._system import PerProcess
 
 
@@ -29,6 +30,15 @@ class MergedCollector(Collector):
                 if first is not metric:
                     first.samples += metric.samples
         yield from merged.values()
+        yield _build_info()
+
+
+def _build_info() -> Metric:
+    """Return the one metric that describes the process, and not one of its servers or agents."""
+    text = "Always 1. The label has the version of quorumkit that this process runs."
+    metric = GaugeMetricFamily("quorumkit_build_info", text, labels=("version",))
+    metric.add_metric((shown_release(),), 1)
+    return metric
 
 
 _merged: Final[dict[CollectorRegistry, MergedCollector]] = {}

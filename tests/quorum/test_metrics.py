@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
+from importlib.metadata import version
 from pathlib import Path
 
 import attrs
@@ -45,6 +46,8 @@ async def test_servers_export_their_gauges_and_counters(autojump_clock, cluster)
         for server in cluster.servers.values():
             stack.enter_context(exported(server, registry))
         found = samples(registry)
+        assert 1 == found["quorumkit_build_info", version("quorumkit")]
+        assert 1 == generate_latest(registry).count(b"quorumkit_build_info{")
         for server in cluster.servers.values():
             statistics = server.statistics()
             for name in GAUGES:

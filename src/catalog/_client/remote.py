@@ -70,7 +70,7 @@ have many more programs than its servers accept connections."""
 ANSWER_SECONDS: Final = 1.0
 """An agent that takes longer to describe itself may be paused, so the next one may answer."""
 FIRST_AGENT_HINT: Final = "The others were not tried, because services belong to the first agent"
-_ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members)
+_ABOUT_GIVEN_AGENT: Final = (AgentStatus.info, Membership.members, Membership.versions)
 _TRIED_ONCE: Final = (Providers.hold, HomeRoute.diagnose)
 """A provider repeats these calls at its own pace."""
 

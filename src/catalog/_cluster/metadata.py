@@ -17,6 +17,7 @@ import rumor
 from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
 from quorumkit._net.addresses import Address, format_address
+from rumor.wire import encode_meta
 
 REGISTRY: Final = "registry"
 OBJECT: Final = "object"
@@ -59,6 +60,8 @@ class AgentMetadata:
     """The kind of the server: `REGISTRY` or `OBJECT`."""
     access_control: bool = False
     """True if the cluster has access control. Until a server knows, its settings decide."""
+    version: str = ""
+    """The agent's version of quorumkit; empty for 0.10 and earlier."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
@@ -71,7 +74,13 @@ class AgentMetadata:
             ours |= {"wan": self.wan} if self.wan else {}
             ours |= {"kind": self.kind}
         ours |= {"acl": "1"} if self.access_control else {}
-        return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
+        meta = ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
+        with_version = meta | ({"v": self.version} if self.version else {})
+        try:
+            encode_meta(with_version)
+        except rumor.TooLarge:  # settings that just fit in 0.10 must not prevent an upgrade
+            return meta
+        return with_version
 
     @classmethod
     def from_meta(cls, meta: Mapping[str, str]) -> Self:
@@ -98,6 +107,7 @@ class AgentMetadata:
                 node_id=meta.get("id", ""),
                 kind=meta.get("kind", REGISTRY),
                 access_control=meta.get("acl") == "1",
+                version=meta.get("v", ""),
             )
         except (KeyError, ValueError) as error:
             raise ProtocolError(

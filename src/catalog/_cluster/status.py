@@ -16,7 +16,7 @@ from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.members import KnownAgents
 from catalog._cluster.rpc.offers import offered
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
-from quorumkit._library_status import library_release
+from quorumkit._library_status import shown_release
 from quorumkit._net.addresses import format_address
 
 ADDRESS_TAKEN = "has its address now"
@@ -86,7 +86,7 @@ class AgentStatus:
             address=format_address(self._agents.me.address),
             datacenter=config.datacenter,
             cluster=config.cluster,
-            version=library_release() or "unknown",
+            version=shown_release(),
             epoch=self._data_dir.state.cluster_id or self._agents.identity.id or None,
             members=sum(agent.alive for agent in known.values()),
             state=self.activity(),

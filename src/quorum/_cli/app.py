@@ -13,7 +13,7 @@ from itertools import pairwise, takewhile
 from typing import Final
 
 from quorumkit._collector import importing
-from quorumkit._library_status import library_release
+from quorumkit._library_status import shown_release
 
 COMMANDS: Final = {
     "serve": "run a server of a replicated class",
@@ -68,7 +68,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             module.add_arguments(command)
     options = parser.parse_args(_with_default_servers(list(words)))
     if options.show_version:
-        sys.stdout.write(f"quorum (quorumkit) {library_release() or 'unknown'}\n")
+        sys.stdout.write(f"quorum (quorumkit) {shown_release()}\n")
         return 0
     if options.command is None:
         parser.print_help()

@@ -25,6 +25,7 @@ from quorum.net import _client_port as client_port
 from quorum.net._link import Link
 from quorum.net._tcp import TcpLinks
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
+from quorumkit._library_status import shown_release
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 BEHIND_CHECK_SECONDS: Final = 1.0
@@ -129,6 +130,7 @@ class ServiceHealth:
             self._unconnected_voters(),
             snapshot_error,
             self._library_versions(),
+            shown_release(),
         )
         return [
             *protocol.VERSIONS,

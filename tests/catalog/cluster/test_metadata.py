@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from importlib.metadata import version
+
 import pytest
+from attrs import evolve
 
 from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._node.reconcile import node_of
 from catalog._registry.services.values import Node
 from catalog.errors import ProtocolError
+from catalog.operator import Membership
+from rumor.wire import encode_meta
 
 
 @pytest.mark.parametrize(
@@ -17,7 +22,7 @@ from catalog.errors import ProtocolError
         AgentMetadata(Role.CLIENT, "dc1"),
         AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}, cluster_id="5d41402abc4b2a76"),
         AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "5d41402abc4b2a76", "digest", True),
-        AgentMetadata(Role.SERVER, "dc1", kind="object"),
+        AgentMetadata(Role.SERVER, "dc1", kind="object", version="0.11.0"),
     ],
 )
 def test_metadata_round_trips(metadata):
@@ -51,3 +56,22 @@ def test_a_known_agent_converts_to_a_member_and_a_node():
     assert node_of(known) == Node("a", "10.0.0.1", {"rack": "r1"}, Role.SERVER, "dc2")
     assert known.alive
     assert known.server
+
+
+def test_the_version_is_left_out_of_metadata_that_is_full():
+    """Otherwise an agent that runs with 0.10 could not be upgraded."""
+    full = AgentMetadata(Role.CLIENT, "dc1", {"key": "x" * 483})
+    assert 512 - len(encode_meta(full.to_meta())) < len("0.11.0")
+    assert full.to_meta() == evolve(full, version="0.11.0").to_meta()
+
+
+async def test_a_member_that_publishes_no_version_is_older(agents, eventually, monkeypatch):
+    """An agent of 0.10 publishes none."""
+    server = await agents.start_server("s1", bootstrap_expect=1)
+    monkeypatch.setattr("catalog._cluster.membership.shown_release", str)
+    await agents.start("c1", join=[server.address])
+
+    async def knows_both():
+        return {"c1": "older", "s1": version("quorumkit")} == await server.call(Membership.versions)
+
+    await eventually(knows_both)

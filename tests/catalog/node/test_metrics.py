@@ -118,4 +118,4 @@ def test_a_node_whose_event_loop_has_ended_does_not_fail_the_scrape():
 
     registry = CollectorRegistry()
     with exported(trio.run(run), registry):
-        assert b"" == generate_latest(registry)
+        assert ["quorumkit_build_info"] == [metric.name for metric in registry.collect()]

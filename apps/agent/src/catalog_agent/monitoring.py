@@ -11,7 +11,7 @@ from attrs import evolve
 from cattrs import Converter
 
 from catalog import Catalog, ProtocolError, QuorumError
-from catalog.operator import Operator, ServerHealth
+from catalog.operator import AgentStatus, Membership, Operator, ServerHealth
 from catalog_agent.features.history import OverviewReport, Overviews, poll_overview
 from quorumkit import format_address
 
@@ -26,8 +26,8 @@ async def load_overview(
 ) -> dict[str, Any]:
     """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
 
-    Each node also has `endpoint`: its address with the port, if known. See
-    `Overviews.overview` for the arguments.
+    Each node also has `endpoint`, its address with the port if known, and its agent's `version`.
+    See `Overviews.overview` for the arguments.
     """
     try:
         report = await catalog.call(Overviews.overview, last_version, wait)
@@ -46,11 +46,21 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
             # The leader also knows the servers that are alive but do not keep up.
             tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
             report = evolve(report, failure_tolerance=tolerance)
-    overview = to_json(report)
+    overview, versions = to_json(report), await load_versions(catalog)
     for node in overview["nodes"]:
         host, port = node["address"], node["port"]
         node["endpoint"] = host if port is None else format_address((host, port))
+        node["version"] = versions.get(node["name"])
     return {**overview, "servers": _servers(report, health)}
+
+
+async def load_versions(catalog: Catalog) -> dict[str, str]:
+    """Return each member's version of quorumkit. An agent of 0.10 knows only its own."""
+    try:
+        return await catalog.call(Membership.versions)
+    except ProtocolError:
+        info = await catalog.call(AgentStatus.info)
+        return {info.name: info.version}
 
 
 def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[dict[str, Any]]:

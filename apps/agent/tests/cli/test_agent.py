@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from importlib.metadata import version
 from pathlib import Path
 from typing import TypeAlias
 
@@ -145,7 +146,7 @@ async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None
 async def test_agents_and_nodes_are_listed(run: Run, agent: Agent) -> None:
     """Both lists contain the only agent."""
     row = (await run("members"))[1].splitlines()[1]
-    assert row.split() == ["n1", agent.address, "server", "dc1", "alive"]
+    assert row.split() == ["n1", agent.address, "server", "dc1", "alive", version("quorumkit")]
     await agent.register(Service("web"))  # by then the node is there too
     assert "n1" in (await run("nodes"))[1]
     [node] = json.loads((await run("nodes", "--json"))[1])

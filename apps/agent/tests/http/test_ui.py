@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
+from importlib.metadata import version
 
 import httpx
 import pytest
@@ -192,6 +193,7 @@ def test_the_overview_page_works_with_embedded_servers(visit, tmp_path):
         wait_until(lambda: _answers(agent))
         page = visit(agent, "cluster", token="")
         expect(panel(page, "Servers")).to_contain_text("leader")
+        expect(panel(page, "Nodes").get_by_role("cell", name=version("quorumkit"))).to_have_count(2)
         node.register(Service("web", port=8123, checks=[TtlCheck(60.0)]))
         expect(panel(page, "Needs attention")).to_contain_text("service web")
         page.get_by_role("link", name="Services", exact=True).click()

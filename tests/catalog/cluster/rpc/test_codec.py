@@ -109,6 +109,7 @@ async def test_only_the_listed_agent_requests_can_be_forwarded(offers, autojump_
         "HomeRoute.diagnose",
         "Membership.change_keys",
         "Membership.members",
+        "Membership.versions",
         "Subscribers.follow",
         "Wan.change_keys",
     } == {

@@ -198,6 +198,7 @@ CALLS: dict[str, list[Case]] = {
         case(Tokens.set_gossip_services, ("*",)),
         case(Tokens.note_cluster, "own", "x"), case(Registrar.withdraw, "mine", "1")],
     "": [
+        case(Membership.versions),
         case(Membership.members), case(Lookups.lookup, "sv-a"), case(Lookups.services),
         case(Lookups.lookup, "sv-ab", ReadOptions(max_age=60)), case(Lookups.nodes),
         case(Lookups.gossip_services), case(Lookups.nodes, WAITING), case(Lookups.node, "node-x"),

@@ -108,6 +108,7 @@ async def test_lists_are_filtered_and_report_it(agent, root):
     assert () == (await user.call(Lookups.nodes)).value
     assert () == (await user.call(Lookups.lookup, "web")).value.instances
     assert () == await user.call(Membership.members)
+    assert {} == await user.call(Membership.versions)
     assert () == await user.call(Registrar.services)
 
     everything = await root.read(Keys.names)

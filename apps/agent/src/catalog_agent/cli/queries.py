@@ -13,6 +13,7 @@ from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table, yes_or_no
 from catalog_agent.cli.parameters import Stale, consistency
 from catalog_agent.exit_status import Failure
+from catalog_agent.monitoring import load_versions
 
 INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")
 OUTPUT_CHARS = 120
@@ -20,24 +21,23 @@ OUTPUT_CHARS = 120
 
 
 async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
-    """List the agents in the gossip pool, with their state.
+    """List the agents in the gossip pool, with their state and their version of quorumkit.
 
     Args:
-        wan: List the servers of all data centres instead.
+        wan: List the servers of all data centres instead, without their versions.
 
     """
     async with via.connect(filtered=True) as client:
         if wan:
             known = await client.call(Wan.datacenters)
             found = tuple(server.member for datacenter in known for server in datacenter.servers)
+            versions = {}
         else:
-            found = await client.members()
-    rows = [
-        (member.name, member.address, member.role.value, member.datacenter, member.health.value)
-        for member in found
-    ]
-    header = ("name", "address", "role", "datacenter", "health")
-    via.show([plain.member(member) for member in found], Table(header, rows))
+            found, versions = await client.members(), await load_versions(client)
+    values = [plain.member(member) | {"version": versions.get(member.name)} for member in found]
+    header = ("name", "address", "role", "datacenter", "health", "version")
+    rows = [[value[column] or "-" for column in header] for value in values]
+    via.show(values, Table(header, rows))
 
 
 async def datacenters(*, via: Local = LOCAL) -> None:

@@ -101,6 +101,7 @@ function Nodes({ nodes }) {
     html`<code>${row.endpoint}</code>`,
     row.role,
     row.health || "no agent",
+    row.version ?? "–",
     row.started_ms ? html`<${Time} ms=${row.started_ms} />` : "–",
     html`<a href=${link("services", { filter: `Node.Node == ${JSON.stringify(row.name)}` })}
       >Instances</a
@@ -108,7 +109,7 @@ function Nodes({ nodes }) {
   ];
   return html`<${Panel} title="Nodes" aside=${count(nodes.length, "node")}>
     <${Table}
-      columns=${["Node", "Address", "Role", "Agent", "Started", "Services"]}
+      columns=${["Node", "Address", "Role", "Agent", "Version", "Started", "Services"]}
       rows=${nodes}
       cells=${cells}
       first=${20}
