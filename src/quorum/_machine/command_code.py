@@ -34,6 +34,8 @@ class CommandCode:
     """See `quorum._machine.code_identity`."""
     is_called_by: Callable[[bytes], bool]
     """Returns False for an encoded command that calls only the library, such as a `Lock`."""
+    names_in: Callable[[bytes], list[str]]
+    """Returns the name of each call in an encoded command, or nothing if it is invalid."""
     has_triggers: bool = False
     """True if the library's commands can run the application's code, too."""
     schemas: bytes = b""

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import Final
 
 from attrs import define, field
 
+from quorum._timing import Histogram
 from quorum.errors import CommandFailed, QuorumError
-
-LATENCY_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
-"""The upper bounds of the buckets of a `CallMeter`, in seconds. One more bucket has the rest."""
 
 CANCELLED: Final = BaseException()
 """The error that is recorded when an asyncio task or a thread cancels its call."""
@@ -42,18 +39,15 @@ class Counters:
 
 
 @define
-class CallMeter:
+class CallMeter(Histogram):
     """A histogram of completed `do` or `read` calls, and their errors."""
 
-    buckets: list[int] = field(factory=lambda: [0] * (len(LATENCY_BOUNDS) + 1))
-    seconds: float = 0.0
     errors: dict[str, int] = field(factory=dict)
     """The number of errors by the name of their `QuorumError` class, or `Cancelled` or `Other`."""
 
     def record(self, seconds: float, error: BaseException | None = None) -> None:
         """Count a call with its duration, and with its error if it failed."""
-        self.buckets[bisect_left(LATENCY_BOUNDS, seconds)] += 1
-        self.seconds += seconds
+        self.observe(seconds)
         if error is not None:
             name = _name_of(error)
             self.errors[name] = self.errors.get(name, 0) + 1

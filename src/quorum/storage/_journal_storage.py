@@ -16,6 +16,7 @@ from functools import partial
 from logging import WARNING
 from pathlib import Path
 from random import Random
+from time import perf_counter
 from typing import Protocol, TypeVar
 
 import trio
@@ -25,6 +26,7 @@ from quorum._core.events import Recovered
 from quorum._core.messages import Members, NodeId, SnapshotMark
 from quorum._log import log_event
 from quorum._machine.state_machine import SnapshotData
+from quorum._timing import WARNING_SECONDS, Histogram, WarningLimit
 from quorum.errors import (
     AlreadyBootstrapped,
     ConfigError,
@@ -193,6 +195,8 @@ class JournalStorage:
             layout.directory / STATE_FOLDER if disk is None else None
         )
         """The directory for an `OnDisk` state machine; None on a simulated disk."""
+        self._write_times = Histogram()
+        self._slow_write_warnings = WarningLimit()
         self._layout = layout
         disk = disk if disk is not None else RealDisk()
         self._files = JournalFiles(layout, metadata, disk, bootstrap_members=members)
@@ -378,7 +382,9 @@ class JournalStorage:
         return self._write_seconds < bound or not self._layout.sync
 
     def _persist(self, batch: Sequence[Persist]) -> None:
+        started_at = perf_counter()
         seconds = self._files.persist(batch)
+        self._report_write(perf_counter() - started_at)
         if self._write_count % WRITES_PER_PROBE == 0:
             self._write_seconds = seconds
         else:
@@ -386,6 +392,17 @@ class JournalStorage:
                 _ESTIMATE_FACTOR if seconds > self._write_seconds else 1 / _ESTIMATE_FACTOR
             )
         self._write_count += 1
+
+    def _report_write(self, seconds: float) -> None:
+        """Count a write. It is timed in its thread, where a busy event loop adds nothing to it."""
+        self._write_times.observe(seconds)
+        if seconds > WARNING_SECONDS and self._slow_write_warnings.allows():
+            text = (
+                "a write to the journal in %(directory)s took %(seconds).1f s: check the disk, "
+                "and what else uses it"
+            )
+            directory = str(self._layout.directory)
+            log_event(WARNING, "slow_write", text, directory=directory, seconds=seconds)
 
     # Errors.
 
@@ -434,3 +451,10 @@ def _describe(error: Exception) -> str:
     if not isinstance(error, OSError):
         return f"{error!r}"
     return "no space is left" if error.errno in NO_SPACE else f"{error}"
+
+
+def write_times_of(storage: object) -> Histogram | None:
+    """Return the durations of a journal's writes; None for any other storage."""
+    if not isinstance(storage, JournalStorage):
+        return None
+    return storage._write_times  # noqa: SLF001 - not a part of the public interface

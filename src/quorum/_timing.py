@@ -1,0 +1,53 @@
+"""Latency histograms, and the threshold and rate limit of warnings about slow work."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from math import inf
+from time import monotonic
+from typing import Final
+
+from attrs import define, field
+
+LATENCY_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+"""The upper bounds of the buckets of a `Histogram`, in seconds. One more bucket has the rest."""
+
+WARNING_SECONDS: Final = 0.5
+"""A query, a disk write or a run of commands that takes longer is logged."""
+
+WARNING_INTERVAL_SECONDS: Final = 60.0
+WARNINGS_MAX: Final = 10
+"""In each interval, a `WarningLimit` allows one warning per subject, for this many subjects."""
+
+
+@define
+class Histogram:
+    """The number of durations in each bucket of `LATENCY_BOUNDS`, and their sum."""
+
+    buckets: list[int] = field(factory=lambda: [0] * (len(LATENCY_BOUNDS) + 1))
+    seconds: float = 0.0
+
+    def observe(self, seconds: float) -> None:
+        """Count a duration."""
+        self.buckets[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+        self.seconds += seconds
+
+
+class WarningLimit:
+    """Rate-limits warnings by subject, so that a frequent slow call does not hide a rare one.
+
+    It uses the system's clock, because worker threads call it.
+    """
+
+    def __init__(self) -> None:
+        self._subjects: set[str] = set()
+        self._interval_ends_at = -inf
+
+    def allows(self, subject: str = "") -> bool:
+        """Return whether to log a warning about this subject now, and count it if so."""
+        if (now := monotonic()) >= self._interval_ends_at:
+            self._subjects, self._interval_ends_at = set(), now + WARNING_INTERVAL_SECONDS
+        if subject in self._subjects or len(self._subjects) >= WARNINGS_MAX:
+            return False
+        self._subjects.add(subject)
+        return True
