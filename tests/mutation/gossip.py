@@ -517,6 +517,12 @@ def missed_event_not_requested(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(lazy_push, "request_events", nothing)
 
 
+@caught_by(named("test_queries.py::test_a_query_is_not_gossiped_after_its_timeout"))
+def ended_query_is_gossiped(patch: pytest.MonkeyPatch) -> None:
+    """A member passes on a query that has ended."""
+    patch.setattr(State, "stop_gossiping", nothing)
+
+
 # --- priorities -------------------------------------------------------------------------------
 
 

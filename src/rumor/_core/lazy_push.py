@@ -28,7 +28,7 @@ def on_ihaves(state: State, source: Address, message: Message, items: Iterable[G
         for item in items
         if isinstance(item, IHave)
         and state.event_ledger.is_new(*item.key)
-        and state.queries.get(item.key) is None
+        and item.key not in state.queries  # a member of 0.10 announces queries too
     ]
     if missed:
         request_events(state, missed, message.source, source)

@@ -7,10 +7,12 @@
       │                  others ◄──── │ QueryRelay
       │                     │ the same answer ──────────────────► │
 
-A query spreads like a user event. It has the same Lamport clock and the same kind of key, so each
-member handles it once (as in Serf). It is not sent to members that join later. Acks and answers are
-sent to the origin as datagrams and can be lost, so the origin may ask other members to relay
-copies. It counts one ack and one answer per member.
+A query has the same Lamport clock and the same kind of key as a user event, so each member handles
+it once (as in Serf). But it spreads by gossip alone, and each member passes it on for no longer
+than its timeout. Lazy push or anti-entropy would deliver it after it has ended.
+
+Acks and answers are sent to the origin as datagrams and can be lost, so the origin may ask other
+members to relay copies. It counts one ack and one answer per member.
 
 A query accepts answers for as long as gossip needs to reach all members and an answer needs to
 return: Serf's gossip_interval * 16 * ceil(log10(n + 1)). Only the origin keeps a list of open
@@ -73,9 +75,10 @@ def on_query(state: State, query: Query) -> None:
     """Pass on a query if it is new, and deliver it if this member matches its filters."""
     if not advance_clock(state, query.clock) or not state.queries.is_new(query.key):
         return
-    for dropped in state.queries.add(query, state.config.events_max):
+    for dropped in state.queries.add(query.key, state.config.events_max):
         state.stop_gossiping(dropped)
     state.backlog.put(query.key, state.encode(query), Priority.EVENT)
+    state.query_deadlines.set(query.key, state.now + query.milliseconds / 1000)
     if query.clock <= state.clock_at_restart or state.has_left or not _matches(state, query):
         return
     if query.acks:

@@ -69,16 +69,26 @@ def test_known_events_are_not_requested() -> None:
     assert only(SendRequest, [*unknown, *known]) == []
 
 
-def test_a_pull_reply_delivers_events_and_queries() -> None:
-    """They are delivered as if gossip had brought them."""
+def test_a_pull_reply_delivers_events_but_no_queries() -> None:
+    """A query may have ended. A member of 0.10 still requests it, and includes it in a reply."""
     bench, other = Bench("a", config=QUIET), Bench("b", config=QUIET, seed=2)
     other.receive_gossip(EVENT, QUERY)
     words = ihave_of(EVENT), ihave_of(QUERY)
     (ask,) = only(SendRequest, bench.receive_gossip(*words, message=Ping(1, "a", "me")))
     (answer,) = only(SendReply, other.step(RequestReceived(1, ask.request)))
-    effects = bench.step(ReplyReceived(ask.ticket, answer.reply))
+    effects = bench.step(ReplyReceived(ask.ticket, Push((), events=(EVENT, QUERY))))
 
-    assert [effect.event for effect in only(Deliver, effects)] == [EVENT, QUERY]
+    assert isinstance(answer.reply, Push)
+    assert answer.reply.events == (EVENT,)
+    assert [effect.event for effect in only(Deliver, effects)] == [EVENT]
+
+
+def test_a_query_is_not_announced() -> None:
+    bench = Bench("a", "b", "c", config=QUIET)
+    items = [item for _, item in gossip_in([*bench.receive_gossip(QUERY), *bench.run(60, dead=())])]
+
+    assert QUERY in items
+    assert ihave_of(QUERY) not in items
 
 
 def test_forgotten_events_are_not_announced() -> None:

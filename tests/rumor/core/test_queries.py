@@ -142,6 +142,18 @@ def test_a_query_is_delivered_once_passed_on_and_acknowledged_if_asked() -> None
     assert foreign(acks=True) in [word for _, word in gossip_in(effects)]
 
 
+def test_a_query_is_not_gossiped_after_its_timeout() -> None:
+    """A member that was paused still has the query in its backlog."""
+    bench = Bench("a", "b", "c", config=QUIET)
+    brief, lasting = foreign(milliseconds=3_000), foreign(clock=2, milliseconds=60_000)
+    bench.receive_gossip(brief, lasting)
+    bench.now += 4
+    items = [item for _, item in gossip_in(bench.step())]
+
+    assert lasting in items
+    assert brief not in items
+
+
 def test_an_answer_is_sent_directly_and_through_the_requested_relays() -> None:
     """The origin is never a relay, and an answer to our own query is not sent."""
     bench = Bench("a", "b", "c", "z", config=QUIET)

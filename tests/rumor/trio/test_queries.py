@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -76,6 +77,26 @@ async def test_all_matching_members_answer(autojump_clock: Clock) -> None:
         assert await ask(agents[1], tags={"role": "db"}) == ["n0: hi", "n2: hi", "n4: hi"]
         assert await ask(agents[1], tags={"role": "db"}, names=["n0", "n1"]) == ["n0: hi"]
         assert await ask(agents[1], tags={"role": "none"}) == []
+
+
+@pytest.mark.parametrize("size", [1, 3])
+async def test_a_new_member_does_not_run_queries_that_have_ended(
+    autojump_clock: Clock, size: int
+) -> None:
+    """A member without peers has had no chance to gossip its queries before they ended."""
+    port = MemoryNetwork().open_port
+    async with cluster(size, port) as agents:
+        async with trio.open_nursery() as asking:
+            for _ in range(50):
+                asking.start_soon(partial(ask, agents[0], timeout=1))
+        await trio.sleep(1)
+        async with open_agent("new", open_port=port) as new, new.subscribe() as events:
+            await new.join([agents[0].address])
+            await trio.sleep(15)
+            async with agents[0].query("current"):
+                (first,) = [query async for query in first_query(events)]
+
+    assert first.name == "current"
 
 
 async def test_a_query_has_the_default_timeout_or_the_given_one(autojump_clock: Clock) -> None:
