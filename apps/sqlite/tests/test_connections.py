@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 
 from apps.sqlite.tests.cluster import NAMES, OTHER_SQLITE, Cluster, reason, rows_of, run_python
 from quorum_sqlite import cli
+from quorum_sqlite.protocol import REQUEST, SOCKET_NAME, Request
 
 pytestmark = pytest.mark.long
 
@@ -50,6 +52,42 @@ def test_an_unsupported_python_build_gets_advice():
     code += "import sqlite3; sqlite3.connect = lambda _: open('/dev/null')\n"
     code += "try: import quorum_sqlite\nexcept ImportError as error: print(error)"
     assert "use a Python whose `sqlite3` can load extensions" in run_python(code)
+
+
+WITHOUT_STANDARD_STREAMS = """
+import os, sqlite3, sys
+from contextlib import suppress
+
+output = os.fdopen(os.dup(1), "w")
+os.closerange(0, 3)
+import quorum_sqlite
+
+db = sqlite3.connect(sys.argv[1], timeout=120, isolation_level=None)
+db.execute("INSERT INTO t VALUES (1)")
+db.execute("SELECT * FROM t").fetchall()
+db.execute("BEGIN IMMEDIATE")
+db.execute("INSERT INTO t VALUES (2)")
+for descriptor in range(3):
+    with suppress(OSError):
+        print(os.readlink(f"/proc/self/fd/{descriptor}"), file=output, flush=True)
+        os.write(descriptor, b"a warning of some library\\n")
+db.execute("COMMIT")
+"""
+
+
+def test_the_extension_takes_no_descriptor_of_a_closed_standard_stream(cluster, db):
+    """Stray output would reach its socket or files. SQLite may put /dev/null there."""
+    assert set(run_python(WITHOUT_STANDARD_STREAMS, cluster.path("bob")).split()) <= {"/dev/null"}
+    assert values(db) == [1, 2]
+
+
+def test_an_unknown_request_ends_the_session(cluster, monkeypatch):
+    """The extension would take a reply for the confirmation of its next commit."""
+    monkeypatch.chdir(cluster.directory("ann") / "state")
+    with socket.socket(socket.AF_UNIX) as stream:
+        stream.connect(SOCKET_NAME)
+        stream.sendall(REQUEST.pack(max(Request) + 1, 0, 0))
+        assert stream.recv(1) == b""
 
 
 def test_other_databases_are_not_affected(cluster, db, tmp_path):

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
 import sqlite3
 import sys
@@ -52,7 +53,9 @@ def _load_copy(module: ModuleType) -> None:
     """Give another SQLite its own copy of the extension, whose variables can serve only one."""
     if sys.platform == "linux" and module is not sqlite3:
         # The file stays open, because the loader would take a second one with its number for it.
-        copy = Path(f"/proc/self/fd/{os.memfd_create(LIBRARY.name)}")
+        # It avoids the numbers of the standard streams, or stray output would overwrite the code.
+        with os.fdopen(os.memfd_create(LIBRARY.name), "rb") as file:
+            copy = Path(f"/proc/self/fd/{fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 3)}")
         copy.write_bytes(LIBRARY.read_bytes())
         _load_through_sqlite(module, str(copy))
 

@@ -8,9 +8,22 @@
 
 enum { PATH_BYTES = 4096 };
 
+/* Move a new descriptor above 2, as SQLite does. If a program has closed a standard stream, its
+ * stray output would otherwise reach our socket, and reopening the stream would close our file. */
+static int above_stderr(int descriptor) {
+    if (descriptor < 0 || descriptor > STDERR_FILENO) return descriptor;
+    int moved = fcntl(descriptor, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    close(descriptor);
+    return moved;
+}
+
+static int open_to_read(int folder, const char *path) {
+    return above_stderr(openat(folder, path, O_RDONLY | O_CLOEXEC));
+}
+
 /* Read the start of a file as a string, which is empty after an error. */
 static void read_text(const char *path, char *text, size_t size) {
-    int descriptor = open(path, O_RDONLY | O_CLOEXEC);
+    int descriptor = open_to_read(AT_FDCWD, path);
     ssize_t count = descriptor < 0 ? 0 : read(descriptor, text, size - 1);
     text[count > 0 ? count : 0] = 0;
     if (descriptor >= 0) close(descriptor);

@@ -64,6 +64,9 @@ _CHANGE_COUNTER: Final = slice(24, 28)
 _PAGE_COUNT: Final = slice(28, 32)
 _ROLLBACK_JOURNAL: Final = b"\1\1"
 
+_BEGINNINGS: Final = frozenset(
+    {Request.BEGIN_READ, Request.BEGIN_STALE_READ, Request.BEGIN_WRITE, Request.BEGIN_SALVAGE}
+)
 
 _INCOMPLETE: Final = (
     "This server may lack commits that this machine has had, because of a new disk or a power cut. "
@@ -161,8 +164,10 @@ class Session:
                     self._sync()
                 case Request.RELEASE:
                     self._end_turn()
-                case _:
+                case _ if kind in _BEGINNINGS:
                     return self._begin(kind)
+                case _:
+                    raise _Disconnected  # any reply could be mistaken for the reply to a commit
         except RequestFailed as error:
             return self._reply(error.code, str(error))
         except OSError as error:

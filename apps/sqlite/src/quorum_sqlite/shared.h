@@ -184,7 +184,7 @@ static void close_shared(Shared *shared) {
 static int open_if_spare(int folder, const char *name) {
     struct rlimit limit;
     if (getrlimit(RLIMIT_NOFILE, &limit)) return -1;
-    int file = openat(folder, name, O_RDONLY | O_CLOEXEC);
+    int file = open_to_read(folder, name);
     if (file < 0 || (rlim_t)file < limit.rlim_cur / 2) return file;
     close(file);
     return -1;
@@ -217,7 +217,7 @@ static void open_shared_in(Shared *shared, int folder) {
 static void open_shared(Shared *shared, const char *database) {
     char directory[2 * PATH_BYTES];
     if (!zlib_crc32 || !find_directory(database, directory)) return;
-    int folder = open(strcat(directory, "/state"), O_RDONLY | O_CLOEXEC);
+    int folder = open_to_read(AT_FDCWD, strcat(directory, "/state"));
     if (folder < 0) return;
     open_shared_in(shared, folder);
     close(folder);

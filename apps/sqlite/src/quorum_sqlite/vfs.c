@@ -108,7 +108,7 @@ static int is_connected(Database *db) { return db->socket >= 0; }
 
 static void open_socket(Database *db) {
     block_forks();
-    db->socket = socket(AF_UNIX, SOCK_STREAM, 0);
+    db->socket = above_stderr(socket(AF_UNIX, SOCK_STREAM, 0));
     if (is_connected(db)) fcntl(db->socket, F_SETFD, FD_CLOEXEC);
     allow_forks();
 }
@@ -151,7 +151,7 @@ static int lose_server(Database *db, int code) {
 
 /* Correct the reason if the server or the database only seems gone, for lack of a descriptor. */
 static void explain_file_limit(Database *db) {
-    int probe = open("/", O_RDONLY | O_CLOEXEC);
+    int probe = open_to_read(AT_FDCWD, "/");
     if (probe >= 0) close(probe);
     else if (errno == EMFILE)
         strcpy(db->reason, "This process has too many open files. The transaction has changed "
@@ -185,7 +185,7 @@ static int connect_to_server(Database *db) {
     if (!find_directory(db->path, directory)) return fail_to_connect(db, directory, 0);
     int folder = -1, size = sizeof address.sun_path;
     if (snprintf(address.sun_path, size, "%s/state/" SOCKET_NAME, directory) >= size) {
-        folder = open(directory, O_RDONLY | O_CLOEXEC); /* gives the path a short name on Linux */
+        folder = open_to_read(AT_FDCWD, directory); /* gives the path a short name on Linux */
         if (folder < 0) return fail_to_connect(db, directory, errno);
         snprintf(address.sun_path, size, "/proc/self/fd/%d/state/" SOCKET_NAME, folder);
     }
