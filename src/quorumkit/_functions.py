@@ -5,7 +5,10 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
+
+SCRIPT_MODULES: Final = frozenset({"__main__", "__mp_main__"})
+"""The module names of every script: when run, and in a worker that `multiprocessing` spawns."""
 
 
 def is_deferred(function: Callable[..., object]) -> bool:

@@ -4,6 +4,10 @@ The *details* of a failure are the names of the exception's classes, its argumen
 attributes. The caller raises an exception that is an instance of both that class and
 `CommandFailed`. The class must already be defined in the caller's process: nothing is imported, and
 its `__init__` is not called.
+
+Exceptions have no annotations, so a value that CBOR alone does not preserve, such as an enum member
+or a dataclass, is *packed* with the name of its class. If that fails too, reading the attribute at
+the caller raises an error that says so.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from enum import Enum
 from functools import cache
 from io import BytesIO
 from operator import attrgetter
@@ -18,13 +23,16 @@ from types import MemberDescriptorType, new_class
 from typing import Any, Final
 
 import cbor2
+from attrs import frozen
 
 from quorum._machine.local_errors import describe, raise_if_local
 from quorum._machine.state_machine import Failed, ServerTraceback
+from quorum._values.conversion import Form
 from quorum._values.object_graph import difference, exceeds_depth, field_names, has_more_values
 from quorum._values.tuples import TUPLE_DECODERS, TUPLE_ENCODERS, loads_with_tuples
 from quorum.errors import CommandFailed, Denied, QuorumError
 from quorumkit._errors import ErrorWithOutcome
+from quorumkit._functions import SCRIPT_MODULES
 from quorumkit._read_only import read_only
 
 VALUES_MAX: Final = 256
@@ -34,6 +42,9 @@ A larger one is not sent to the caller.
 """
 
 _DEPTH_MAX: Final = 8
+
+_PACKED: Final = "__quorum_packed__"
+"""The entry among the attributes that holds the packed values. A caller of 0.10 ignores it."""
 
 _NEVER_RERAISED: Final = (
     QuorumError,
@@ -71,6 +82,9 @@ def details_of(error: BaseException) -> bytes:
     serializable = {
         name: value for name, value in attributes.items() if _survives_round_trip(value)
     }
+    packed = {name: _pack(value) for name, value in attributes.items() if _needs_packing(value)}
+    if packed or any(map(_needs_packing, error.args)):
+        serializable[_PACKED] = [[_pack(value) for value in error.args], packed]
     return cbor2.dumps([classes, args, serializable], encoders=_ENCODERS)
 
 
@@ -93,7 +107,10 @@ def as_original_type(failed: CommandFailed) -> CommandFailed:
     classes, args, attributes = cbor2.load(source, semantic_decoders=TUPLE_DECODERS)
     if rest := source.read():
         failed.__cause__ = ServerTraceback(cbor2.loads(rest))
+    packed_args, packed = attributes.pop(_PACKED, ([], {}))
     for kind in reversed(_find_exception_classes(classes)):
+        args = [_unpack(value, kind.__module__) for value in packed_args] or args
+        attributes |= {name: _unpack(value, kind.__module__) for name, value in packed.items()}
         with suppress(Exception):  # its `__init_subclass__` or its `__new__` may raise anything
             combined = _combined_class(kind)
             error: CommandFailed = combined.__new__(combined)
@@ -106,6 +123,18 @@ def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> Com
     for name, value in attributes.items():
         object.__setattr__(error, name, value)  # the class may be frozen
     return error
+
+
+def _get_attribute(error: Exception, name: str) -> Any:
+    """Raise for a missing attribute. `__getattr__` would let a default of the class hide it."""
+    value = object.__getattribute__(error, name)
+    if isinstance(value, _Missing):
+        raise AttributeError(  # noqa: TRY004 - `hasattr` must work
+            f"the attribute `{name}` of {type(error).__name__} did not reach the caller, because "
+            f"its value ({value.class_name}) is too large, has an unsupported type, or has a class "
+            f"that this process has not imported: use a value that docs/raft/errors.md describes"
+        )
+    return value
 
 
 def _reduce(error: Any) -> tuple[Any, ...]:
@@ -126,10 +155,55 @@ def _is_importable(kind: type) -> bool:
     return False
 
 
+def _pack(value: Any) -> dict[str, Any]:
+    """Return a value's class, and the value `as_is` or `converted` if that preserves it."""
+    kind = type(value)
+    packed = {"module": kind.__module__, "class": kind.__qualname__}
+    if _survives_round_trip(value):
+        packed["as_is"] = value  # an `IntEnum` is still of use to a caller that lacks its class
+    with suppress(Exception):  # the class is arbitrary, so no error here may stop the server
+        if _needs_packing(value) and _is_small(value):
+            form = Form(kind)
+            plain = form.plain(value)
+            if _survives_round_trip(plain) and not difference(value, form.typed(plain), _DEPTH_MAX):
+                packed["converted"] = plain
+    return packed
+
+
+def _unpack(packed: Mapping[str, Any], error_module: str) -> Any:
+    """Undo `_pack`, or return `_Missing`."""
+    modules = [packed["module"]]
+    if SCRIPT_MODULES & {*modules, error_module}:  # the other side may import the script by name
+        modules.append(error_module)
+    for module in modules if "converted" in packed else ():
+        with suppress(Exception):  # the class is unknown here, or that of another release
+            return Form(attrgetter(packed["class"])(sys.modules[module])).typed(packed["converted"])
+    return packed.get("as_is", _Missing(packed["class"]))
+
+
+@frozen(repr=False)
+class _Missing:
+    """Stands for an argument or an attribute that has not reached the caller."""
+
+    class_name: str
+
+    def __repr__(self) -> str:
+        return f"<{self.class_name} object that did not reach the caller>"
+
+
+def _needs_packing(value: Any) -> bool:
+    """Return whether CBOR would lose a value, or its class, as that of an `IntEnum` member."""
+    return isinstance(value, Enum) or not _survives_round_trip(value)
+
+
+def _is_small(value: Any) -> bool:
+    return not has_more_values(value, VALUES_MAX) and not exceeds_depth(value, _DEPTH_MAX)
+
+
 def _survives_round_trip(value: Any) -> bool:
     """Return whether a value arrives unchanged, and is encoded alike on all servers."""
     try:
-        if has_more_values(value, VALUES_MAX) or exceeds_depth(value, _DEPTH_MAX):
+        if not _is_small(value):
             return False
         copy = loads_with_tuples(cbor2.dumps(value, encoders=_ENCODERS))
         return difference(value, copy, _DEPTH_MAX) is None
@@ -157,7 +231,7 @@ def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
             for base in exception_classes
             for kind in base.__subclasses__()
             if kind.__qualname__ == name
-            and (kind.__module__ == module or "__main__" in (kind.__module__, module))
+            and (kind.__module__ == module or SCRIPT_MODULES & {kind.__module__, module})
             and not issubclass(kind, _NEVER_RERAISED)
         ]
     return exception_classes[1:]
@@ -168,6 +242,7 @@ def _combined_class(kind: type[Exception]) -> Any:
     """Return the subclass of an exception class and of `CommandFailed`."""
     namespace = {
         "__module__": kind.__module__,
+        "__getattribute__": _get_attribute,
         "__str__": lambda self: self._reason,
         "__repr__": lambda self: f"CommandFailed({self._reason!r})",
         "__reduce__": _reduce,

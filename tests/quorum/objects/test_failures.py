@@ -4,9 +4,13 @@ import copy
 import pickle
 import sqlite3
 from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum, Flag, IntEnum, StrEnum
 from multiprocessing import get_context
 from uuid import UUID
 
+import cbor2
 import pytest
 from attrs import define, frozen
 from pydantic import TypeAdapter, ValidationError
@@ -27,6 +31,24 @@ class SoldOut(LookupError):
 @frozen
 class Refused(Exception):
     code: int
+
+
+class Reason(Enum):
+    FROZEN = "frozen"
+
+
+class Status(IntEnum):
+    GONE = 410
+
+
+Colour = StrEnum("Colour", "RED")
+Rights = Flag("Rights", "READ WRITE")
+
+
+@dataclass(frozen=True)
+class Shortage:
+    reasons: list[Reason]
+    wait: timedelta
 
 
 @define
@@ -88,13 +110,73 @@ def test_an_exception_that_would_mislead_the_caller_becomes_a_generic_failure(er
     assert type(at_caller(error)) is CommandFailed
 
 
-@pytest.mark.parametrize("left", [{"a", "b"}, object(), list(range(1000))])
-def test_an_exception_attribute_that_does_not_round_trip_is_dropped(left):
-    """A large attribute is dropped too. The other attributes arrive."""
-    arrived = at_caller(SoldOut("pear", left=left))
+@pytest.mark.parametrize(
+    "value",
+    [
+        Reason.FROZEN,
+        Status.GONE,
+        Colour.RED,
+        Rights.READ | Rights.WRITE,
+        Shortage([Reason.FROZEN], timedelta(1)),
+        timedelta(1),
+        {"a", "b"},
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_arguments_and_attributes_of_supported_types_keep_their_classes(value):
+    arrived = at_caller(SoldOut("pear", left=value))
+    in_slot = pickle.loads(pickle.dumps(at_caller(Refused(value))))
+    text, argument = at_caller(ValueError("no", value)).args
+
+    assert (arrived.args, text) == (("pear is sold out",), "no")
+    for each in (arrived.left, in_slot.code, argument):
+        assert (type(each), each) == (type(value), value)
+
+
+def test_a_set_in_an_exception_is_encoded_alike_on_all_servers():
+    """These two sets are equal, but iterate in different orders."""
+    assert failure_of(Refused({0, 8})).details == failure_of(Refused({8, 0})).details
+
+
+@pytest.mark.parametrize("left", [object(), list(range(1000)), [Reason.FROZEN]])
+def test_reading_an_attribute_that_was_not_sent_says_why(left, monkeypatch):
+    """A default of the class does not hide the loss. The other attributes and arguments arrive."""
+    monkeypatch.setattr(SoldOut, "left", 0, raising=False)
+    arrived, kind = at_caller(SoldOut("pear", left=left)), type(left).__name__
 
     assert arrived.item == "pear"
-    assert not hasattr(arrived, "left")
+    for error in (arrived, pickle.loads(pickle.dumps(arrived))):
+        with pytest.raises(AttributeError, match=rf"`left` of SoldOut did not reach .*\({kind}\)"):
+            _ = error.left
+    arguments = at_caller(ValueError("no", left)).args
+    assert repr(arguments) == f"('no', <{kind} object that did not reach the caller>)"
+
+
+def test_a_caller_that_lacks_the_class_of_an_attribute_gets_the_exception():
+    """An `IntEnum` member then arrives as an integer."""
+    rename = lambda data: data.replace(b"Reason", b"Newest").replace(b"Status", b"Latest")
+    arrived = at_caller(SoldOut(Status.GONE, left=Reason.FROZEN), rename)
+
+    assert (type(arrived.item), arrived.item) == (int, 410)
+    with pytest.raises(AttributeError, match="has not imported"):
+        _ = arrived.left
+
+
+@pytest.mark.parametrize("script", ["__main__", "__mp_main__"])
+def test_an_exception_from_a_script_reaches_a_caller_that_imports_the_script(script):
+    details = failure_of(Refused(Reason.FROZEN)).details
+    details = details.replace(cbor2.dumps(__name__), cbor2.dumps(script))
+    arrived = as_original_type(CommandFailed("no", details=details))
+
+    assert isinstance(arrived, Refused)
+    assert arrived.code is Reason.FROZEN
+
+
+def test_a_caller_of_the_previous_release_can_read_the_details():
+    """0.10 expects three items, and sets each attribute as it is."""
+    _, _, attributes = cbor2.loads(failure_of(SoldOut(Status.GONE, left=Reason.FROZEN)).details)
+
+    assert {name: it for name, it in attributes.items() if name[0] != "_"} == {"item": 410}
 
 
 COPIES = [copy.copy, copy.deepcopy, lambda error: pickle.loads(pickle.dumps(error))]
