@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import subprocess
 import sys
 from typing import Any
 
@@ -14,6 +15,7 @@ from quorum import NOW, Moment, command, migration
 from quorum.batteries import Counter, Leases, Locks
 from quorum.lowlevel import Replicated, encode
 from quorum.testing import open_cluster
+from quorumkit import free_ports
 from tests.quorum.objects.test_replicated_object import log
 
 
@@ -179,3 +181,57 @@ def test_a_command_of_a_class_with_slots_can_call_the_one_that_it_overrides():
             return super().add(2 * number)
 
     assert 6 == Doubled().add(3)
+
+
+SCRIPT = """
+import subprocess, sys
+from dataclasses import dataclass, field
+import cloudpickle
+from quorum import NOW, Moment, command
+from quorum.batteries import Table
+from quorum.blocking import connect, serve
+
+class Refused(Exception):
+    pass
+
+@dataclass(frozen=True)
+class Seat:
+    owner: str
+
+@dataclass
+class Hall:
+    seats: Table[int, Seat] = field(default_factory=Table)
+
+    @command
+    def sell(self, number: int, owner: str, at: Moment = NOW) -> Seat:
+        if number in self.seats:
+            raise Refused(number)
+        self.seats.put(number, Seat(owner))
+        return self.seats[number]
+
+address = sys.argv[1]
+
+def work():
+    with connect(address, timeout=60) as hall:
+        print(hall.do(Hall.sell, 2, "bo") == Hall().sell(2, "bo"))
+        try:
+            hall.do(Hall.sell, 1, "bo")
+        except Refused as error:
+            print(error.args == (1,))
+
+cloudpickle.dumps(work)
+with serve(Hall(), data_dir="data", bind=address, timeout=60) as hall:
+    hall.do(Hall.sell, 1, "eva")
+    worker = "import pickle, sys; pickle.load(sys.stdin.buffer)()"
+    subprocess.run([sys.executable, "-c", worker], input=cloudpickle.dumps(work), check=True)
+"""
+
+
+@pytest.mark.long
+def test_cloudpickle_sends_the_class_of_a_script_to_a_worker(tmp_path):
+    """joblib, Dask and Ray send it by value, before or after it has been served."""
+    pytest.importorskip("cloudpickle")
+    (tmp_path / "script.py").write_text(SCRIPT)
+    line = [sys.executable, "script.py", f"127.0.0.1:{free_ports(1)[0]}"]
+
+    assert "True\nTrue\n" == subprocess.check_output(line, cwd=tmp_path, text=True, timeout=90)
