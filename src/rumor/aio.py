@@ -87,6 +87,10 @@ class ClusterKeys(Facade[AsyncioCallers, TrioClusterKeys]):
 class Agent(AgentProperties[AsyncioCallers]):
     """A running cluster member, created by `open_agent`; see `rumor.Agent`."""
 
+    async def close(self) -> None:
+        """Stop the agent that `open()` returned. If it has failed, raise its error."""
+        await self.callers.opening.close()
+
     @property
     def members(self) -> Coroutine[Any, Any, Mapping[Name, Member]]:
         """All known members by name; `await agent.members`. See `rumor.Agent.members`."""

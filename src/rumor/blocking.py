@@ -100,6 +100,10 @@ class ClusterKeys(Facade[ThreadCallers, TrioClusterKeys]):
 class Agent(AgentProperties[ThreadCallers]):
     """A running cluster member, created by `open_agent`; see `rumor.Agent`."""
 
+    def close(self) -> None:
+        """Stop the agent that `open()` returned. If it has failed, raise its error."""
+        self.callers.opening.close()
+
     @property
     def members(self) -> Mapping[Name, Member]:
         """All known members by name. See `rumor.Agent.members`."""

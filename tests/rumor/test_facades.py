@@ -69,8 +69,22 @@ def test_the_asyncio_agent_works():
     asyncio.run(main())
 
 
+def test_an_opened_agent_can_be_closed():
+    async def main():
+        bob = await aio.open_agent("bob", open_port=MemoryNetwork().open_port).open()
+        await bob.close()
+        with pytest.raises(AgentClosed):
+            await bob.broadcast("hello")
+
+    ada = blocking.open_agent("ada", open_port=MemoryNetwork().open_port).open()
+    ada.close()
+    with pytest.raises(AgentClosed):
+        ada.broadcast("hello")
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("facades", [aio, blocking], ids=["aio", "blocking"])
 def test_the_facades_expose_every_agent_method(facades):
     """Only the methods that run the agent are omitted."""
     names = {name for name in dir(rumor.Agent) if not name.startswith("_")}
-    assert names - {"close", "living", "rejoin", "run"} <= set(dir(facades.Agent))
+    assert names - {"living", "rejoin", "run"} <= set(dir(facades.Agent))

@@ -99,6 +99,10 @@ class Catalog(Facade[AsyncioCallers, R_co]):
     The methods raise the same errors, plus `NoServers` once the connection is closed.
     """
 
+    async def close(self) -> None:
+        """Close the client, or stop the agent, that `open()` returned, with all its handles."""
+        await self.callers.opening.close()
+
     def at(self, datacenter: str) -> Catalog:
         """Return a handle with the same methods for another data centre's registry.
 

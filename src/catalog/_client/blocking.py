@@ -99,6 +99,10 @@ class Catalog(Facade[ThreadCallers, R_co]):
     The methods raise the same errors, plus `NoServers` once the connection is closed.
     """
 
+    def close(self) -> None:
+        """Close the client, or stop the agent, that `open()` returned, with all its handles."""
+        self.callers.opening.close()
+
     def at(self, datacenter: str) -> Catalog:
         """Return a handle with the same methods for another data centre's registry.
 

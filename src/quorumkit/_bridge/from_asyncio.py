@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -10,7 +11,7 @@ from contextvars import ContextVar
 from copy import copy
 from functools import partial, update_wrapper
 from types import TracebackType
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
 import trio
 from attrs import define
@@ -222,6 +223,7 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             set_lease_in_use(value, is_used=True)
             if isinstance(value, Leased):
                 self._cancel_on_expiry(value)
+                body.add_done_callback(_warn_of_ended_task)
             if self._cancelled:
                 # This raises the pending cancellation, so the block does not begin.
                 await asyncio.sleep(0)
@@ -237,6 +239,7 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         traceback: TracebackType | None,
     ) -> bool:
         self._exiting = True
+        self._body_task.remove_done_callback(_warn_of_ended_task)
         set_lease_in_use(self._value, is_used=False)
         if self._timer is not None:
             self._timer.cancel()
@@ -267,6 +270,17 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             self._cancelled = self._body_task.cancel()
 
 
+def _warn_of_ended_task(_task: object) -> None:
+    """Report a lease that outlives its task. asyncio cannot tell which task does the work now."""
+    warnings.warn(
+        "the task that acquired a lock or a lease has ended, so the block will not be cancelled if "
+        "the lease is lost: enter the block in the task that does the work, and not through "
+        "`wait_for`, `gather` or a framework's dependency, or call `check()` before each step",
+        RuntimeWarning,
+        stacklevel=1,
+    )
+
+
 class AsyncOpening(AbstractAsyncContextManager[T]):
     """An async context manager that also has `open` and `close`, for code without a block."""
 
@@ -283,10 +297,15 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
     async def __aexit__(self, *error: Any) -> bool | None:  # noqa: PYI036 - passed on as it is
         return OPEN.pop(self, False) and await self._manager.__aexit__(*error)
 
-    async def open(self) -> T:
-        """Enter the context manager and return its value. It stays open until `close`.
+    @overload
+    async def open(self: AsyncOpening[None]) -> AsyncOpening[None]: ...
+    @overload
+    async def open(self) -> T: ...
+    async def open(self) -> object:
+        """Enter the context manager, and return its value, or this object if it has none.
 
-        The block runs in its own task, so a failure does not cancel any application task.
+        It stays open until `close`. The block runs in its own task, so a failure does not cancel
+        any application task.
         """
         opened: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
@@ -306,7 +325,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
             raise
         if not opened.done():
             owner_task.result()
-        return opened.result()
+        return self if opened.result() is None else opened.result()
 
     async def close(self) -> None:
         """Stop what `open` started, and raise its error if it failed. Idempotent."""

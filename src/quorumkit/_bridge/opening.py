@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from threading import get_ident
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 T = TypeVar("T")
 
@@ -40,9 +40,17 @@ class Opening(AbstractContextManager[T]):
             )
         return OPEN.pop(self, False) and self._manager.__exit__(*error)
 
-    def open(self) -> T:
-        """Enter the context manager and return its value. It stays open until `close`."""
-        return self.__enter__()
+    @overload
+    def open(self: Opening[None]) -> Opening[None]: ...
+    @overload
+    def open(self) -> T: ...
+    def open(self) -> object:
+        """Enter the context manager, and return its value, or this object if it has none.
+
+        It stays open until `close`.
+        """
+        value = self.__enter__()
+        return self if value is None else value
 
     def close(self) -> None:
         """Exit the context manager. Further calls have no effect."""

@@ -360,3 +360,20 @@ def test_the_facades_expose_every_method(facades):
 def test_the_facades_need_no_import_of_their_own():
     """The guide writes `catalog.aio.open_catalog` after `import catalog`."""
     assert {"aio", "blocking"} <= set(exported)
+
+
+def test_an_opened_client_or_agent_can_be_closed(address):
+    async def use_asyncio(opening):
+        opened = await opening.open()
+        await opened.close()
+        with pytest.raises(NoServers):
+            await opened.get("a")
+
+    config = AgentConfig.dev(bind="127.0.0.1:0")
+    for opening in (blocking.connect(address), blocking.open_catalog(config)):
+        opened = opening.open()
+        opened.close()
+        with pytest.raises(NoServers):
+            opened.get("a")
+    asyncio.run(use_asyncio(aio.connect(address)))
+    asyncio.run(use_asyncio(aio.open_catalog(config)))
