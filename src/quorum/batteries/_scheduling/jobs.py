@@ -17,6 +17,7 @@ from datetime import UTC, timedelta, tzinfo
 from functools import partial
 from logging import WARNING
 from math import inf
+from pathlib import Path
 from typing import Any, Final, TypeAlias, overload
 
 import trio
@@ -34,6 +35,7 @@ from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers, AsyncOpening
 from quorumkit._bridge.from_threads import ThreadCallers, is_blocking
 from quorumkit._bridge.opening import Opening
+from quorumkit._functions import SCRIPT_MODULES
 from quorumkit._tasks.nursery import background_tasks
 
 GRACE: Final = 5.0
@@ -115,7 +117,8 @@ def every(
         job: a function that takes a `Run`. It must be async for trio and plain for
             `quorum.blocking`. asyncio accepts both, and runs a plain function in a thread.
         timezone: the time zone of a cron expression and of `Run.due`, such as "Europe/Berlin".
-        name: identifies the job across processes. Defaults to the function's module and name.
+        name: identifies the job across processes. Defaults to the function's module and name; a
+            script counts as the module that importing it would give.
         ttl: seconds until another process takes over if this one crashes during a run.
         timeout: seconds after which an attempt is cancelled and fails. A threaded job sees the
             cancellation in `run.token.check()`, and the next attempt waits for it to return.
@@ -159,7 +162,18 @@ def _name_of(job: Any) -> str:
     name = getattr(job, "__qualname__", "<lambda>")
     if name.endswith("<lambda>"):
         raise ValueError(f"{job!r:.100} has no name by which other processes know it: pass `name=`")
-    return f"{job.__module__}.{name}"
+    return f"{_module_of(job)}.{name}"
+
+
+def _module_of(job: Any) -> str:
+    """Return the name under which the job's module would be imported, even if it is a script."""
+    namespace = getattr(inspect.unwrap(job), "__globals__", {})
+    if job.__module__ not in SCRIPT_MODULES or "__file__" not in namespace:
+        return str(job.__module__)
+    file, package = Path(namespace["__file__"]), namespace.get("__package__")
+    if not package and file.stem == "__main__":  # Python was given a directory or a zip file
+        package = file.absolute().parent.stem
+    return f"{package}.{file.stem}" if package else file.stem
 
 
 @asynccontextmanager

@@ -817,3 +817,60 @@ def test_a_run_whose_subprocess_gets_the_deploys_signal_is_retried(tmp_path, no_
             os.killpg(worker.pid, signal.SIGTERM)
         with every(schedules, 1, runs.put, name="backup"):
             assert 2 == runs.get(timeout=60).attempt
+
+
+def test_what_open_returns_can_be_closed():
+    """The block of `every` has no value."""
+
+    async def main():
+        async with aio.open_replica("ann", Schedules(), **alone()) as schedules:
+            opening = every(schedules, YEAR, print)
+            assert await opening.open() is opening
+            await opening.close()
+
+    with blocking.open_replica("ann", Schedules(), **alone()) as schedules:
+        opening = every(schedules, YEAR, print)
+        assert opening.open() is opening
+        opening.close()
+    asyncio.run(main())
+
+
+SCRIPT = """
+import multiprocessing
+from tempfile import mkdtemp
+from quorum.batteries import Schedules, every
+from quorum.blocking import serve
+
+def job(run):
+    pass
+
+def main():
+    with serve(Schedules(), data_dir=mkdtemp(dir=".")) as schedules, every(schedules, 1e6, job):
+        print(*next(filter(None, schedules.watch(Schedules.jobs))), flush=True)
+
+if __name__ == "__main__":
+    main()
+    worker = multiprocessing.get_context("spawn").Process(target=main)
+    if not __file__.endswith("__main__.py"):  # a worker does not import that file
+        worker.start()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("arguments", "names"),
+    [
+        (["shop/poll.py"], ["poll.job"] * 2),
+        (["-m", "shop.poll"], ["shop.poll.job"] * 2),
+        (["shop"], ["shop.__main__.job"]),
+    ],
+    ids=["file", "module", "directory"],
+)
+def test_the_job_of_a_script_is_named_as_if_the_script_were_imported(tmp_path, arguments, names):
+    """So two scripts have two jobs, and a script shares its job with a spawned worker."""
+    (tmp_path / "shop").mkdir()
+    for file in ("poll.py", "__main__.py"):
+        (tmp_path / "shop" / file).write_text(SCRIPT)
+    line = [sys.executable, *arguments]
+
+    assert names == subprocess.check_output(line, cwd=tmp_path, text=True, timeout=60).split()
