@@ -77,10 +77,11 @@ SHARING_SETTINGS: Final = frozenset({"bind", "bind_wan", "join", "tls", "encrypt
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit status."""
     options = _parser().parse_args(arguments)
-    logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
     try:
-        registry, config = _load_registry(options), _load_config(options)
-        opening = _open_server(config, registry, list(map(_load_work, options.on_leader)))
+        registry, on_leader = _load_registry(options), list(map(_load_work, options.on_leader))
+        # This has no effect if the user's modules have set up logging.
+        logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
+        opening = _open_server(_load_config(options), registry, on_leader)
         return trio.run(run_program, opening, None, options.http, options.application)
     except (QuorumError, RumorError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")

@@ -101,6 +101,15 @@ def test_the_application_finds_a_secret_whose_variable_has_a_relative_path(
 
 @pytest.mark.long
 @needs_signals
+def test_the_logging_setup_of_the_users_module_applies(serve, tmp_path):
+    setup = "import logging; logging.basicConfig(filename='own.log', level='INFO')"
+    (tmp_path / "fleet.py").write_text(FLEET + setup)
+    assert result(serve("-- true")) == ("", 0)
+    assert "INFO:quorum" in (tmp_path / "own.log").read_text()
+
+
+@pytest.mark.long
+@needs_signals
 def test_a_server_without_a_name_keeps_the_stored_one(serve):
     """The default has the host name, which changes with each container, and on a new machine."""
     assert result(serve("--name former-host-8300 -- true")) == ("", 0)
