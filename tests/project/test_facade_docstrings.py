@@ -33,7 +33,8 @@ def methods(module):
     for kind in sorted(classes, key=lambda kind: len(kind.__mro__)):  # base classes come first
         for name, method in inspect.getmembers(kind, inspect.isfunction):
             original = getattr(getattr(package, kind.__name__), name, None)
-            if original and not name.startswith("_"):
+            # A facade's `close` belongs to `open`, which trio does not have.
+            if original and not name.startswith("_") and name != "close":
                 found.setdefault(method, original)
     return found
 

@@ -30,7 +30,7 @@ class SoldOut(LookupError):
 
 @frozen
 class Refused(Exception):
-    code: int
+    code: object
 
 
 class Reason(Enum):
@@ -129,8 +129,8 @@ def test_arguments_and_attributes_of_supported_types_keep_their_classes(value):
     text, argument = at_caller(ValueError("no", value)).args
 
     assert (arrived.args, text) == (("pear is sold out",), "no")
-    for each in (arrived.left, in_slot.code, argument):
-        assert (type(each), each) == (type(value), value)
+    for received in (arrived.left, in_slot.code, argument):
+        assert (type(received), received) == (type(value), value)
 
 
 def test_a_set_in_an_exception_is_encoded_alike_on_all_servers():
