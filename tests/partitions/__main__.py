@@ -20,11 +20,13 @@ import shutil
 import subprocess
 import sys
 from argparse import SUPPRESS, ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 
 from benchmarks.hosts import ISOLATED, create_network, obstacle
+from quorum import QuorumError
 from tests.partitions.cluster import Cluster, Failure, check_linearizable
 from tests.partitions.faults import FAULTS
 from tests.partitions.server import BUGS
@@ -63,6 +65,10 @@ def _test(cluster: Cluster, options: Namespace) -> None:
                 fault(cluster, cluster.leader_first(random))
                 cluster.expect_progress(cluster.hosts)
         last_reads = cluster.read_everything()
+    except Failure:
+        with suppress(Failure, QuorumError):  # a server may be stuck because a write was lost
+            last_reads = cluster.read_everything()
+        raise
     finally:  # even after another failure, because a wrong answer matters most
         for host in cluster.hosts:
             host.kill()

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -54,4 +55,7 @@ def search(options: str, build: Path) -> tuple[str, str]:
 def follow(records: str, *, terms: int, indexes: int) -> str:
     """Give these records to `trace.pml`, and return Spin's output."""
     macros = f"-DTERMS={terms}", f"-DINDEXES={indexes}"
-    return _run("spin", *macros, "trace.pml", cwd=FOLDER, stdin=records, check=False)
+    with TemporaryDirectory() as own:  # Spin's temporary file has a fixed name, in its `cwd`
+        return _run(
+            "spin", *macros, FOLDER / "trace.pml", cwd=Path(own), stdin=records, check=False
+        )
