@@ -29,6 +29,7 @@ from quorum._objects.rows import Patch, Rows
 from quorum._remote import protocol
 from quorum._remote.sent_rows import SentRows
 from quorum._remote.time_slices import SLICE_SECONDS, TimeSlices
+from quorum._remote.work_reports import WorkReports
 from quorum._trio.server import has_state
 from quorum.errors import Overloaded, ProtocolError
 from quorum.net._connection import Connection
@@ -115,15 +116,14 @@ class _Client:
             self.idle_sender.unpark()
         self.queue.append(poll)
 
-    async def send(self, data: bytes) -> None:
-        """Send replies. No further results are kept while the client is too slow to take these."""
-        if not self.connection.has_capacity(len(data)):
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until replies can be sent. No further results are kept for the client meanwhile."""
+        if not self.connection.has_capacity(size):
             self.is_congested = True
             for poll in self.queue:
                 poll.drop_result()
-            await self.connection.wait_for_capacity(len(data))
+            await self.connection.wait_for_capacity(size)
             self.is_congested = False
-        self.connection.send((data,))
 
 
 class Polls:
@@ -134,6 +134,7 @@ class Polls:
         decode_query: decodes a call, given the location of its rows.
         read_barrier: waits until the server's state is current.
         sent_rows: the bases for patches.
+        reports: sends the replies.
 
     """
 
@@ -143,9 +144,10 @@ class Polls:
         decode_query: Callable[[bytes, str], Query],
         read_barrier: Callable[[], Awaitable[None]],
         sent_rows: SentRows,
+        reports: WorkReports,
     ) -> None:
         self._watches, self._decode_query, self._read_barrier = watches, decode_query, read_barrier
-        self._sent_rows = sent_rows
+        self._sent_rows, self._reports = sent_rows, reports
         self._time_slices = TimeSlices()  # not those of reads, whose backlog would delay results
         self._clients: dict[Connection, _Client] = {}
         self._queries: WeakValueDictionary[tuple[bytes, str], Query] = WeakValueDictionary()
@@ -280,7 +282,8 @@ class Polls:
                 await client.idle_sender.park()
             await self._time_slices.wait()
             if replies := self._take_replies(client):
-                await client.send(replies)
+                await client.wait_for_capacity(len(replies))
+                self._reports.send(client.connection, replies)
 
     def _take_replies(self, client: _Client) -> bytes:
         """Return the frames for as many queued polls as fit in one write, and one time slice."""
