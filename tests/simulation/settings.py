@@ -20,6 +20,12 @@ def draw_lock_delay(random: Random) -> float:
     return random.choice((0.0, draw_seconds(random, LOCK_DELAY_SECONDS_MAX)))
 
 
+def draw_sync_seconds(seed: int) -> float:
+    """Return the time that each disk write takes in a run. In a quarter of them, disks are slow."""
+    random = Random(f"disks {seed}")
+    return random.uniform(0.1, 0.4) if random.random() < 0.25 else 0.0
+
+
 def draw_autopilot(random: Random, *, seconds_max: float) -> AutopilotConfig:
     """Return any rules whose durations a run can wait for."""
     return AutopilotConfig(

@@ -46,6 +46,7 @@ def test_no_guarantee_is_broken():
         "edit",
         "rare writes",
         "steady writes",
+        "slow disks",
         "slow link",
         "interrupted link",
         "error: ClusterRecovered",

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import trio
-
 from quorum._calls.throttle import BUSY_SECONDS_MIN
 from quorum._remote import protocol
 from quorum.net._connection import Connection
@@ -17,15 +15,14 @@ from quorum.net._connection import Connection
 class WorkReports:
     """Sends the replies of one server, and reports its work since the client's last report."""
 
-    def __init__(self, busy_seconds: Callable[[float], float]) -> None:
+    def __init__(self, busy_seconds: Callable[[], float]) -> None:
         self._busy_seconds = busy_seconds
-        self._now = trio.lowlevel.current_clock().current_time
         self._reported: dict[Connection, float] = {}
         """The reading of the busy clock at each client's last report."""
 
     def send(self, connection: Connection, replies: bytes) -> None:
         """Send replies. No report precedes the first one, which ends the handshake."""
-        busy = self._busy_seconds(self._now())
+        busy = self._busy_seconds()
         work = busy - self._reported.setdefault(connection, busy)
         if work >= BUSY_SECONDS_MIN:  # so most replies need no report
             self._reported[connection] = busy

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -28,8 +30,10 @@ from catalog import (
 from catalog._node.providers import Providers
 from catalog.parts import Policy, Services, Token, Tokens
 from catalog.testing import open_cluster
+from quorum._calls.batches import CallBatch
 from quorumkit import background_tasks, free_ports
 from tests.catalog.client.programs import SERVERS, Programs
+from tests.quorum.calls.load import compute, flood
 
 WEB = Service("web", address="10.0.0.7", port=80)
 CHECKED = evolve(WEB, checks=[TtlCheck(10, status=Status.PASSING)])
@@ -71,6 +75,29 @@ def pod(number, service=CHECKED):
 
 
 # Faults of servers.
+
+
+@pytest.mark.long
+async def test_a_program_that_overloads_the_servers_keeps_its_instance_and_lock(
+    autojump_clock, monkeypatch
+):
+    """It writes at twice the capacity, for longer than all TTLs."""
+    outcomes, requests = Counter[str](), CallBatch.requests
+
+    def slow(batch):
+        compute(0.05 * len(batch.calls))
+        return requests(batch)
+
+    async def overload():
+        with monkeypatch.context() as patch:
+            patch.setattr(CallBatch, "requests", slow)
+            outcomes.update(await flood(partial(client.put, "key", b""), 40, 45))
+
+    async with open_site() as (_, programs):
+        client = await programs.provide(CHECKED)
+        async with client.lock("a"):
+            await assert_unchanged(client, overload)
+    assert outcomes.keys() == {"success", "Overloaded"}
 
 
 @pytest.mark.long

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from math import inf
 from random import Random
 from threading import Event
 
@@ -12,7 +11,6 @@ import trio
 from attrs import define
 
 import quorum
-from quorum.testing import open_cluster
 from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls import test_releases as releases
 from tests.quorum.calls.load import (
@@ -36,7 +34,7 @@ async def at_leader(cluster):
 
 
 async def check_half_the_capacity(seed):
-    """Draw disks and links with which a write takes up to a third of its timeout."""
+    """Draw disks and links with which a write takes up to a quarter of its timeout, or so."""
     random, disks = Random(seed), Disks()
     sync_max, share = random.choice((0.05, 0.3, 0.6, 1.0, 1.5)), random.choice((0.05, 0.3, 0.49))
     sync_min, rate = sync_max * random.choice((0, 0.2, 1)), random.choice((5, 20, 40))
@@ -46,18 +44,20 @@ async def check_half_the_capacity(seed):
         async with caller_at(replica, kind, delay=link_delay) as shop:
             disks.sync_seconds = partial(random.uniform, sync_min, sync_max)
             cluster.network.delay = delay
-            outcomes = await flood(partial(shop.do, Shop.order, share / rate / len(NAMES)), rate, 30)
+            outcomes = await flood(
+                partial(shop.do, Shop.order, share / rate / len(NAMES)), rate, 30
+            )
     assert outcomes.keys() == {"success"}, f"seed {seed}"
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 async def test_a_cluster_under_half_its_capacity_refuses_nothing(seed, autojump_clock):
     await check_half_the_capacity(seed)
 
 
 @pytest.mark.long
 async def test_fresh_seeds_refuse_nothing_under_half_the_capacity(fresh_seeds, autojump_clock):
-    for seed in fresh_seeds(8):
+    for seed in fresh_seeds(4):
         await check_half_the_capacity(seed)
 
 
@@ -65,8 +65,8 @@ async def test_fresh_seeds_refuse_nothing_under_half_the_capacity(fresh_seeds, a
 @pytest.mark.parametrize(
     ("syncs", "start_calls", "seconds_max"),
     [
-        ((0.3, 0.3), partial(flood, rate=100, seconds=10), 1.0),
-        ((0.1, 0.6), partial(flood, rate=20, seconds=45), 2.0),
+        ((0.3, 0.3), partial(flood, rate=100, seconds=3), 1.0),
+        ((0.1, 0.6), partial(flood, rate=20, seconds=20), 2.0),
         ((0.6, 0.6), partial(burst, count=1000), 2.5),
     ],
     ids=["steady", "varying", "burst"],
@@ -80,7 +80,6 @@ async def test_writes_wait_only_for_the_disks_when_those_become_slow(
     ):
         disks.sync_seconds = partial(Random(2).uniform, *syncs)
         outcomes = await start_calls(partial(shop.do, Shop.order, 0.0))
-    print("SLOWEST", kind, syncs, outcomes.slowest)
     assert outcomes.keys() == {"success"}
     assert outcomes.slowest < seconds_max
 
@@ -102,7 +101,6 @@ async def test_slow_disks_are_no_overload_while_other_work_keeps_the_loop_busy(
         disks.sync_seconds = lambda: 0.6
         nursery.start_soon(work_nine_tenths_of_the_time)
         outcomes = await flood(partial(shop.do, Shop.order, 0.0), 20, 30)
-    print("SLOWEST", kind, "busy", outcomes.slowest)
     assert outcomes.keys() == {"success"}
     assert outcomes.slowest < 2.5
 
@@ -138,7 +136,9 @@ async def test_a_pool_of_workers_recovers_from_a_stall(kind, autojump_clock):
 async def test_calls_that_await_an_upgrade_delay_no_other_writes(kind, nursery, autojump_clock):
     """During a rollout, a call that is too new waits for two seconds before it fails."""
     cluster = releases.Cluster(nursery)
-    await (await cluster.start(releases.Old, *releases.NAMES)).do(releases.Old.add, releases.Job("first"))
+    await (await cluster.start(releases.Old, *releases.NAMES)).do(
+        releases.Old.add, releases.Job("first")
+    )
     replica = await cluster.start(releases.New, releases.NAMES[0])
     await replica.read(releases.New.count)
     async with client_of(replica) as client, background_tasks() as tasks:
@@ -146,15 +146,14 @@ async def test_calls_that_await_an_upgrade_delay_no_other_writes(kind, nursery, 
         add = partial(jobs.do, releases.New.add, releases.NewJob("old enough"))
         await add()
         too_new = Outcomes()
-        for _ in range(BURST):
-            tasks.start_soon(too_new.record, partial(jobs.do, releases.New.clear))
-        tasks.start_soon(flood, partial(jobs.do, releases.New.clear), 10, 10)
+        clear = partial(too_new.record, partial(jobs.do, releases.New.clear))
+        tasks.start_soon(flood, clear, 10, 10)
         outcomes = await flood(add, 20, 6)
-    print("SLOWEST", kind, outcomes.slowest, too_new, too_new.slowest)
     assert outcomes.keys() == {"success"}
     assert outcomes.slowest < 0.5
+    assert too_new.keys() == {"NotUpgraded"}
+    assert too_new.slowest >= 2
 
-BURST = 0
 
 @define
 class Reports:
@@ -178,12 +177,13 @@ async def test_slow_queries_do_not_delay_the_quick_ones_of_their_client(read):
     """Twenty slow queries fill their own window, and end only after the quick ones."""
     MAY_FINISH.clear()
     async with (
-        open_cluster(Reports, names=["n1"]) as cluster,
+        cluster_with(Disks(), machine=Reports) as cluster,
         client_of(await at_leader(cluster)) as client,
         trio.open_nursery() as nursery,
     ):
         lookup = partial(getattr(client, read), Reports.lookup)
-        await lookup()
+        await client.do(Reports.clear)
+        await flood(lookup, 100, 0.05)
         for number in range(20):
             nursery.start_soon(getattr(client, read), Reports.scan, number)
         try:

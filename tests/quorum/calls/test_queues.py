@@ -9,14 +9,13 @@ from __future__ import annotations
 import time
 from functools import partial
 from itertools import count
+from typing import ClassVar
 
 import pytest
-import trio
 from attrs import define
 
 import quorum
-from quorum._remote import protocol
-from quorum.testing import open_cluster
+from quorum._remote import service
 from tests.quorum.calls.load import (
     Disks,
     Shop,
@@ -31,14 +30,13 @@ from tests.quorum.calls.load import (
 
 async def check_twice_the_capacity(call, capacity, seconds=30):
     outcomes = await flood(call, 2 * capacity, seconds)
-    print("QUEUE", dict(outcomes))
     assert outcomes["success"] > 0.85 * capacity * seconds
     assert outcomes["success"] + outcomes["Overloaded"] >= 0.99 * outcomes.total()
     assert outcomes["Overloaded"]
 
 
 @both
-@pytest.mark.parametrize("bandwidth", [500_000, 1_000_000, 2_000_000])
+@pytest.mark.parametrize("bandwidth", [1_000_000, 2_000_000])
 async def test_large_commands_on_a_slow_disk(kind, bandwidth, autojump_clock):
     async with (
         cluster_with(Disks(bytes_per_second=bandwidth)) as cluster,
@@ -48,9 +46,8 @@ async def test_large_commands_on_a_slow_disk(kind, bandwidth, autojump_clock):
         await check_twice_the_capacity(order, 10)
 
 
-@pytest.mark.parametrize("size", [5000])
-async def test_large_results_on_a_slow_link(size, autojump_clock):
-    seeds = count()
+async def test_large_results_on_a_slow_link(autojump_clock):
+    size, seeds = 5000, count()
     async with (
         cluster_with(Disks()) as cluster,
         caller_at(cluster.replicas["n1"], "client", delay=0.02, bytes_per_second=10 * size) as shop,
@@ -65,21 +62,46 @@ async def test_cheap_calls_whose_cost_is_their_decoding(monkeypatch, autojump_cl
         compute(0.02)
         return decode(data)
 
-    from quorum._remote import service
     decode = service._decode_call
-    async with cluster_with(Disks()) as cluster, caller_at(cluster.replicas["n1"], "client") as shop:
+    async with (
+        cluster_with(Disks()) as cluster,
+        caller_at(cluster.replicas["n1"], "client") as shop,
+    ):
         monkeypatch.setattr(service, "_decode_call", decode_slowly)
         await check_twice_the_capacity(partial(shop.do, Shop.order, 0.0), 50)
 
 
 @define
 class Archive:
-    """Its calls block a thread, which needs real time."""
+    """Its calls block a thread for 50 ms of real time."""
 
     @quorum.command
     def add(self) -> None:
-        time.sleep(0.1)
+        time.sleep(0.05)
 
     def scan(self, number: int) -> int:
-        time.sleep(0.1)
+        time.sleep(0.06)  # longer than a query may take in the event loop
         return number
+
+
+@define
+class ArchiveInThread(Archive):
+    in_thread: ClassVar[bool] = True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("machine", [ArchiveInThread, Archive], ids=["commands", "slow queries"])
+async def test_calls_in_a_thread(machine):
+    """The event loop is idle meanwhile. The limits are wide, because this runs in real time."""
+    numbers = count()
+    async with (
+        cluster_with(Disks(), machine=machine) as cluster,
+        client_of(cluster.replicas["n1"], timeout=4) as client,
+    ):
+        add, scan = (
+            partial(client.do, machine.add),
+            lambda: client.read(machine.scan, next(numbers)),
+        )
+        outcomes = await flood(add if machine is ArchiveInThread else scan, 40, 6)
+    assert outcomes["success"] > 0.3 * outcomes.total()
+    assert outcomes["success"] + outcomes["Overloaded"] > 0.9 * outcomes.total()

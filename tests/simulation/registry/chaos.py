@@ -2,8 +2,8 @@
 
 During the faults servers and clients lose their connections in one or both directions, are paused
 or killed, leave and come back; clocks jump; datagrams are lost and duplicated; snapshots are so
-frequent that a server that was away receives one. Meanwhile users work (`workload`), and every step
-is checked (`invariants`).
+frequent that a server that was away receives one. In some runs all disks are slow. Meanwhile users
+work (`workload`), and every step is checked (`invariants`).
 
 Then all faults end, all processes run, and users make no more changes. At the end these hold:
 
@@ -48,7 +48,7 @@ from tests.simulation.registry.replicas import Replicas
 from tests.simulation.registry.site import Agent, Lan, Site
 from tests.simulation.registry.workload import TTL_MAX, Workload
 from tests.simulation.registry.world import World
-from tests.simulation.settings import draw_autopilot
+from tests.simulation.settings import draw_autopilot, draw_sync_seconds
 
 __all__ = ["Report", "Trial", "quiet", "report_of", "run"]
 
@@ -108,6 +108,8 @@ def run(seed: int, *, seconds: float = 60.0) -> Report:
     with deterministic(seed), quiet():
         observer = Invariants(lambda: world.now)
         world = World(Random(seed), config=config, watchers={Lan(): observer})
+        for site in world.sites.values():
+            site.disk.sync_seconds = draw_sync_seconds(seed)
         trial = Trial.of(world, Lan(), observer)
         return report_of(seed, world, [observer], lambda: trial.play(seconds))
 
