@@ -236,6 +236,7 @@ class KeptServices:
                 self.claims.timers.start_lease(holder.id, seconds)
 
     @quorum.command
+    @urgent
     def extend(self, seconds: float) -> None:
         """Give each claim its whole TTL, or at least the usual one, plus these seconds."""
         for holder, hold in self.claims.holds.scan().items():

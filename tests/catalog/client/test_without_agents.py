@@ -30,7 +30,7 @@ from catalog import (
 from catalog._node.providers import Providers
 from catalog.parts import Policy, Services, Token, Tokens
 from catalog.testing import open_cluster
-from quorum._calls.batches import CallBatch
+from quorum._objects.replicated_object import Replicated
 from quorumkit import background_tasks, free_ports
 from tests.catalog.client.programs import SERVERS, Programs
 from tests.quorum.calls.load import compute, flood
@@ -82,16 +82,16 @@ async def test_a_program_that_overloads_the_servers_keeps_its_instance_and_lock(
     autojump_clock, monkeypatch
 ):
     """It writes at twice the capacity, for longer than all TTLs."""
-    outcomes, requests = Counter[str](), CallBatch.requests
+    outcomes, apply = Counter[str](), Replicated._apply
 
-    def slow(batch):
-        compute(0.05 * len(batch.calls))
-        return requests(batch)
+    def apply_slowly(*arguments):
+        compute(0.06)  # on each of the three servers
+        return apply(*arguments)
 
     async def overload():
         with monkeypatch.context() as patch:
-            patch.setattr(CallBatch, "requests", slow)
-            outcomes.update(await flood(partial(client.put, "key", b""), 40, 45))
+            patch.setattr(Replicated, "_apply", apply_slowly)
+            outcomes.update(await flood(partial(client.put, "key", b""), 11, 45))
 
     async with open_site() as (_, programs):
         client = await programs.provide(CHECKED)
