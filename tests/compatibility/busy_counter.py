@@ -44,4 +44,7 @@ async def call(address: str) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(serve if sys.argv[2:] else call, *sys.argv[1:])
+    if sys.argv[2:]:
+        trio.run(serve, sys.argv[1], sys.argv[2])
+    else:
+        trio.run(call, sys.argv[1])

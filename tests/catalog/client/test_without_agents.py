@@ -97,7 +97,7 @@ async def test_a_program_that_overloads_the_servers_keeps_its_instance_and_lock(
         client = await programs.provide(CHECKED)
         async with client.lock("a"):
             await assert_unchanged(client, overload)
-    assert outcomes.keys() == {"success", "Overloaded"}
+    assert min(outcomes["success"], outcomes["Overloaded"]) > outcomes.total() / 3
 
 
 @pytest.mark.long
