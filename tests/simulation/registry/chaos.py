@@ -206,8 +206,6 @@ class Trial:
             world.run(world.random.uniform(0.2, 4.0))
             self.disturb()
         self.heal()
-        for site in self.sites.values():
-            site.disk.sync_seconds = 0.0
         world.run(25.0)  # agents that are leaving or starting finish that
         self.wake()
 
@@ -298,6 +296,8 @@ class Trial:
         """End all faults and all changes by users."""
         self.workload.stopped = True
         self.way.heal()
+        for site in self.sites.values():
+            site.disk.sync_seconds = 0.0
 
     def wake(self) -> None:
         """Resume or restart all agents."""
