@@ -34,7 +34,7 @@ async def at_leader(cluster):
 
 
 async def check_half_the_capacity(seed):
-    """Draw disks and links with which a write takes up to a quarter of its timeout, or so."""
+    """Draw disks and links with which a write takes up to about 4 s."""
     random, disks = Random(seed), Disks()
     sync_max, share = random.choice((0.05, 0.3, 0.6, 1.0, 1.5)), random.choice((0.05, 0.3, 0.49))
     sync_min, rate = sync_max * random.choice((0, 0.2, 1)), random.choice((5, 20, 40))
