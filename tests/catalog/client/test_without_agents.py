@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from functools import partial
 from unittest.mock import patch
 from uuid import uuid4
 
@@ -34,8 +36,10 @@ from catalog._node.providers import Providers
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Services, Token, Tokens
 from catalog.testing import open_cluster
+from quorum._objects.replicated_object import Replicated
 from quorumkit import background_tasks, free_ports
 from tests.catalog.client.programs import SERVERS, Programs
+from tests.quorum.calls.load import compute, flood
 
 WEB = Service("web", address="10.0.0.7", port=80)
 CHECKED = evolve(WEB, checks=[TtlCheck(10, status=Status.PASSING)])
@@ -77,6 +81,29 @@ def pod(number, service=CHECKED):
 
 
 # Faults of servers.
+
+
+@pytest.mark.long
+async def test_a_program_that_overloads_the_servers_keeps_its_instance_and_lock(
+    autojump_clock, monkeypatch
+):
+    """It writes at twice the capacity, for longer than all TTLs."""
+    outcomes, apply = Counter[str](), Replicated._apply
+
+    def apply_slowly(*arguments):
+        compute(0.06)  # on each of the three servers
+        return apply(*arguments)
+
+    async def overload():
+        with monkeypatch.context() as patch:
+            patch.setattr(Replicated, "_apply", apply_slowly)
+            outcomes.update(await flood(partial(client.put, "key", b""), 11, 45))
+
+    async with open_site() as (_, programs):
+        client = await programs.provide(CHECKED)
+        async with client.lock("a"):
+            await assert_unchanged(client, overload)
+    assert min(outcomes["success"], outcomes["Overloaded"]) > outcomes.total() / 3
 
 
 @pytest.mark.long
