@@ -84,8 +84,6 @@ class OwnClaim:
         self._write_lock = trio.Lock()
         self.is_revoked = False
         """True once somebody has deregistered the instance. Only `define` brings it back."""
-        self.retry = trio.CancelScope()
-        """Cancels the background attempts that follow a failed `redefine`."""
 
     async def define(self, catalog: BaseCatalog, service: Service) -> int:
         """Register this definition as the instance's newest, and return the index."""
@@ -102,25 +100,8 @@ class OwnClaim:
         return is_same and not why_agent_is_needed(service)
 
     async def redefine(self, catalog: BaseCatalog, service: Service) -> int:
-        """Like `define`, but keep trying in the background after an outage, as an agent does."""
-        self.retry.cancel()
-        retry = self.retry = trio.CancelScope()
-        attempt = partial(self._replace, catalog, service, key_of(self.service))
-
-        async def keep_trying() -> None:
-            with retry:
-                await trio.sleep(REGISTER_PAUSE_SECONDS[0])
-                await repeat_until_done(attempt, service.id, catalog.random)
-
-        try:
-            return await attempt()
-        except (Unavailable, Indeterminate):
-            with suppress(RuntimeError):  # the connection is closed
-                catalog.nursery.start_soon(keep_trying)
-            raise
-
-    async def _replace(self, catalog: BaseCatalog, service: Service, former_key: str) -> int:
         """Like `define`, but leave nothing behind at the former address."""
+        former_key = key_of(self.service)
         index = await self.define(catalog, service)
         if self.holder is None and former_key != key_of(service):  # the servers move only a block
             with suppress(NotRegistered):
@@ -304,9 +285,6 @@ class ServiceRouter:
         is_removal: bool = False,
     ) -> int:
         """Change a service wherever it is, and return the index. `at_servers` gets `NODE/ID`."""
-        if is_removal:
-            for claim in self.claims_on(service_id):
-                claim.retry.cancel()
         if own := {key_of(claim.service): claim for claim in self.claims_on(service_id)}:
             return max([await claim.change(at_servers) for claim in own.values()])
         if await self._lacks_agent():
@@ -363,7 +341,6 @@ class ServiceRouter:
         self._claims.setdefault(claim.service.id, []).append(claim)
 
     def _remove(self, claim: OwnClaim) -> None:
-        claim.retry.cancel()
         self._claims[claim.service.id].remove(claim)
         if not self._claims[claim.service.id]:
             del self._claims[claim.service.id]

@@ -20,7 +20,6 @@ from catalog import (
     Indeterminate,
     KeptTable,
     NoLeader,
-    NoServers,
     NotRegistered,
     Overloaded,
     Registry,
@@ -321,43 +320,28 @@ def failing_writes(error):
 
 
 @pytest.mark.parametrize("error", [Overloaded, NoLeader, Indeterminate])
-async def test_a_program_keeps_a_registration_that_it_could_not_write(autojump_clock, error):
-    """As an agent does, until a later call replaces or removes it."""
+async def test_later_calls_settle_a_failed_registration(autojump_clock, error):
     async with open_site() as (_, programs), programs.connect() as client:
-
-        async def fail_to_register(service):
-            with failing_writes(error):
-                await client.register(service)
-
-        async def ports():
-            await trio.sleep(3)
-            return [instance.service.port for instance in await listed(client)]
-
-        await fail_to_register(WEB)
-        assert [80] == await ports()
-        await fail_to_register(evolve(WEB, port=81))
-        assert [81] == await ports()
-
-        await fail_to_register(evolve(WEB, port=81, tags=["superseded"]))
-        await client.register(WEB)
-        assert [80] == await ports()
-
+        with failing_writes(error):
+            await client.register(WEB)
         await client.deregister("web")
-        await fail_to_register(WEB)
-        await client.deregister("web")
-        assert [] == await ports()
+        assert not await listed(client)
 
-        await fail_to_register(CHECKED)
+        with failing_writes(error):
+            await client.register(CHECKED)
         await client.heartbeat("web")
         assert await healthy(client)
 
 
-async def test_a_closed_connection_does_not_keep_trying_to_register(autojump_clock):
-    async with open_site() as (_, programs):
-        async with programs.connect() as client:
-            await client.register(WEB)
-        with failing_writes(NoServers):
-            await client.register(WEB)
+async def test_a_failed_registration_does_not_undo_a_later_removal(autojump_clock):
+    """A retry in the background would bring back what an operator has deregistered."""
+    async with open_site() as (_, programs), programs.connect() as client:
+        async with programs.connect() as operator:
+            with failing_writes(Indeterminate):
+                await client.register(WEB)
+            await operator.deregister("web")
+        await trio.sleep(3)
+        assert not await listed(client)
 
 
 async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(autojump_clock):
