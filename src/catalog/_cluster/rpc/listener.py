@@ -27,15 +27,19 @@ from catalog.errors import StartError
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import peer_host
-from quorumkit._system import close_in_children
+from quorumkit._system import allow_open_files, close_in_children
 from quorumkit._tasks.outage import Outage
 
 MAGIC_BYTES: Final = 4
 PEEK_SECONDS_MAX = 5.0
 BATCH_MAX: Final = 32
 """The most connections that are taken from the system in one iteration of the event loop."""
+OPEN_FILES: Final = 10_240
+"""The soft limit of open files that an agent asks for, and the most that macOS always grants. The
+usual 1,024 are used up by 500 providers, after which a server cannot open any file."""
 WAITING_MAX = 1024
-"""The maximum number of connections queued for one protocol; the oldest is closed."""
+"""The maximum number of connections queued for one protocol; the oldest is closed. It shrinks in
+proportion if the process may have fewer than `OPEN_FILES`."""
 HOLD_SECONDS_MAX = 10.0
 """A connection for a protocol that is not ready yet is closed after this time. Callers give up
 earlier, with the message that there is no answer."""
@@ -53,10 +57,11 @@ class ProtocolListener(trio.abc.Listener[trio.SocketStream]):
     the time of its handshake, and would already be in the queue again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, waiting_max: int) -> None:
         self.ready = trio.Event()
         """Connections are held until this is set."""
         self._waiting: deque[trio.SocketStream] = deque()
+        self._waiting_max = waiting_max
         self._acceptors, self._is_closed = trio.lowlevel.ParkingLot(), False
 
     async def accept(self) -> trio.SocketStream:
@@ -72,7 +77,7 @@ class ProtocolListener(trio.abc.Listener[trio.SocketStream]):
         """Queue a connection to be accepted; return false if this listener is closed."""
         if self._is_closed:
             return False
-        if len(self._waiting) >= WAITING_MAX:
+        if len(self._waiting) >= self._waiting_max:
             self._waiting.popleft().socket.close()
         self._waiting.append(stream)
         self._acceptors.unpark()
@@ -98,7 +103,8 @@ class SharedListener:
         aliases: Mapping[bytes, bytes] | None = None,
     ) -> None:
         self._listener = listener
-        self._protocols = {magic: ProtocolListener() for magic in magics}
+        waiting_max = WAITING_MAX * allow_open_files(OPEN_FILES) // OPEN_FILES
+        self._protocols = {magic: ProtocolListener(waiting_max) for magic in magics}
         for magic in magics:
             if magic not in later:
                 self._protocols[magic].ready.set()

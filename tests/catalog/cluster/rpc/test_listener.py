@@ -15,6 +15,19 @@ from catalog._cluster.rpc.listener import open_listener
 MAGICS = (b"AAA1", b"BBB1")
 
 
+@pytest.fixture
+def file_limits(monkeypatch):
+    """The soft and the hard limit of open files that the process appears to have."""
+    resource, limits = pytest.importorskip("resource"), []
+
+    def set_limits(_kind, new):
+        limits[:] = new
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _kind: tuple(limits))
+    monkeypatch.setattr(resource, "setrlimit", set_limits)
+    return limits
+
+
 async def test_connections_are_dispatched_by_their_first_bytes(nursery):
     """Each protocol gets its own, unread, also when the bytes come one by one."""
     async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
@@ -72,6 +85,7 @@ async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
 async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch):
     """This happens if their protocol does not become ready, or if its queue is full."""
     monkeypatch.setattr(listener_module, "WAITING_MAX", 2)
+    monkeypatch.setattr(listener_module, "OPEN_FILES", 100)
     monkeypatch.setattr(listener_module, "HOLD_SECONDS_MAX", 0.05)
     async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:
         nursery.start_soon(shared_listener.run)
@@ -123,6 +137,27 @@ async def test_the_newest_waiting_connection_is_accepted_first(nursery):
             await (await shared_listener.protocol(b"BBB1").accept()).aclose()
             async with await shared_listener.protocol(b"AAA1").accept() as stream:
                 assert b"AAA1 new" == await stream.receive_some()
+        nursery.cancel_scope.cancel()
+
+
+async def test_an_agent_raises_its_limit_of_open_files(file_limits):
+    """With the usual soft limit, a server ran out of files at 500 providers."""
+    file_limits[:] = 1024, 524_288
+    async with open_listener(("127.0.0.1", 0), MAGICS):
+        assert [listener_module.OPEN_FILES, 524_288] == file_limits
+
+
+async def test_a_flood_leaves_most_files_of_a_low_hard_limit_free(nursery, file_limits):
+    file_limits[:] = 100, 100
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        async with await trio.open_tcp_stream(*shared_listener.address) as oldest:
+            await oldest.send_all(b"AAA1")
+            await trio.testing.wait_all_tasks_blocked(0.05)
+            with ExitStack() as stack:
+                for _ in range(10):
+                    connect(stack, shared_listener.address).sendall(b"AAA1")
+                assert await is_closed(oldest)
         nursery.cancel_scope.cancel()
 
 
