@@ -73,6 +73,16 @@ def outage_leaves_no_time_to_reconnect(patch):
     patch.setattr(providers.Providers, "extend_claims", do_nothing)
 
 
+@caught_by(NamedTest(f"{DIRECT}a_provider_that_is_back_stays_while_the_others_reconnect"))
+def first_heartbeat_ends_the_extension(patch):
+    """A provider expires while the servers are still busy with the others' connections."""
+
+    def start_lease(self, holder, seconds):
+        self.claims.timers.start_lease(holder, seconds)
+
+    patch.setattr(kept_services.KeptServices, "_start_lease", start_lease)
+
+
 @caught_by(
     AgentlessRuns("Maintenance"),
     NamedTest(f"{DIRECT}maintenance_and_draining_outlast_a_restart_of_the_provider[servers]"),

@@ -123,6 +123,8 @@ class KeptServices:
 
     claims: KeptTable[Claim] = Factory(KeptTable)
     overrides: KeptTable[Overrides] = Factory(KeptTable)
+    extended_until: float = 0.0
+    """The cluster time before which no claim expires; see `extend`."""
 
     @needs()
     def find(self, service_id: str, *, default_ids: bool = True) -> tuple[str, ...]:
@@ -174,6 +176,7 @@ class KeptServices:
             self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
         else:
             self.claims.hold(name, claim, evolve(holder, begins=True), ttl=ttl_of(service))
+        self._renew(name)
         self._write_instance(claim.key, report, retag=old is None)
         return index
 
@@ -194,8 +197,7 @@ class KeptServices:
         if (row := self._instance(key)) is None:
             return False
         for name in [claim] if claim else claims:
-            for holder, hold in self.claims.holds.where("key", name).items():
-                self.claims.timers.start_lease(holder, hold.ttl)
+            self._renew(name)
         if {state.status for state in row.checks if state.kind == TtlCheck.KIND} - {report.status}:
             self._write_instance(key, report)
         return True
@@ -231,14 +233,27 @@ class KeptServices:
         """Let claims expire in `seconds` at the latest, because their connections have closed."""
         for holder in holders:
             if self._is_current(holder) and self.claims.timers.seconds_left(holder.id) > seconds:
-                self.claims.timers.start_lease(holder.id, seconds)
+                self._start_lease(holder.id, seconds)
 
     @quorum.command
     @urgent
     def extend(self, seconds: float) -> None:
-        """Give each claim its whole TTL, or at least the usual one, plus these seconds."""
+        """Give each claim its whole TTL, or at least the usual one, plus these seconds.
+
+        No claim expires within `seconds`, even if its provider is back: while the others still
+        reconnect, the servers may be too busy for its next heartbeat.
+        """
         for holder, hold in self.claims.holds.scan().items():
-            self.claims.timers.start_lease(holder, max(hold.ttl, TTL_SECONDS) + seconds)
+            self._start_lease(holder, max(hold.ttl, TTL_SECONDS) + seconds)
+        if self.claims:
+            self.extended_until = max(self.extended_until, now().time + seconds)
+
+    def _renew(self, claim: str) -> None:
+        for holder, hold in self.claims.holds.where("key", claim).items():
+            self._start_lease(holder, hold.ttl)
+
+    def _start_lease(self, holder: str, seconds: float) -> None:
+        self.claims.timers.start_lease(holder, max(seconds, self.extended_until - now().time))
 
     def _is_current(self, holder: Holder) -> bool:
         """Return whether a block has a claim, and has not written it again since this attempt."""
@@ -314,6 +329,8 @@ class KeptServices:
                 self._write_instance(row.key, retag=True)
             return
         self._keep_overrides(row.key, OVERRIDES_SECONDS)
+        if not self.claims:
+            self.extended_until = 0.0  # 0.10 loads a snapshot only if this part is as new
         if not row.is_revoked:
             _services().deregister_service(node_name_of(row.service), row.service.id)
         self._remove_node_if_empty(node_name_of(row.service))

@@ -31,6 +31,7 @@ from catalog import (
     TcpCheck,
     TtlCheck,
 )
+from catalog._node import providers
 from catalog._node.providers import Providers
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Services, Token, Tokens
@@ -182,6 +183,29 @@ async def test_an_outage_expires_nobody_who_reconnects_slowly(
         await trio.sleep(15)
         assert before == await cluster.nodes["s1"].lookup("web")
         assert 10 == len(before.instances)
+
+
+async def test_a_provider_that_is_back_stays_while_the_others_reconnect(
+    autojump_clock, monkeypatch
+):
+    """Busy servers lose its connection again. Each provider here stands for 300."""
+    monkeypatch.setattr(providers, "RESTART_SECONDS", 300 * providers.RESTART_SECONDS)
+    async with open_site() as (cluster, programs):
+        await programs.provide(pod(1, CHECKED))
+        killed = await programs.provide(pod(2, CHECKED))
+        before = await cluster.nodes["s1"].lookup("web")
+        for name in SERVERS:
+            await cluster.crash(name)
+        for name in SERVERS:
+            cluster.start_soon(name)
+        await trio.sleep(15)
+
+        programs.kill(killed)
+        programs.cut_connections(20)
+        await trio.sleep(30)
+        assert before == await cluster.nodes["s1"].lookup("web")
+        await trio.sleep(30)
+        assert before.instances[:1] == (await cluster.nodes["s1"].lookup("web")).instances
 
 
 @pytest.mark.long
