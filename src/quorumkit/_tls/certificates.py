@@ -28,6 +28,8 @@ FilePath: TypeAlias = str | PathLike[str]
 
 HANDSHAKE_ROUNDS = 2
 """The number of exchanges in the in-memory handshake; TLS 1.3 needs one round trip."""
+X509_INVALID_PURPOSE = 26
+"""OpenSSL's verification code for a certificate that lacks an extended key usage."""
 PEM_CERTIFICATE = re.compile(
     rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL
 )
@@ -159,21 +161,27 @@ class Certificates:
     ) -> None:
         """Let a subclass see a new certificate, and refuse it with `ValueError`."""
 
-    def _verification_errors(
-        self, client: ssl.SSLContext, server: ssl.SSLContext
-    ) -> dict[str, str]:
-        """Return why a peer with our CA file would refuse our certificate, for each key usage."""
+    def _verify_renewal(self, client: ssl.SSLContext, server: ssl.SSLContext) -> None:
+        """Raise `ValueError` if a peer with our CA file would refuse the new certificate.
+
+        Peers may trust other CAs than we do, so the old certificate must be better: it has not
+        expired, and does not have the same flaw.
+        """
+        if self._expiries[0].time < datetime.now(UTC):
+            return
+        old_code, old_flaw = _handshake_error(self._client, self._server)
+        if old_code == X509_INVALID_PURPOSE and not self.served_names:
+            old_flaw = ""  # a client does not need serverAuth
         trusting_client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         trusting_server = self._context(ssl.PROTOCOL_TLS_SERVER)
         trusting_client.verify_mode = trusting_server.verify_mode = ssl.CERT_NONE
-        ends = {"clientAuth": (trusting_client, server), "serverAuth": (client, trusting_server)}
-        errors = {}
+        ends = {"clientAuth": (trusting_client, server)}
+        if self.served_names:
+            ends["serverAuth"] = client, trusting_server
         for usage, contexts in ends.items():
-            try:
-                _handshake_in_memory(*contexts)
-            except ssl.SSLError as error:
-                errors[usage] = getattr(error, "verify_message", "") or str(error.reason)
-        return errors
+            _, flaw = _handshake_error(*contexts)
+            if flaw and flaw != old_flaw:
+                raise ValueError(f"peers would refuse it for {usage}: {flaw}")
 
     def expiries(self) -> tuple[Expiry, ...]:
         """Return when the current certificate and certificate authority expire."""
@@ -236,6 +244,17 @@ def _handshake_in_memory(
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
     return client
+
+
+def _handshake_error(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[int, str]:
+    """Return OpenSSL's verification code and the reason if a handshake fails, or else `(0, "")`."""
+    try:
+        _handshake_in_memory(client, server)
+    except ssl.SSLCertVerificationError as error:
+        return error.verify_code, error.verify_message
+    except ssl.SSLError as error:
+        return 0, str(error.reason)
+    return 0, ""
 
 
 @frozen

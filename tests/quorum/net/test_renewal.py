@@ -105,6 +105,56 @@ def test_a_client_of_a_ca_that_only_the_servers_trust_is_renewed(issuer):
     assert is_renewed(tls)
 
 
+def test_a_client_without_server_authentication_must_keep_client_authentication(issuer):
+    tls = issue(issuer, "web", usages=[CLIENT_AUTH], until=NOW + DAY)
+    replace_files(tls, issue(issuer, "web", usages=[SERVER_AUTH]))
+    assert not is_renewed(tls)
+
+
+async def test_a_single_server_that_never_had_client_authentication_is_renewed(issuer):
+    tls = issue(issuer, "ann", ROLE, usages=[SERVER_AUTH], until=NOW + DAY)
+    TcpLinks("ann", "test", tls=tls, bind=("127.0.0.1", 0))
+    replace_files(tls, issue(issuer, "ann", ROLE, usages=[SERVER_AUTH]))
+    assert is_renewed(tls)
+
+
+def test_an_expired_certificate_is_not_preferred_to_one_from_an_unknown_ca(issuer, monkeypatch):
+    """The clients have moved to a CA of their own, which only the servers' CA files contain."""
+
+    class Later(dt.datetime):
+        @classmethod
+        def now(cls, tz=None):
+            return super().now(tz) + 2 * DAY
+
+    monkeypatch.setattr("quorumkit._tls.certificates.POLL_SECONDS", 0.0)
+    tls = issuer.issue_client("web")
+    replace_files(tls, issue(issuer, "web", ca="foreign"))
+    assert not is_renewed(tls)
+    monkeypatch.setattr("quorumkit._tls.certificates.datetime", Later)
+    assert is_renewed(tls)
+
+
+async def test_each_step_of_a_ca_rotation_is_adopted(issuer, server_tls, caplog):
+    old_ca, new_ca = issuer.ours.cert_pem.bytes(), issuer.foreign.cert_pem.bytes()
+    renewed = issue(issuer, "ann", ROLE, ca="foreign")
+    for files, trusted in [
+        ({server_tls.ca: old_ca + new_ca}, 2),
+        ({server_tls.cert: renewed.cert.read_bytes(), server_tls.key: renewed.key.read_bytes()}, 2),
+        ({server_tls.ca: new_ca}, 1),
+    ]:
+        for file, content in files.items():
+            issuer.write(content).replace(file)
+        assert trusted == len(server_tls.client_context().get_ca_certs())
+    assert is_renewed(server_tls)
+    assert [] == caplog.records
+
+
+def test_loading_the_files_makes_no_handshake(issuer, monkeypatch):
+    """Each new client would pay for it."""
+    monkeypatch.setattr("quorumkit._tls.certificates._handshake_in_memory", pytest.fail)
+    issuer.issue_client("web")
+
+
 @pytest.mark.long
 def test_a_certificate_is_adopted_once_it_becomes_valid(issuer, monkeypatch, caplog):
     """The issuer's clock is ahead of ours. The repeated attempts are not logged."""
