@@ -168,9 +168,11 @@ def _name_of(job: Any) -> str:
 def _module_of(job: Any) -> str:
     """Return the name under which the job's module would be imported, even if it is a script."""
     namespace = getattr(inspect.unwrap(job), "__globals__", {})
-    if job.__module__ not in SCRIPT_MODULES or "__file__" not in namespace:
+    # Python deletes `__file__` after a script's last line, although its threads may still run.
+    path = namespace.get("__file__") or getattr(namespace.get("__loader__"), "path", None)
+    if job.__module__ not in SCRIPT_MODULES or path is None:
         return str(job.__module__)
-    file, package = Path(namespace["__file__"]), namespace.get("__package__")
+    file, package = Path(path), namespace.get("__package__")
     if not package and file.stem == "__main__":  # Python was given a directory or a zip file
         package = file.absolute().parent.stem
     return f"{package}.{file.stem}" if package else file.stem

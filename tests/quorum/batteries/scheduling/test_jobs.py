@@ -836,7 +836,7 @@ def test_what_open_returns_can_be_closed():
 
 
 SCRIPT = """
-import multiprocessing
+import multiprocessing, sys, threading
 from tempfile import mkdtemp
 from quorum.batteries import Schedules, every
 from quorum.blocking import serve
@@ -848,7 +848,9 @@ def main():
     with serve(Schedules(), data_dir=mkdtemp(dir=".")) as schedules, every(schedules, 1e6, job):
         print(*next(filter(None, schedules.watch(Schedules.jobs))), flush=True)
 
-if __name__ == "__main__":
+if __name__ == "__main__" and "--late" in sys.argv:
+    threading.Thread(target=lambda: (threading.main_thread().join(), main())).start()
+elif __name__ == "__main__":
     main()
     worker = multiprocessing.get_context("spawn").Process(target=main)
     if not __file__.endswith("__main__.py"):  # a worker does not import that file
@@ -863,8 +865,9 @@ if __name__ == "__main__":
         (["shop/poll.py"], ["poll.job"] * 2),
         (["-m", "shop.poll"], ["shop.poll.job"] * 2),
         (["shop"], ["shop.__main__.job"]),
+        (["shop/poll.py", "--late"], ["poll.job"]),
     ],
-    ids=["file", "module", "directory"],
+    ids=["file", "module", "directory", "after the last line"],
 )
 def test_the_job_of_a_script_is_named_as_if_the_script_were_imported(tmp_path, arguments, names):
     """So two scripts have two jobs, and a script shares its job with a spawned worker."""
