@@ -57,6 +57,8 @@ class ServiceHealth:
         self._next_barrier_at = self._hello_reply_expires_at = -inf
         self._cached_hello_reply: list[Any] = []
         self._late_checks = 0
+        self._library_release = shown_release()
+        """Read at the start, because an upgrade replaces the package while this process runs."""
 
     async def read_barrier(self) -> None:
         """Wait until the state is current, or send the request elsewhere if this server lags.
@@ -130,7 +132,7 @@ class ServiceHealth:
             self._unconnected_voters(),
             snapshot_error,
             self._library_versions(),
-            shown_release(),
+            self._library_release,
         )
         return [
             *protocol.VERSIONS,
