@@ -54,6 +54,16 @@ def long_stop_timeout() -> None:
     patch(server, "FINISH_SECONDS_MAX", 120)
 
 
+def slow_writes() -> None:
+    apply = PageMachine.apply
+
+    def apply_slowly(self, entries):
+        time.sleep(0.6 if is_switched_on("slow") else 0)
+        return apply(self, entries)
+
+    patch(PageMachine, "apply", apply_slowly)
+
+
 def few_files() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (160, 160))
 

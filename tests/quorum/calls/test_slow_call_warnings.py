@@ -76,6 +76,23 @@ async def test_each_slow_query_is_named_once_a_minute(kind, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("kind", [Ledger, ThreadedLedger])
+async def test_a_quick_query_with_a_large_result_is_named(kind, tmp_path, caplog):
+    """Commands wait while the result is copied."""
+
+    class SlowToCopy:
+        def __deepcopy__(self, _memo):
+            NOW[0] += 2.0
+
+    def everything(_ledger):
+        return [*range(100_000), SlowToCopy()]
+
+    async with quorum.serve(kind(), data_dir=tmp_path) as ledger:
+        await ledger.read(everything)
+
+    assert [everything.__qualname__] == logged(caplog, "slow_query", "query")
+
+
+@pytest.mark.parametrize("kind", [Ledger, ThreadedLedger])
 async def test_each_slow_command_is_named_once_a_minute(kind, tmp_path, caplog):
     """Neither the disk nor a query gets the blame."""
     async with quorum.serve(kind(), data_dir=tmp_path) as ledger:
