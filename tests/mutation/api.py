@@ -133,7 +133,10 @@ def api_key_expires_late(patch):
 
 
 @caught_by(
-    Procedure("roll_back", "No server stops|Nothing new before|Releases work|Calls succeed"),
+    Procedure(
+        "roll_back",
+        "No server stops|Some server is ready|Nothing new before|Releases work|Calls succeed",
+    ),
     NamedTest(
         "tests/quorum/calls/test_releases.py::test_nothing_new_is_written_before_the_upgrade"
     ),
