@@ -39,7 +39,7 @@ from catalog.testing import open_cluster
 from quorum._objects.replicated_object import Replicated
 from quorumkit import background_tasks, free_ports
 from tests.catalog.client.programs import SERVERS, Programs
-from tests.quorum.calls.load import compute, flood
+from tests.quorum.calls.load import burst, compute, flood
 
 WEB = Service("web", address="10.0.0.7", port=80)
 CHECKED = evolve(WEB, checks=[TtlCheck(10, status=Status.PASSING)])
@@ -104,6 +104,22 @@ async def test_a_program_that_overloads_the_servers_keeps_its_instance_and_lock(
         async with client.lock("a"):
             await assert_unchanged(client, overload)
     assert min(outcomes["success"], outcomes["Overloaded"]) > outcomes.total() / 3
+
+
+async def test_the_extension_of_ttls_does_not_wait_behind_a_servers_other_writes(autojump_clock):
+    """After an election, the providers would expire while it waits."""
+    written = []
+
+    async def write():
+        written.append(await agent.put("key", b""))
+
+    async with open_cluster() as cluster, trio.open_nursery() as nursery:
+        agent = cluster.nodes["s1"]
+        await write()
+        nursery.start_soon(burst, write, 200)
+        await trio.testing.wait_all_tasks_blocked()
+        await agent.do(KeptServices.extend, 1.0)
+        assert len(written) < 50
 
 
 @pytest.mark.long

@@ -8,9 +8,11 @@ from threading import Event
 
 import pytest
 import trio
-from attrs import define
+from attrs import Factory, define
 
 import quorum
+from quorum._calls import throttle
+from quorum._replica import replica as replica_module
 from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls import test_releases as releases
 from tests.quorum.calls.load import (
@@ -106,6 +108,23 @@ async def test_slow_disks_are_no_overload_while_other_work_keeps_the_loop_busy(
 
 
 @both
+async def test_writes_share_batches_once_their_session_is_nearly_full(
+    kind, monkeypatch, autojump_clock
+):
+    """Each call arrives alone, and a round trip has more of them than a session has room for."""
+    monkeypatch.setattr(replica_module, "WINDOW_MAX", replica_module.WINDOW_MAX // 32)
+    monkeypatch.setattr(throttle, "BATCHES_MAX", throttle.BATCHES_MAX // 32)
+    async with (
+        cluster_with(disks := Disks()) as cluster,
+        caller_at(cluster.replicas["n1"], kind) as shop,
+    ):
+        disks.sync_seconds = lambda: 1.0
+        outcomes = await flood(partial(shop.do, Shop.order, 0.0), 50, 15)
+    assert outcomes.keys() == {"success"}
+    assert outcomes.slowest < 5
+
+
+@both
 async def test_a_pool_of_workers_recovers_from_a_stall(kind, autojump_clock):
     """The queue never empties, but must return to its order, or the oldest calls would starve."""
     early, late = Outcomes(), Outcomes()
@@ -156,13 +175,22 @@ async def test_calls_that_await_an_upgrade_delay_no_other_writes(kind, nursery, 
 
 
 @define
-class Reports:
-    def lookup(self) -> int:
-        return 1
-
-    def scan(self, number: int) -> int:
+class Archive:
+    def lookup(self, number: int) -> int:
         MAY_FINISH.wait(60)
         return number
+
+    @quorum.command
+    def clear(self) -> None:
+        pass
+
+
+@define
+class Reports:
+    archive: Archive = Factory(Archive)
+
+    def lookup(self) -> int:
+        return 1
 
     @quorum.command
     def clear(self) -> None:
@@ -174,7 +202,7 @@ MAY_FINISH = Event()
 
 @pytest.mark.parametrize("read", ["read", "read_stale"])
 async def test_slow_queries_do_not_delay_the_quick_ones_of_their_client(read):
-    """Twenty slow queries fill their own window, and end only after the quick ones."""
+    """Twenty slow queries fill their own window, and end after quick ones of the same name."""
     MAY_FINISH.clear()
     async with (
         cluster_with(Disks(), machine=Reports) as cluster,
@@ -184,8 +212,9 @@ async def test_slow_queries_do_not_delay_the_quick_ones_of_their_client(read):
         lookup = partial(getattr(client, read), Reports.lookup)
         await client.do(Reports.clear)
         await flood(lookup, 100, 0.05)
+        archive = client.part(lambda it: it.archive)
         for number in range(20):
-            nursery.start_soon(getattr(client, read), Reports.scan, number)
+            nursery.start_soon(getattr(archive, read), Archive.lookup, number)
         try:
             outcomes = await flood(lookup, 100, 0.2)
         finally:

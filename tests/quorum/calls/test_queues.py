@@ -9,17 +9,22 @@ from __future__ import annotations
 import time
 from functools import partial
 from itertools import count
+from random import Random
 from typing import ClassVar
 
 import pytest
+import trio
 from attrs import define
+from trio.testing import memory_stream_pair
 
 import quorum
 from quorum._remote import service
+from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls.load import (
     Disks,
     Shop,
     both,
+    burst,
     caller_at,
     client_of,
     cluster_with,
@@ -69,6 +74,36 @@ async def test_cheap_calls_whose_cost_is_their_decoding(monkeypatch, autojump_cl
     ):
         monkeypatch.setattr(service, "_decode_call", decode_slowly)
         await check_twice_the_capacity(partial(shop.do, Shop.order, 0.0), 50)
+
+
+@pytest.mark.parametrize("break_at", [3.15, 3.3, 3.45])
+async def test_work_whose_report_is_lost_with_a_connection(break_at, autojump_clock):
+    """Repeated writes are answered at once, which must not make the server look idle."""
+    streams = []
+
+    async def open_stream(_address):
+        await trio.sleep(1 if streams else 0)
+        ours, theirs = memory_stream_pair()
+        streams.append(ours)
+        nursery.start_soon(replica.serve_client, theirs)
+        return ours
+
+    async def break_connection():
+        await trio.sleep(break_at)
+        await streams[0].aclose()
+
+    async with (
+        cluster_with(Disks()) as cluster,
+        background_tasks() as nursery,
+        client_of(replica := cluster.replicas["n1"]) as bystander,
+        quorum.connect("n1:1", open_stream=open_stream, random=Random(0)) as client,
+    ):
+        nursery.start_soon(burst, partial(client.do, Shop.order, 0.04), 300)
+        nursery.start_soon(break_connection)
+        outcomes = await flood(partial(bystander.do, Shop.order, 0.0), 2, 8)
+        nursery.cancel_scope.cancel()
+    assert len(streams) == 2
+    assert outcomes.slowest < 3.5
 
 
 @define
