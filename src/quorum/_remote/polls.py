@@ -77,7 +77,7 @@ class _Poll(Watcher):
     slot: Hashable = None
     """The key of the client's last result in `SentRows`, if it accepts patches."""
     outcome: Any = None
-    """In the queue: an answer, a `Patch`, a `_Failure`, `_MUST_RUN`, or None for no change."""
+    """In the queue: an answer, a `Patch`, a `_Failure`, `_MUST_RUN`, or `POLL_AGAIN`."""
     scope: trio.CancelScope | None = None
     """Cancels the poll's task, if it has one."""
 
@@ -195,7 +195,8 @@ class Polls:
 
     def expire(self, *, within: float) -> None:
         """Report no change to the polls whose time is up within this many seconds."""
-        self._end_waits(None, trio.current_time() + within - protocol.LONG_POLL_SECONDS)
+        received_before = trio.current_time() + within - protocol.LONG_POLL_SECONDS
+        self._end_waits(protocol.POLL_AGAIN, received_before)
         self._sent_rows.trim()
 
     def interrupt(self, error: Exception) -> None:
@@ -352,7 +353,7 @@ class Polls:
     async def _encode_rows(self, poll: _Poll, rows: Rows) -> Patch | bytes | None:
         base = self._base_of(poll)
         if base is not None and rows.is_same(base):
-            return None
+            return protocol.POLL_AGAIN
         return await self._watches().runner.patch(poll.query, rows, base)
 
     def _answer_with_patch(self, poll: _Poll, patch: Patch) -> bytes | None:
@@ -362,11 +363,11 @@ class Polls:
         answer = patch.to_bytes(poll.digest)
         digest = patch.rows.digest if patch.spans is None else digest_of_answer(answer)
         self._sent_rows.keep(poll.slot, digest, patch.rows)
-        return None if digest == poll.digest else answer
+        return protocol.POLL_AGAIN if digest == poll.digest else answer
 
 
 def _if_new(poll: _Poll, answer: bytes) -> bytes | None:
-    return None if digest_of_answer(answer) == poll.digest else answer
+    return protocol.POLL_AGAIN if digest_of_answer(answer) == poll.digest else answer
 
 
 def _failure(error: Exception) -> _Failure:

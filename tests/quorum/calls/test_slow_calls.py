@@ -12,8 +12,8 @@ from attrs import define, field
 import quorum
 from quorum import Unavailable, blocking, command, migration
 from quorum._remote import service
-from quorum._remote.core import client as client_core
 from quorum._remote.core import connection
+from quorum._remote.core import output as client_output
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 
@@ -160,7 +160,7 @@ async def test_the_reply_to_a_cancellation_is_not_mistaken_for_the_member_list(
         return await perform(self, request, connection, number)
 
     monkeypatch.setattr(service.Service, "_perform", greet_slowly)
-    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(client_output, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(connection, "HELLO_CHECKS", 1)
     monkeypatch.setattr(connection, "SILENT_CHECKS_MAX", 600)
     async with sales(tmp_path) as (_, client):
@@ -205,7 +205,7 @@ class Blocker:
 
 async def test_a_query_that_blocks_its_server_is_answered(monkeypatch):
     """The client takes the server for dead, and its retry runs in a thread."""
-    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(client_output, "CHECK_SECONDS", 0.05)
     address, options = parts()
     with blocking.open_replica("a", Blocker(), **options):  # in another thread than the client
         async with quorum.connect(address, timeout=10) as client:

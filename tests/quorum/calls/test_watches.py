@@ -247,7 +247,7 @@ async def test_idle_watches_of_a_client_share_their_read_barriers(monkeypatch):
         watchers, watch = Watchers(replica, nursery), client.watch(Shop.all_flags)
         watchers.follow(watch)
         await until(watchers.are_idle)
-        (request,) = client._shared.driver._core._requests
+        (request,) = client._shared.driver._core._queues.requests
         number = request.number
         await trio.sleep(0.1)
         assert request.number == number

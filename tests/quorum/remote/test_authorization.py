@@ -207,7 +207,7 @@ async def test_the_handshake_does_not_quote_a_value_that_cannot_be_saved():
         with pytest.raises(quorum.errors.SnapshotFailed):
             await replica.server.take_snapshot()
         await client.status()
-        greeting = client._shared.driver._core._current.hello_reply
+        greeting = client._shared.driver._core._pool.current.hello_reply
         assert greeting.why_not_saved == "see the server's log"
 
 

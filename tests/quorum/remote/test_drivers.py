@@ -15,7 +15,7 @@ import trio
 import quorum
 from quorum import aio, blocking
 from quorum._remote import protocol, service_health
-from quorum._remote.core import client as client_core
+from quorum._remote.core import output as client_output
 from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
 from quorum.batteries import Leases, Lock, hold
@@ -126,7 +126,7 @@ def test_a_lock_is_renewed_while_the_loop_is_blocked(address):
 
 def test_an_idle_blocking_client_keeps_refreshing_the_member_list(address, monkeypatch):
     """No caller reads its socket then."""
-    monkeypatch.setattr(client_core, "CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(client_output, "CHECK_SECONDS", 0.05)
     take, greeted = ClientConnection._handle_hello_reply, threading.Event()
 
     def noting(connection, reply):

@@ -93,7 +93,7 @@ def _check_healthy_end(world: World, home: str | None) -> None:
     else:
         require(world.server == world.cluster.leader, "Leader", "the client stays at a follower")
     require(len(world.wires) == 1, "No leak", f"{len(world.wires)} connections are open")
-    require(not world._core._requests, "No leak", "requests are left over")
+    require(not world._core._queues.requests, "No leak", "requests are left over")
 
 
 def _inject_fault(world: World) -> None:

@@ -8,8 +8,9 @@ from math import inf
 from typing import Any
 
 from quorum._remote.core.choice import Dial
-from quorum._remote.core.client import ClientCore, Disconnect, Transmit
+from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
+from quorum._remote.core.output import Disconnect, Transmit
 from quorum._remote.core.requests import RemoteCall
 
 

@@ -10,8 +10,9 @@ import trio
 
 from quorum._objects.large_results import decode_command_result, is_large_answer
 from quorum._remote.core.choice import Dial
-from quorum._remote.core.client import ClientCore, closed
+from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
+from quorum._remote.core.queues import closed
 from quorum._remote.core.requests import RemoteCall
 from quorum._remote.drivers.base import ClientDriver
 from quorumkit._dialer import DialError, on_trio
