@@ -1,4 +1,4 @@
-"""`do`, `read` and `watch` on a server. A remote client has its own sessions and batches.
+"""`do`, `read` and `watch` on a server. A remote client has its own batches and retries.
 
     do -> releases (encodes the call) -> batches -> session -> retry -> a server
 

@@ -36,6 +36,7 @@ class Request(IntEnum):
 
     OPEN = 1
     KEEP_ALIVE = 2
+    """Only `open_session` of 0.10 and earlier sends this, but logs may contain it."""
     COMMAND = 3
     CLOSE = 4
 
@@ -57,11 +58,6 @@ def open_request(session: int, ttl_ms: int = 0) -> bytes:
     sequence numbers may run ahead of `first_unacked`.
     """
     return _header(Request.OPEN, session, 0, 0) + _TTL.pack(ttl_ms)
-
-
-def keep_alive_request(session: int, first_unacked: int) -> bytes:
-    """Encode a keepalive, whose result is None."""
-    return _header(Request.KEEP_ALIVE, session, 0, first_unacked)
 
 
 def command_request(session: int, sequence: int, first_unacked: int, command: bytes) -> bytes:

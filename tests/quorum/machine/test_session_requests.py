@@ -15,7 +15,6 @@ from quorum._machine.session_requests import (
     Request,
     close_request,
     command_request,
-    keep_alive_request,
     open_request,
     parse,
     parse_ttl,
@@ -40,6 +39,11 @@ def test_session_control_requests_carry_only_their_own_fields():
     assert 250 == parse_ttl(open_request(7, 250))
     assert (Request.KEEP_ALIVE, 7, 0, 3) == parse(keep_alive_request(7, 3))
     assert (Request.CLOSE, 7, 0, 0) == parse(close_request(7))
+
+
+def keep_alive_request(session, first_unacked):
+    """A keepalive, as 0.10 sends it."""
+    return header(Request.KEEP_ALIVE, session, 0, first_unacked)
 
 
 def header(kind, session=0, sequence=0, below=0, payload=b""):

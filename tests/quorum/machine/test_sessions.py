@@ -17,7 +17,6 @@ from quorum._machine.session_requests import (
     MAGIC,
     close_request,
     command_request,
-    keep_alive_request,
     open_request,
     parse,
 )
@@ -25,6 +24,7 @@ from quorum._machine.sessions import ALREADY_ACKNOWLEDGED, EXPIRED, Sessions
 from quorum._machine.state_machine import snapshot_bytes
 from quorum.core import Entry, Kind
 from quorum.lowlevel import CommandMachine, Entries, Failed, WithoutResult
+from tests.quorum.machine.test_session_requests import keep_alive_request
 from tests.simulation.raft.world import run
 
 SECOND = 1_000

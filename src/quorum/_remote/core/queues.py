@@ -19,6 +19,7 @@ from random import Random
 from typing import Any, Final
 
 from quorum._calls.retry import backoff_delays, indeterminate
+from quorum._calls.session import SessionWindow
 from quorum._calls.throttle import QUERY_WINDOW_MIN, UNLIMITED, Throttle
 from quorum._core.messages import ClusterId
 from quorum._remote import protocol
@@ -37,7 +38,6 @@ from quorum._remote.core.requests import (
     RemoteCall,
     in_batches,
 )
-from quorum._remote.core.session import SessionWindow
 from quorum.errors import ClusterRecovered, ConfigError, Denied, Stopped
 
 OUTPUT_BYTES_MAX: Final = 256 << 10
@@ -155,7 +155,7 @@ class RequestQueues:
             if self.session_request not in self.requests:
                 self._open_session(now)
             return
-        while self.unsequenced_writes and session.has_capacity:
+        while self.unsequenced_writes and session.free_slots > 0:
             if (request := self.unsequenced_writes.popleft()).pending_count:
                 request.session, request.sequence = session, session.allocate_sequence()
                 self.ready.append(request)
