@@ -51,6 +51,7 @@ from catalog.errors import (
 )
 from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN, IDLE_PAUSE_FACTOR
 from quorumkit._error_codes import ErrorCode, code_of
+from quorumkit._errors import first_error
 from quorumkit._net.addresses import (
     Address,
     format_address,
@@ -120,10 +121,15 @@ class RemoteAgent:
     async def start(self, *, wait: bool) -> None:
         """Make the first connection; see `connect`."""
         await self._find_reachable(self._configured_addresses, self._timeout if wait else 0.0)
-        with suppress(NoServers):
-            await self._discover_servers(self._configured_addresses)
-        if len(self._configured_addresses) == 1:
-            await self._prefer_if_server(self._configured_addresses[0])
+        try:
+            async with trio.open_nursery() as questions:  # together, they take one round trip
+                if len(self._configured_addresses) == 1:
+                    questions.start_soon(self._prefer_if_server, self._configured_addresses[0])
+                with suppress(NoServers):
+                    await self._discover_servers(self._configured_addresses)
+        except ExceptionGroup as errors:
+            error = first_error(errors)
+            raise error from error.__cause__  # callers must get it without the group
         self.nursery.start_soon(self._watch_agent)
 
     def default_token(self) -> str:

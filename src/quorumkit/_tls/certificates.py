@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import ssl
 import time
@@ -10,8 +11,8 @@ from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import lru_cache
 from math import inf
-from os import PathLike
 from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
@@ -24,7 +25,7 @@ from quorumkit._net.streams import Encryption, TlsStream
 from quorumkit._tls.secret import SECRET_OPTIONS
 from quorumkit._tls.tls_contexts import PrivateContext, SecretContext
 
-FilePath: TypeAlias = str | PathLike[str]
+FilePath: TypeAlias = str | os.PathLike[str]
 
 HANDSHAKE_ROUNDS = 2
 """The number of exchanges in the in-memory handshake; TLS 1.3 needs one round trip."""
@@ -43,6 +44,9 @@ WARNING_SECONDS = 30 * DAY_SECONDS
 POLL_SECONDS = 5.0
 EXPIRY_METRIC = "certificate_expiry_seconds"
 EXPIRY_HELP = "Seconds until a certificate expires; negative after that."
+
+SECRETS_MAX = 8
+"""The number of secrets whose contexts are cached, because building them takes about 15 ms."""
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
@@ -75,7 +79,16 @@ def _ssl_object(connection: TlsStream | ssl.SSLObject) -> ssl.SSLObject:
 
 
 def secret_contexts(secret: str) -> Contexts:
-    """Return the contexts for a result of `read_secret`."""
+    """Return the contexts for a result of `read_secret`. All users in a process share them.
+
+    They never need renewing: their certificates do not expire, and a rotation changes `secret`.
+    """
+    return _secret_contexts_of(os.getpid(), secret)
+
+
+@lru_cache(maxsize=SECRETS_MAX)
+def _secret_contexts_of(_process: int, secret: str) -> Contexts:
+    """Build new contexts after a fork, at which another thread may have held OpenSSL's locks."""
     from quorumkit._tls.secret_keys import SecretCertificates  # noqa: PLC0415 - it needs an extra
 
     return SecretCertificates(secret)

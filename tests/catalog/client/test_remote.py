@@ -11,11 +11,38 @@ from attrs import evolve
 
 from catalog import Consistency, NoServers, Service
 from catalog._client.remote import WATCH_SECONDS, RemoteAgent
+from catalog._cluster.rpc.connections import Connections
 from catalog._node.local.registrar import Registrar
 from catalog._registry.keys.part import Keys
+from catalog.errors import Denied
 from catalog.operator import AgentStatus, Operator
 from catalog.testing import open_cluster
 from tests.catalog.jobs import Jobs
+
+
+async def test_a_new_client_asks_its_first_questions_in_one_round_trip(autojump_clock, monkeypatch):
+    """It asks for the servers, and whether its only address is one of them."""
+    send, asked_at = Connections.send, []
+
+    async def send_slowly(connections, address, call):
+        asked_at.append(trio.current_time())
+        await trio.sleep(0.1)
+        return await send(connections, address, call)
+
+    async with open_cluster(Jobs, servers=1, clients=0) as cluster:
+        monkeypatch.setattr(Connections, "send", send_slowly)
+        async with cluster.connect("s1"):
+            first, second = asked_at
+    assert first == second
+
+
+async def test_the_error_of_a_first_question_is_not_in_a_group(autojump_clock, monkeypatch):
+    """The caller of `connect` can catch it by its class."""
+    async with open_cluster(Jobs, servers=1, clients=0) as cluster:
+        monkeypatch.setattr(Connections, "send", Mock(side_effect=Denied("no")))
+        with pytest.raises(Denied):
+            async with cluster.connect("s1"):
+                pass
 
 
 @pytest.mark.long

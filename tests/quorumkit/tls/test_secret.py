@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from quorumkit._tls.certificates import SECRETS_MAX, secret_contexts
 from quorumkit._tls.secret import new_secret, read_secret
 from quorumkit._tls.secret_keys import SecretCertificates, derive_keys
 
@@ -67,3 +68,20 @@ def test_secret_files_may_use_any_windows_encoding(tmp_path, encoding):
     """In Windows PowerShell 5.1, `quorum secret > site.key` writes UTF-16."""
     (tmp_path / "site.key").write_bytes(f"{SECRET}\r\n".encode(encoding))
     assert [SECRET] == read_secret(None, tmp_path / "site.key", error=ValueError).split()
+
+
+def test_a_secret_gets_new_contexts_only_after_a_rotation_or_a_fork(monkeypatch):
+    """Building them is a large part of the cost of a new client."""
+    contexts = secret_contexts(SECRET)
+    assert secret_contexts(SECRET) is contexts
+    assert secret_contexts(f"{SECRET}\n{new_secret()}") is not contexts
+    monkeypatch.setattr("os.getpid", lambda: 0)
+    assert secret_contexts(SECRET) is not contexts
+
+
+def test_the_contexts_of_an_unused_secret_are_evicted():
+    """A process that lives through many rotations keeps only the latest ones."""
+    contexts = secret_contexts(SECRET)
+    for _ in range(SECRETS_MAX):
+        secret_contexts(new_secret())
+    assert secret_contexts(SECRET) is not contexts
