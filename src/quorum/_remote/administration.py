@@ -58,7 +58,8 @@ class Administration:
 
     async def _read_backup(self, connection: Connection, index: Index, offset: int) -> bytes:
         """Return a part of this client's snapshot, which is closed after its last part."""
-        if connection not in self._backups or self._backups[connection][0] != index:
+        open_index, _ = self._backups.get(connection, (None, None))
+        if open_index != index:
             raise Unavailable("the connection has changed during the backup")
         # Take it out during the read, so that no other task closes it.
         _, snapshot = opened = self._backups.pop(connection)
@@ -73,7 +74,8 @@ class Administration:
     def end_backup(self, connection: Connection) -> None:
         """Close the snapshot that this client reads, if any."""
         if connection in self._backups:
-            self._backups.pop(connection)[1].close()
+            _, snapshot = self._backups.pop(connection)
+            snapshot.close()
 
     async def _change_members(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
         """Change the members, unless an earlier attempt of the client has done so."""
@@ -84,7 +86,8 @@ class Administration:
             raise Overloaded("a membership change is in progress")
         names = statistics.members.everyone
         is_old_leaving = old not in names or (new, old) in statistics.members.replacing
-        if in_doubt and is_old_leaving and (not new or new in names):
+        has_new_joined = not new or new in names
+        if in_doubt and is_old_leaving and has_new_joined:
             return statistics.members_index
         if not new:
             return await server.remove_member(old)

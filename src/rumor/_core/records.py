@@ -48,8 +48,8 @@ FORWARDED_MAX = 64
 FLOORS_MAX = 4
 """The maximum number of processes per member whose version floors are kept."""
 
-STREAM_SHARE = 4
-"""The deltas of one frame take at most about this fraction of ``stream_bytes_max``."""
+STREAM_DIVISOR = 4
+"""The deltas of one frame take at most about ``stream_bytes_max`` divided by this."""
 
 
 def publish(state: State, key: str, value: bytes | None) -> None:
@@ -139,7 +139,7 @@ def compare(
 def deltas_after(state: State, bases: Iterable[RecordVersion]) -> tuple[RecordDelta, ...]:
     """Return the changes after these versions, as many as fit into a frame."""
     deltas: list[RecordDelta] = []
-    free_bytes = state.config.tuning.stream_bytes_max // STREAM_SHARE
+    free_bytes = state.config.tuning.stream_bytes_max // STREAM_DIVISOR
     for base in bases:
         record_set = state.records.sets.get(base.name)
         if (

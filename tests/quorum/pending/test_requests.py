@@ -267,15 +267,16 @@ async def test_closing_fails_pending_and_later_requests(pending, settle):
 
 async def test_answers_after_closing_are_ignored(pending):
     """A step that was in progress when the server stopped may still bring them."""
-    for ask in (lambda: pending.propose(b"a"), pending.read):
-        ask()
-        tag = gather_one(pending).tag
-        pending._submitted_groups.clear()
+    pending.propose(b"a")
+    pending.read()
+    proposal, read = pending.gather()
+    pending.close(stopped)
+    for tag in (proposal.tag, read.tag):
         pending.admit(tag, 10, 2)
         pending.answer(tag, 10)
         pending.refuse(Refuse(tag, Refusal.NOT_LEADER))
     pending.applied(*run_of(10, 2))
-    assert [] == pending._appended_groups
+    assert (0, float("inf")) == (len(pending), pending.deadline)
 
 
 def test_an_oversized_configuration_is_refused(pending):

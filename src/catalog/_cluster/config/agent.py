@@ -53,7 +53,7 @@ DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 """Matches a valid data centre name, which is also used as a DNS label."""
 
 POOL_BYTES_MAX = 60
-"""The maximum combined length of the cluster and data centre names, which each packet contains."""
+"""The maximum combined length of the cluster and data centre names. Packets carry their hash."""
 
 META_BYTES_MAX = 256
 """The maximum total length of the keys and values in `meta`, which must fit into one datagram."""

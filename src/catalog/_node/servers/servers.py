@@ -35,6 +35,7 @@ from catalog._node.servers.options import (
 )
 from catalog._node.servers.route import Handle, Route
 from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Token
 from catalog._registry.base import BaseRegistry
 from catalog._registry.calls import Reply
 from catalog._registry.indexes import Indexes
@@ -251,10 +252,10 @@ class Servers:
     async def _call_at(
         self, primary: Servers, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
-        """Make a call in the primary data centre. A token that it creates then works here too."""
+        """Make a call in the primary data centre. Wait for its copy if that matters here."""
         result = await primary._call(call_kind, method, args, kwargs)
-        if method is Tokens.set_token:
-            await self.wait_copied((args[0] if args else kwargs["token"]).accessor)
+        if wait_for_copy := _WAITS_FOR_COPY.get(method):
+            await wait_for_copy(self, *args, **kwargs)
         return result
 
     async def wait_copied(self, accessor: str) -> None:
@@ -423,6 +424,17 @@ def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
     """Return true if a replica has timed out although it has a leader, as in a busy process."""
     is_timeout = type(error) is Unavailable and handle is not route.client
     return is_timeout and handle.server.leader is not None
+
+
+async def _wait_for_token(secondary: Servers, token: Token, *_: object, **__: object) -> None:
+    """Wait until a token works in the data centre in which its creator is about to use it."""
+    await secondary.wait_copied(token.accessor)
+
+
+_WAITS_FOR_COPY: Final[dict[object, Callable[..., Awaitable[None]]]] = {
+    Tokens.set_token: _wait_for_token
+}
+"""What to wait for after the primary data centre has applied a command, given its arguments."""
 
 
 def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:

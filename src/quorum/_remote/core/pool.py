@@ -182,11 +182,8 @@ class ConnectionPool:
         if is_first_id:  # these requests were sent before the first election
             for request in connection.requests.values():
                 request.view.pin(cluster_id)
-        if (
-            connection is self.current
-            and not self._queues.requests
-            and not connection.suspect_reason
-        ):
+        is_idle = not self._queues.requests
+        if is_idle and connection is self.current and not connection.suspect_reason:
             self.choice.note_success(connection.server)
 
     # Losing a connection.

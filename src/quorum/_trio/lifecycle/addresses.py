@@ -35,20 +35,17 @@ async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.N
         announcer.update_membership(statistics.members, statistics.members_index)
         # A cluster that stores no addresses gets them from elsewhere, as a registry does by gossip.
         has_addresses = bool(statistics.members.addresses)
-        if (has_addresses or not statistics.members.everyone) and not (
-            statistics.searching or statistics.removed
-        ):
+        needs_addresses = has_addresses or not statistics.members.everyone
+        is_outside = statistics.searching or statistics.removed
+        if needs_addresses and not is_outside:
             announcer.dial_members()
         if has_addresses and statistics.leader is not None and statistics.caught_up:
             announcer.probe_members(nursery)
             if statistics.members.everyone == (statistics.name,):
                 announcer.probe_itself(nursery, statistics.server_id)
             address = announcer.new_own_address()
-            if (
-                address
-                and _may_store_address(statistics)
-                and last_stored != (statistics.term, address)
-            ):
+            was_stored = last_stored == (statistics.term, address)
+            if address and not was_stored and _may_store_address(statistics):
                 with trio.move_on_after(STORE_SECONDS_MAX), suppress(QuorumError):
                     await _store_address(loop, statistics, address)
                     last_stored = statistics.term, address
@@ -62,9 +59,8 @@ async def maintain_own_address(loop: Loop, announcer: Announcer, nursery: trio.N
 
 def _may_store_address(statistics: Statistics) -> bool:
     """Return whether this data directory owns the server's name, and no change is under way."""
-    return (
-        statistics.vote_counts or statistics.name in statistics.members.learners
-    ) and not statistics.members.joint
+    owns_name = statistics.vote_counts or statistics.name in statistics.members.learners
+    return owns_name and not statistics.members.joint
 
 
 async def _store_address(loop: Loop, statistics: Statistics, address: str) -> None:

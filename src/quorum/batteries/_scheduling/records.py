@@ -48,14 +48,20 @@ class JobRecord:
         last = self.status.last_run
         return last if last and last.outcome == "running" else None
 
+    @property
+    def newest_schedule(self) -> str:
+        """The schedule of the worker that has joined last, which is the one that applies."""
+        return next(reversed(self.workers.values()))
+
     def needs_plan(self, worker: str, now: datetime) -> bool:
         """Return True if this worker must compute the next due time. Else the stored one holds."""
         due, schedule = self.status.next_due, self.workers[worker]
         if due is None or (due <= now and self.is_settled(due)):
             return True
-        if self.planned_at and (self.planned_at - now).total_seconds() > 2 * TOLERANCE_SECONDS:
+        seconds_set_back = (self.planned_at - now).total_seconds() if self.planned_at else 0.0
+        if seconds_set_back > 2 * TOLERANCE_SECONDS:
             return True
-        return schedule != self.status.schedule and schedule == list(self.workers.values())[-1]
+        return schedule != self.status.schedule and schedule == self.newest_schedule
 
     def last_handled_due_time(self, now: datetime) -> datetime | None:
         """Return the end of the last settled period that has begun by now."""
