@@ -33,7 +33,7 @@ class Output:
     def __init__(self) -> None:
         self.effects: list[ClientEffect] = []
         self.deadline: float = inf
-        """The time of the earliest timer."""
+        """The time at which `step` must be called at the latest."""
         self.check_at: float = inf
         """The time of the next periodic check. A client without a connection or work has none."""
 

@@ -44,8 +44,8 @@ class ClientDriver(ABC):
                     self._disconnect(effect.connection)
                 elif type(effect) is Dial:
                     self._dial(effect)
-        if core.deadline < self._timer_at:
-            self._timer_at = core.deadline
+        if core.output.deadline < self._timer_at:
+            self._timer_at = core.output.deadline
             self._set_timer()
 
     def _on_timer(self) -> None:
