@@ -49,7 +49,7 @@ class ConnectionPool:
         for connection in self.connections[:]:
             if connection is not self.current and not connection.awaits_reply:
                 self._disconnect(connection)
-            elif connection.has_output:
+            elif connection.unsent_frames:
                 self._output.effects.append(Transmit(connection, connection.take_output()))
 
     def close(self) -> None:
