@@ -8,8 +8,9 @@ from math import inf
 from typing import Any
 
 from quorum._remote.core.choice import Dial
-from quorum._remote.core.client import ClientCore, Disconnect, Transmit
+from quorum._remote.core.client import ClientCore
 from quorum._remote.core.connection import ClientConnection
+from quorum._remote.core.output import Disconnect, Transmit
 from quorum._remote.core.requests import RemoteCall
 
 
@@ -43,8 +44,8 @@ class ClientDriver(ABC):
                     self._disconnect(effect.connection)
                 elif type(effect) is Dial:
                     self._dial(effect)
-        if core.deadline < self._timer_at:
-            self._timer_at = core.deadline
+        if core.output.deadline < self._timer_at:
+            self._timer_at = core.output.deadline
             self._set_timer()
 
     def _on_timer(self) -> None:
