@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.peers.hints import PIP_INSTALL
-from quorum._bench.cluster import Failed
+from quorum._cli.bench_harness.cluster import Failed
 from quorumkit._errors import first_error
 
 BENCHMARKS = {

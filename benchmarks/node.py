@@ -2,7 +2,7 @@
 
     python benchmarks/node.py --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --dir D
 
-This *node program* prints {"ev": "ready"} once it accepts commands; `quorum._bench.cluster`
+This *node program* prints {"ev": "ready"} once it accepts commands; `quorum._cli.bench_harness.cluster`
 describes the protocol. The commands are:
 
     {"cmd": "role"}         report this server's role
@@ -34,7 +34,7 @@ import trio
 from attrs import evolve
 
 from quorum import Config, QuorumError, Server
-from quorum._bench.load import Window, node_parser, say
+from quorum._cli.bench_harness.load import Window, node_parser, say
 from quorum._config import tuned
 from quorum.lowlevel import (
     Entries,

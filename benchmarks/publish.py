@@ -17,7 +17,7 @@ from benchmarks import picture, report
 from benchmarks.network.workloads import round_trip_ms
 from benchmarks.report import Recorded
 from benchmarks.show import DRIFT_WARNING, RATIO_HEADING, parser_for
-from quorum._bench.cluster import Failed
+from quorum._cli.bench_harness.cluster import Failed
 
 ROOT: Final = report.PAGE.parents[1]
 PAGES: Final = (ROOT / "README.md", ROOT / "docs" / "explanations" / "performance.md")

@@ -1,4 +1,4 @@
-"""Options and output shared by all benchmarks, in addition to `quorum._bench.show`."""
+"""Options and output shared by all benchmarks, in addition to `quorum._cli.bench_harness.show`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from quorum._bench.show import Columns, number, plot_file
+from quorum._cli.bench_harness.show import Columns, number, plot_file
 
 RATIO_HEADING = "ratio (95% interval)"
 DRIFT_MAX = 1.2

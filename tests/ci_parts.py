@@ -37,9 +37,9 @@ LONG_TESTS = {
         "tests/quorum/batteries/scheduling/test_jobs.py::*thread_pool_is_shut_down",
         "tests/quorum/batteries/scheduling/test_jobs.py::*waits_for_a_nightly_job",
         "tests/quorum/batteries/test_leases.py::test_only_a_watcher_that_does_not_read",
-        "tests/quorum/calls/test_stuck.py",
+        "tests/quorum/replica/test_stuck.py",
         "tests/quorum/core/extensions/test_clock.py::test_idle_timestamp_entries_back_off",
-        "tests/quorum/remote/test_client_limits.py::test_the_client_limit_follows",
+        "tests/quorum/client/test_client_limits.py::test_the_client_limit_follows",
         "tests/quorum/replica/test_replica.py::test_an_expired_session_is_replaced",
         "tests/quorum/storage/test_bootstrapping.py::test_all_servers_have_the_same_join",
         "tests/quorum/storage/test_crashes.py::test_every_flipped_bit",
@@ -69,7 +69,7 @@ LONG_TESTS = {
         "tests/quorum/test_program.py::test_an_edit_takes_effect",  # it needs real web servers
     ),
     "benchmarks": ("tests/project/test_benchmarks.py", "tests/quorum/cli/test_bench.py"),
-    "sqlite": ("apps/sqlite/", "tests/quorum/trio/test_snapshot_sender.py"),
+    "sqlite": ("apps/sqlite/", "tests/quorum/server/test_snapshot_sender.py"),
     "apps": ("apps/",),
 }
 """Patterns for the beginning of a long test's ID, by part. The first match decides."""

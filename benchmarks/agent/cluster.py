@@ -17,7 +17,7 @@ from typing import Any
 
 from attrs import define, field, frozen
 
-from quorum._bench.cluster import Failed
+from quorum._cli.bench_harness.cluster import Failed
 from quorumkit import free_ports
 
 LOAD = Path(__file__).resolve().parents[1] / "peers" / "bin" / "consul-load"

@@ -34,8 +34,8 @@ from benchmarks.agent.cluster import (
 from benchmarks.agent.workloads import WORKLOADS
 from benchmarks.peers.hints import report_missing
 from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
-from quorum._bench.cluster import Failed
-from quorum._bench.show import Bars, Progress, draw_charts
+from quorum._cli.bench_harness.cluster import Failed
+from quorum._cli.bench_harness.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "workload": "workload",

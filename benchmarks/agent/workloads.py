@@ -14,7 +14,7 @@ from typing import Any
 from attrs import frozen
 
 from benchmarks.agent.cluster import Cluster, Node, at
-from quorum._bench.cluster import Failed
+from quorum._cli.bench_harness.cluster import Failed
 
 VALUE = "v" * 100
 DNS_A, DNS_SRV = 1, 33

@@ -17,7 +17,7 @@ from attrs import Factory, define
 import catalog
 import quorum
 from benchmarks.show import parser_for
-from quorum._bench.cluster import READY_SECONDS_MAX, Node, run_node
+from quorum._cli.bench_harness.cluster import READY_SECONDS_MAX, Node, run_node
 from quorum.batteries import Lock, Table, hold
 from quorumkit import free_ports
 from quorumkit._tasks.nursery import background_tasks

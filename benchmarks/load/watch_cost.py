@@ -28,7 +28,7 @@ from benchmarks.peers.hints import report_missing
 from benchmarks.raft.calls import missing_peers
 from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
 from quorum import aio
-from quorum._bench.cluster import READY_SECONDS_MAX, Failed
+from quorum._cli.bench_harness.cluster import READY_SECONDS_MAX, Failed
 from quorum.batteries import Dict
 from quorumkit import free_ports
 

@@ -1,6 +1,6 @@
 """The load generator of the `network` benchmark, which is the same for every system.
 
-It executes the commands `lead`, `arrive` and `watch`; see `quorum._bench.cluster` for the protocol.
+It executes the commands `lead`, `arrive` and `watch`; see `quorum._cli.bench_harness.cluster` for the protocol.
 All hosts share one monotonic clock, so their times can be compared.
 """
 
@@ -17,7 +17,7 @@ from time import monotonic
 from typing import Protocol, TypeAlias
 
 from benchmarks.raft.orders import ORDER, Order
-from quorum._bench.load import orders, say
+from quorum._cli.bench_harness.load import orders, say
 
 KEY = "order"
 

@@ -37,7 +37,7 @@ from benchmarks.peers.etcd_server import describe_etcd
 from benchmarks.peers.hints import report_missing
 from benchmarks.raft.calls import missing_peers
 from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for
-from quorum._bench.cluster import Failed
+from quorum._cli.bench_harness.cluster import Failed
 
 NEEDS: Final = (
     "This benchmark needs Linux 5.19 or newer on x86-64 or ARM64, `unshare`, `ip` (iproute2),\n"

@@ -19,8 +19,8 @@ from benchmarks.hosts import ISOLATED, Host, create_network
 from benchmarks.network.delays import Delays
 from benchmarks.network.workloads import MACHINES, SYNC_MS, WORKLOADS, Workload, round_trip_ms
 from benchmarks.peers.etcd_server import etcd_command
-from quorum._bench.cluster import Failed, Node, run_node
-from quorum._bench.show import Progress
+from quorum._cli.bench_harness.cluster import Failed, Node, run_node
+from quorum._cli.bench_harness.show import Progress
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tls.secret import FILE_VARIABLE, new_secret
 

@@ -19,7 +19,7 @@ import trio
 
 from benchmarks.peers.etcd_node import wait_healthy
 from benchmarks.peers.etcd_server import etcd_command
-from quorum._bench.cluster import Node, run_node
+from quorum._cli.bench_harness.cluster import Node, run_node
 from quorumkit import free_ports
 from quorumkit._tasks.nursery import background_tasks
 

@@ -20,7 +20,7 @@ import aetcd  # type: ignore[import-untyped,import-not-found,unused-ignore]
 from benchmarks.peers.etcd_server import etcd_command
 from benchmarks.raft.application import Application
 from benchmarks.raft.orders import ORDER, Order, from_json, to_json
-from quorum._bench.load import node_parser, node_settings, orders, run_load, say
+from quorum._cli.bench_harness.load import node_parser, node_settings, orders, run_load, say
 from quorumkit import free_ports
 
 

@@ -29,7 +29,7 @@ from pysyncobj import (  # type: ignore[import-untyped,import-not-found,unused-i
 )
 
 from benchmarks.raft.orders import ORDER, Order
-from quorum._bench.load import Window, node_parser, run_load, say
+from quorum._cli.bench_harness.load import Window, node_parser, run_load, say
 
 
 class Counter(SyncObj):  # type: ignore[misc,unused-ignore]

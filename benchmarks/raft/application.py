@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from time import perf_counter, thread_time
 from typing import Any
 
-from quorum._bench.load import Window, say
+from quorum._cli.bench_harness.load import Window, say
 
 HANDLER_SECONDS = 0.02
 """The CPU time of one request in a busy worker."""

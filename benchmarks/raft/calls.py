@@ -57,8 +57,8 @@ from benchmarks.show import (
     parser_for,
     spread,
 )
-from quorum._bench.cluster import Cluster, Program, open_cluster
-from quorum._bench.show import (
+from quorum._cli.bench_harness.cluster import Cluster, Program, open_cluster
+from quorum._cli.bench_harness.show import (
     Bars,
     Progress,
     callers_text,

@@ -20,8 +20,8 @@ from benchmarks.peers.hints import report_missing
 from benchmarks.raft import store
 from benchmarks.raft.calls import ETCD, missing_peers
 from benchmarks.show import RATIO_HEADING, finish, paired_ratio, parser_for, spread
-from quorum._bench.cluster import Failed, Program, open_cluster
-from quorum._bench.show import Progress
+from quorum._cli.bench_harness.cluster import Failed, Program, open_cluster
+from quorum._cli.bench_harness.show import Progress
 
 CALLERS = 256
 CATCH_UP_SECONDS_MAX = 300

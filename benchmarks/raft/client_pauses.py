@@ -22,8 +22,8 @@ from typing import Any
 
 from benchmarks.hosts import ISOLATED, Host, create_network, obstacle, wait_until
 from benchmarks.peers.etcd_server import find_etcd
-from quorum._bench.cluster import Failed
-from quorum._bench.show import Progress
+from quorum._cli.bench_harness.cluster import Failed
+from quorum._cli.bench_harness.show import Progress
 
 PEERS = Path(__file__).parents[1] / "peers"
 OUR_PROBE = PEERS / "quorum_probe.py"

@@ -1,4 +1,4 @@
-"""The node programs for raw proposals, ours and the peers'. `quorum._bench.cluster` runs them.
+"""The node programs for raw proposals, ours and the peers'. `quorum._cli.bench_harness.cluster` runs them.
 
 You can compare any implementation, in any language, with ours in interleaved runs. It only has to
 handle the commands that `benchmarks/node.py` describes.
@@ -11,7 +11,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from quorum._bench.cluster import Program
+from quorum._cli.bench_harness.cluster import Program
 
 __all__ = ["OURS", "add_against", "go_peer", "parse_peer", "python_peer"]
 

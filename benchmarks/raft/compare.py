@@ -20,8 +20,8 @@ import trio
 from benchmarks.raft.cluster import OURS, add_against, parse_peer
 from benchmarks.raft.reads import KINDS
 from benchmarks.show import finish, parser_for, spread
-from quorum._bench.cluster import Program, open_cluster
-from quorum._bench.show import Progress, callers_text
+from quorum._cli.bench_harness.cluster import Program, open_cluster
+from quorum._cli.bench_harness.show import Progress, callers_text
 
 WORKLOADS = [
     *[("read", callers) for callers in (1, 16, 256)],

@@ -27,8 +27,8 @@ from benchmarks.raft import client_pauses
 from benchmarks.raft.cluster import OURS, add_against
 from benchmarks.show import finish, parser_for
 from quorum import Config
-from quorum._bench.cluster import Cluster, Node, Program, open_cluster
-from quorum._bench.show import Bars, Progress, draw_charts
+from quorum._cli.bench_harness.cluster import Cluster, Node, Program, open_cluster
+from quorum._cli.bench_harness.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "program": "program",

@@ -28,8 +28,8 @@ from benchmarks.agent import cluster as agents
 from benchmarks.peers.hints import report_missing
 from benchmarks.raft import store
 from benchmarks.show import finish, parser_for
-from quorum._bench.cluster import Failed, open_cluster
-from quorum._bench.show import Columns, Progress, duration_text
+from quorum._cli.bench_harness.cluster import Failed, open_cluster
+from quorum._cli.bench_harness.show import Columns, Progress, duration_text
 
 PER_COMMAND = 2000
 PER_NODE, PER_SERVICE, PER_TRANSACTION = 100, 10, 25

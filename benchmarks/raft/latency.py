@@ -22,8 +22,8 @@ import trio
 
 from benchmarks.raft.cluster import OURS, add_against
 from benchmarks.show import finish, parser_for
-from quorum._bench.cluster import open_cluster
-from quorum._bench.show import Bars, Progress, draw_charts
+from quorum._cli.bench_harness.cluster import open_cluster
+from quorum._cli.bench_harness.show import Bars, Progress, draw_charts
 
 COLUMNS = {"what": "what", "p50_ms": "p50 ms", "p99_ms": "p99 ms", "floors": "p50 / floor"}
 SIZE = 128

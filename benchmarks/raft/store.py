@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 
 from benchmarks.raft.orders import ORDER, Order
 from quorum import command
-from quorum._bench.cluster import Program
+from quorum._cli.bench_harness.cluster import Program
 
 PROGRAM = Program(
-    "quorum", (sys.executable, "-m", "quorum._bench.node", "benchmarks.raft.store:Store")
+    "quorum",
+    (sys.executable, "-m", "quorum._cli.bench_harness.node", "benchmarks.raft.store:Store"),
 )
 KEYS = [f"key-{number:04}" for number in range(1000)]
 VALUE = ORDER

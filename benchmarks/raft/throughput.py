@@ -21,8 +21,8 @@ import trio
 
 from benchmarks.raft.cluster import OURS, add_against
 from benchmarks.show import finish, parser_for, spread
-from quorum._bench.cluster import open_cluster
-from quorum._bench.show import Bars, Progress, callers_text, draw_charts, numbers
+from quorum._cli.bench_harness.cluster import open_cluster
+from quorum._cli.bench_harness.show import Bars, Progress, callers_text, draw_charts, numbers
 
 MANY = 100
 COLUMNS = {

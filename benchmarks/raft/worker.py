@@ -11,7 +11,7 @@ from typing import Any
 from benchmarks.raft.application import Application
 from benchmarks.raft.store import KEYS, VALUE, Store
 from quorum import aio
-from quorum._bench.load import node_parser, node_settings, orders, run_load, say
+from quorum._cli.bench_harness.load import node_parser, node_settings, orders, run_load, say
 
 
 async def work(settings: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ import trio
 from attrs import frozen
 
 import catalog
-from quorum._bench.cluster import (
+from quorum._cli.bench_harness.cluster import (
     READY_SECONDS_MAX,
     Cluster,
     Node,

@@ -21,7 +21,7 @@ import trio
 from benchmarks.peers.etcd_server import find_etcd
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import Browser, Loop, Request
-from quorum._bench.cluster import run_node
+from quorum._cli.bench_harness.cluster import run_node
 from quorumkit import free_ports
 
 VALUE = b"v" * 128

@@ -30,7 +30,7 @@ from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.http.server import serve_http
 from catalog_agent.registry import open_agent
-from quorum._bench.load import node_parser, say
+from quorum._cli.bench_harness.load import node_parser, say
 from quorumkit._system import switch_threads_often
 
 VALUE = b"v" * 128

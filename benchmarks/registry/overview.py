@@ -26,7 +26,7 @@ from benchmarks.registry import kv, size, waiting
 from benchmarks.registry.cluster import open_registry
 from benchmarks.registry.http import quantiles
 from benchmarks.show import finish, parser_for
-from quorum._bench.show import Bars, Progress, draw_charts
+from quorum._cli.bench_harness.show import Bars, Progress, draw_charts
 
 COLUMNS = {
     "figure": "figure",

@@ -18,7 +18,7 @@ import trio
 
 import catalog
 from benchmarks.node import read_commands
-from quorum._bench.load import say
+from quorum._cli.bench_harness.load import say
 from quorumkit._system import allow_open_files
 
 TTL_SECONDS: Final = 10

@@ -27,7 +27,7 @@ from benchmarks.raft.calls import missing_peers
 from benchmarks.registry import provider_host
 from benchmarks.registry.provider_host import HEARTBEAT_SECONDS, TTL_SECONDS
 from benchmarks.show import finish, parser_for
-from quorum._bench.cluster import Failed, Node, run_node
+from quorum._cli.bench_harness.cluster import Failed, Node, run_node
 from quorumkit._system import allow_open_files
 from quorumkit._tls.secret import new_secret
 

@@ -36,7 +36,7 @@ from catalog_agent.features.queries import (
     QueryService,
 )
 from catalog_agent.registry import AgentRegistry
-from quorum._bench.show import Progress
+from quorum._cli.bench_harness.show import Progress
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 180.0

@@ -39,7 +39,7 @@ from benchmarks.peers.hints import report_missing
 from benchmarks.show import RATIO_HEADING, drift_note, finish, paired_ratio, parser_for, spread
 from benchmarks.sqlite.django_page import find_postgresql, pages, postgresql
 from quorum import blocking
-from quorum._bench.show import numbers
+from quorum._cli.bench_harness.show import numbers
 from quorumkit import free_ports
 
 COLUMNS = {"what": "what", "callers": "callers", "rates": "per second", "ratio_cell": RATIO_HEADING}

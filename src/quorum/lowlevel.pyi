@@ -2,9 +2,9 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
-from quorum._calls.releases import activate_release as activate_release
 from quorum._calls.session import Session as Session
 from quorum._calls.session import open_session as open_session
+from quorum._client.client import Status as Status
 from quorum._core.messages import Entries as Entries
 from quorum._core.messages import Members as Members
 from quorum._core.raft import Statistics as Statistics
@@ -18,10 +18,10 @@ from quorum._objects.commands import encode as encode
 from quorum._objects.expiring import Expiring as Expiring
 from quorum._objects.guarded import attachment as attachment
 from quorum._objects.replicated_object import Replicated as Replicated
-from quorum._remote.client import Status as Status
-from quorum._remote.service import accept_clients as accept_clients
+from quorum._replica.releases import activate_release as activate_release
 from quorum._replica.replica import open_replica as open_replica
-from quorum._trio.startup import open_server as open_server
+from quorum._replica.service.service import accept_clients as accept_clients
+from quorum._server.startup import open_server as open_server
 from quorum._values.changes import SeenResult as SeenResult
 from quorum.net._memory import MemoryNetwork as MemoryNetwork
 from quorum.net._tcp import TcpLinks as TcpLinks

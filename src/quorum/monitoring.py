@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
-from quorum._trio.server import Server
+from quorum._server.server import Server
 from quorum.health import check
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import open_tcp_listeners, peer_host

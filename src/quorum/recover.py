@@ -8,7 +8,7 @@ from __future__ import annotations
 import trio
 
 from quorum._core.messages import Index, Members
-from quorum._trio.lifecycle.recovery import begin_recovery
+from quorum._server.lifecycle.recovery import begin_recovery
 from quorum.storage import Storage
 
 __all__ = ["recover"]

@@ -9,7 +9,7 @@ from attrs import Factory, define
 import quorum
 from catalog import BaseRegistry, KeptTable, QuorumError
 from catalog.testing import Cluster, open_cluster
-from quorum._trio.server import loop_of
+from quorum._server.server import loop_of
 from quorum.batteries import Table
 from quorumkit._errors import first_error
 

@@ -21,7 +21,7 @@ from catalog.testing import open_cluster
 from quorum._objects.commands import command_of
 from quorum.batteries import Table
 from quorumkit._tasks.nursery import background_tasks
-from tests.quorum.calls.test_releases import Cluster
+from tests.quorum.replica.test_releases import Cluster
 
 NAMES = ("s1", "s2", "s3")
 Kind = Enum("Kind", {"http": "http"})

@@ -13,7 +13,7 @@ from quorum.errors import WrongCluster
 from quorumkit import free_ports
 from tests.compatibility.releases import NEW
 from tests.quorum.net.helpers import wait_until
-from tests.quorum.trio.test_superseded import RecoveredSite, run
+from tests.quorum.server.test_superseded import RecoveredSite, run
 
 pytestmark = pytest.mark.long
 

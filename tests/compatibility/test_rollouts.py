@@ -24,7 +24,7 @@ from quorum.testing import check_upgrade
 from tests.compatibility.edited_servers import InClass, Release, Servers
 from tests.compatibility.test_changes import attrs_row, dataclass_row, model_row
 from tests.compatibility.test_edits import BASE, PORT, both, row
-from tests.quorum.calls.test_releases import NAMES, Cluster
+from tests.quorum.replica.test_releases import NAMES, Cluster
 
 WIDER = row(port=PORT, site=(str, ""))
 MODEL = row(model_row, port=PORT)

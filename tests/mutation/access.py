@@ -17,7 +17,7 @@ from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import Enforcement
 from catalog._registry.keys.values import KeyValue
 from quorum._objects.replicated_object import Replicated
-from quorum._remote.gate import Authorizer
+from quorum._replica.service.gate import Authorizer
 from tests.mutation.framework import NamedTest, caught_by
 
 ACCESS = "tests/catalog/node/access/"

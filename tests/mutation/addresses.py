@@ -7,7 +7,7 @@ from quorum.net._tcp import TcpLinks
 from tests.mutation.framework import NamedTest, caught_by
 
 TESTS = "tests/quorum/net/test_own_address.py::"
-MOVES = "tests/quorum/trio/test_addresses.py::"
+MOVES = "tests/quorum/server/test_addresses.py::"
 
 
 @caught_by(

@@ -138,7 +138,7 @@ def api_key_expires_late(patch):
         "No server stops|Some server is ready|Nothing new before|Releases work|Calls succeed",
     ),
     NamedTest(
-        "tests/quorum/calls/test_releases.py::test_nothing_new_is_written_before_the_upgrade"
+        "tests/quorum/replica/test_releases.py::test_nothing_new_is_written_before_the_upgrade"
     ),
 )
 def api_new_fields_written(patch):
@@ -148,7 +148,7 @@ def api_new_fields_written(patch):
 
 @caught_by(
     Procedure("upgrade", "A migration runs once"),
-    NamedTest("tests/quorum/calls/test_releases.py::test_each_migration_runs_once"),
+    NamedTest("tests/quorum/replica/test_releases.py::test_each_migration_runs_once"),
 )
 def api_migration_skipped(patch):
     """The upgrade runs no migration."""
@@ -169,7 +169,7 @@ def api_versions_used_twice(patch):
 @caught_by(
     Procedure("wipe_initial_voter", "One cluster"),
     NamedTest(
-        "tests/quorum/trio/test_lost_disks.py::"
+        "tests/quorum/server/test_lost_disks.py::"
         "test_the_first_server_probes_known_addresses_before_bootstrapping"
     ),
 )
@@ -184,7 +184,7 @@ def api_bootstrap_without_a_search(patch):
 
 @caught_by(
     NamedTest(
-        "tests/quorum/trio/test_replaced_servers.py::"
+        "tests/quorum/server/test_replaced_servers.py::"
         "test_a_new_disk_is_ready_only_when_another_server_may_stop"
     )
 )

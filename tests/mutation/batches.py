@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from quorum import Moment
-from quorum._calls.batches import Batches, CallBatch, QueuedCall
 from quorum._machine.sessions import Sessions
 from quorum._machine.snapshot_header import Header
-from quorum._remote.answers import Answers
+from quorum._replica.batches import Batches, CallBatch, QueuedCall
+from quorum._replica.service.answers import Answers
 from quorum.lowlevel import Replicated
 from tests.mutation.api import Procedure
 from tests.mutation.framework import NamedTest, caught_by
 
 MOMENTS = "tests/quorum/replica/test_moments.py::test_"
-TESTS = "tests/quorum/calls/test_batches.py::test_"
+TESTS = "tests/quorum/replica/test_batches.py::test_"
 
 
 @caught_by(NamedTest(TESTS + "a_cancelled_call_is_not_retried_with_its_batch"))
@@ -24,7 +24,7 @@ def cancelled_call_repeated(patch):
 @caught_by(
     Procedure("do_nothing", "Nothing was written"),
     NamedTest(
-        "tests/quorum/calls/test_batches.py::test_a_call_that_is_cancelled_at_once_is_not_sent[replica]"
+        "tests/quorum/replica/test_batches.py::test_a_call_that_is_cancelled_at_once_is_not_sent[replica]"
     ),
 )
 def api_cancelled_call_sent(patch):
@@ -39,7 +39,7 @@ def api_cancelled_call_sent(patch):
 @caught_by(
     Procedure("do_nothing", "Exactly once"),
     NamedTest(
-        "tests/quorum/calls/test_batches.py::test_an_exception_that_cannot_be_reconstructed_fails_no_other_call[replica]"
+        "tests/quorum/replica/test_batches.py::test_an_exception_that_cannot_be_reconstructed_fails_no_other_call[replica]"
     ),
 )
 def api_results_mixed_up(patch):
@@ -80,7 +80,7 @@ def read_joins_late(patch):
 @caught_by(NamedTest(TESTS + "requests_are_limited_in_bytes[replica]"))
 def batch_of_any_size(patch):
     """The size of a call does not count."""
-    patch.setattr("quorum._calls.batches.CALL_OVERHEAD_BYTES", -4000)
+    patch.setattr("quorum._replica.batches.CALL_OVERHEAD_BYTES", -4000)
 
 
 @caught_by(NamedTest(TESTS + "results_have_their_own_limits[replica]"))

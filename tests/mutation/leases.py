@@ -7,12 +7,12 @@ from math import inf
 from attrs import evolve
 
 from quorum._core import lease, membership, reads
-from quorum._trio.lease_reads import LeaseReads
-from quorum._trio.loop import Loop
+from quorum._server.lease_reads import LeaseReads
+from quorum._server.loop import Loop
 from tests.mutation.fault_mixes import LEASES, WITHIN_LEASES
 from tests.mutation.framework import NamedTest, Scenario, Seeds, caught_by
 
-DRIVER = "tests/quorum/trio/test_lease_reads.py::"
+DRIVER = "tests/quorum/server/test_lease_reads.py::"
 
 
 def _test(name):

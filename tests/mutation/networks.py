@@ -43,7 +43,7 @@ def server_listens_everywhere(patch):
 def waits_stay_behind(patch):
     """A server that falls behind or differs keeps the requests that wait at it."""
     patch.setattr(InterruptibleWaits, "interrupt", lambda *_: None)
-    patch.setattr("quorum._remote.polls.Polls.interrupt", lambda *_: None)
+    patch.setattr("quorum._replica.service.polls.Polls.interrupt", lambda *_: None)
 
 
 @caught_by(NamedTest(f"{SLOW}request_that_makes_progress_outlasts_the_timeout"))
@@ -55,7 +55,7 @@ def slow_transfers_time_out(patch):
 @caught_by(NamedTest(f"{BEHIND}a_subscription_leaves_a_frozen_server"))
 def missed_pings_go_unnoticed(patch):
     """A subscription stays at a frozen server until its connection ends."""
-    patch.setattr("quorum._remote.core.connection.ClientConnection.check", lambda _: None)
+    patch.setattr("quorum._client.core.connection.ClientConnection.check", lambda _: None)
 
 
 @caught_by(NamedTest(f"{CONFLICTS}an_address_change_is_not_a_name_conflict"))

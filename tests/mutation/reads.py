@@ -10,7 +10,7 @@ from quorum._core.majority import reached, won
 from quorum._core.messages import ReadIndex, ReadIndexReply
 from quorum._core.raft import Raft
 from quorum._core.state import State
-from quorum._trio.futures import SharedWaiter, Waiter
+from quorum._server.futures import SharedWaiter, Waiter
 from quorum.pending._requests import Pending
 from tests.mutation.framework import (
     RAFT_SWEEP,
@@ -295,7 +295,7 @@ def deferred_for_ever(patch):
 
 @caught_by(
     NamedTest(
-        "tests/quorum/trio/test_lone_caller.py"
+        "tests/quorum/server/test_lone_caller.py"
         "::test_a_refusal_that_is_ready_at_once_reaches_the_caller"
     )
 )

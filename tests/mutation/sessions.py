@@ -112,7 +112,7 @@ def time_of_any_leader(patch):
 
 
 @caught_by(
-    NamedTest("tests/quorum/trio/test_byte_limits.py::test_all_replicas_cache_the_same_results")
+    NamedTest("tests/quorum/server/test_byte_limits.py::test_all_replicas_cache_the_same_results")
 )
 def cache_freed_out_of_order(patch):
     """Frees the room of acknowledged results before the earlier commands of the run are applied."""

@@ -7,17 +7,17 @@ from attrs import evolve
 from catalog._cluster.rpc.shared_calls import SharedCalls
 from catalog._node.access.control import AccessControl
 from catalog._node.lookup_codec.deltas import SentLookups
-from quorum._calls.queries import QueryRunner
-from quorum._calls.watches import Watches
+from quorum._client.core.client import ClientCore
 from quorum._objects.rows import Patch
-from quorum._remote import polls
-from quorum._remote.core.client import ClientCore
-from quorum._remote.service import Service
-from quorum._remote.service_health import ServiceHealth
+from quorum._replica.queries import QueryRunner
+from quorum._replica.service import polls
+from quorum._replica.service.service import Service
+from quorum._replica.service.service_health import ServiceHealth
+from quorum._replica.watches import Watches
 from tests.mutation.framework import NamedTest, caught_by
 
-POLLS = "tests/quorum/remote/test_polls.py::test_"
-LIMITS = "tests/quorum/remote/test_client_limits.py::test_"
+POLLS = "tests/quorum/replica/service/test_polls.py::test_"
+LIMITS = "tests/quorum/client/test_client_limits.py::test_"
 SHARED = "tests/catalog/cluster/rpc/test_shared_calls.py::test_"
 
 
@@ -63,7 +63,7 @@ def polls_outlive_their_connection(patch):
 
 
 @caught_by(
-    NamedTest("tests/quorum/calls/test_stuck.py::test_one_query_stops_at_most_one_server[True]")
+    NamedTest("tests/quorum/replica/test_stuck.py::test_one_query_stops_at_most_one_server[True]")
 )
 def retried_watch_blocks_the_next_server(patch):
     """A server runs the retry of a watch in its event loop, like any quick query."""

@@ -30,9 +30,9 @@ from benchmarks.peers.etcd_server import etcd_command
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
 from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
-from quorum._bench.cluster import Failed, Program
-from quorum._bench.load import node_parser, node_settings
-from quorum._bench.show import Bars, draw_charts
+from quorum._cli.bench_harness.cluster import Failed, Program
+from quorum._cli.bench_harness.load import node_parser, node_settings
+from quorum._cli.bench_harness.show import Bars, draw_charts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 

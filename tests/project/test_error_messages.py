@@ -12,8 +12,8 @@ import pytest
 from catalog._cluster.rpc.errors import error_of, failure_of
 from catalog.errors import NoLeader
 from quorum import errors
+from quorum._calls.protocol import fields_of, result_of
 from quorum._calls.retry import indeterminate, unavailable
-from quorum._remote.protocol import fields_of, result_of
 from quorumkit._errors import IN_DOUBT, NOT_WRITTEN
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -74,4 +74,4 @@ async def real_cluster(nursery) -> JournalCluster:
 @pytest.fixture
 def one_old_server(monkeypatch):
     """Leaders act as if a server had an older release, so only `upgrade` raises the version."""
-    monkeypatch.setattr("quorum._calls.releases.may_activate_release", lambda *_, **__: False)
+    monkeypatch.setattr("quorum._replica.releases.may_activate_release", lambda *_, **__: False)

@@ -14,15 +14,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import quorum
 from quorum._config import tuned
-from quorum._trio.counters import Counters
+from quorum._server.counters import Counters
 from quorum.batteries import Counter
 from quorum.blocking import open_replica
 from quorum.health import check
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage
 from quorum.metrics import COUNTERS, GAUGES, exported
 from quorum.testing import open_cluster
-from tests.quorum.calls.test_batches import Notes
 from tests.quorum.calls.test_slow_calls import parts
+from tests.quorum.replica.test_batches import Notes
 
 
 def samples(registry):

@@ -17,9 +17,10 @@ import httpx
 import psutil
 import pytest
 
-from quorum import ConfigError, Unavailable, _application, blocking
+from quorum import ConfigError, Unavailable, blocking
 from quorum._cli.app import main
 from quorum.errors import MachineFailed
+from quorum.program import _application
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret
 from tests.docs.test_web_applications import LONG_TIMEOUTS, ROOT, wait_until

@@ -35,7 +35,7 @@ from tests.catalog.node.access.conftest import QUICK, ROOT, create
 from tests.project.test_credentials import CLUSTER, completes_handshake
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.net.test_tls import ROLE, Issuer
-from tests.quorum.trio.site import NAMES, Site
+from tests.quorum.server.site import NAMES, Site
 
 __all__ = ["agents", "eventually", "issue", "registry_type", "unused_address"]
 

@@ -50,7 +50,7 @@ def test_fresh_seeds_find_no_violation(fresh_seeds):
 def test_a_seed_determines_its_run(monkeypatch):
     """A repeated seed gives the same entries and steps, even on a machine with slow queries."""
     first = run(7, seconds=10.0)
-    monkeypatch.setattr("quorum._calls.queries.perf_counter", partial(next, count()))
+    monkeypatch.setattr("quorum._replica.queries.perf_counter", partial(next, count()))
     second = run(7, seconds=10.0)
 
     assert (first.digest, first.counts) == (second.digest, second.counts)

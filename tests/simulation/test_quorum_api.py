@@ -11,7 +11,7 @@ from random import Random
 import pytest
 import trio
 
-from quorum._trio.loop import Loop
+from quorum._server.loop import Loop
 from tests.simulation.api.__main__ import main
 from tests.simulation.api.application import Order, Shop, edited
 from tests.simulation.api.procedures import add, at_server, bootstrap, wait_ready

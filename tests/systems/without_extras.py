@@ -44,7 +44,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog._node.metrics")),
-    ("plot", lambda: import_module("quorum._bench.show").plot_file("rates.png")),
+    ("plot", lambda: import_module("quorum._cli.bench_harness.show").plot_file("rates.png")),
 ]
 
 

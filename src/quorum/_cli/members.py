@@ -14,7 +14,7 @@ from argparse import SUPPRESS, ArgumentParser, Namespace
 import trio
 
 from quorum._cli.options import add_client, add_secret_file, add_token_file, open_client
-from quorum._remote.client import Status
+from quorum._client.client import Status
 from quorum.errors import QuorumError
 
 _ACTIONS = {

@@ -9,7 +9,7 @@ from os.path import isdir
 from pathlib import Path
 
 import quorum
-from quorum._remote.protocol import TIMEOUT
+from quorum._calls.protocol import TIMEOUT
 from quorum._variables import TLS_VARIABLES, tls_from_environment
 from quorum.errors import ConfigError
 from quorum.net._tls import BaseTls, choose_tls

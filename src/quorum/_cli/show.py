@@ -22,7 +22,7 @@ from argparse import ArgumentParser, Namespace
 import trio
 
 from quorum._cli.options import add_client, open_client
-from quorum._remote.client import read_as_json
+from quorum._client.client import read_as_json
 from quorum.errors import QuorumError
 
 

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from quorum._log import log_event
-from quorum._trio.server import Server
+from quorum._server.server import Server
 from quorum.errors import CommandFailed, Indeterminate, QuorumError, Unavailable
 from quorumkit._tasks.nursery import background_tasks
 

@@ -2,7 +2,7 @@
 
 Annotations do not say which fields are new, so the log records the schemas of one release, the
 *active* one: initially the oldest release among the initial members, and later each release that
-all servers run (see `quorum._calls.releases`). During a rolling upgrade, all servers write
+all servers run (see `quorum._replica.releases`). During a rolling upgrade, all servers write
 commands, results and snapshots in the recorded schemas. A newer release omits the fields that it
 has added, and rejects calls that the active release could not read.
 

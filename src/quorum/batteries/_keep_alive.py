@@ -20,8 +20,8 @@ import trio
 from attrs import define, field
 
 from quorum import Client, ClusterRecovered, Indeterminate, Replica, Unavailable
+from quorum._client.client import with_own_view
 from quorum._log import log_event
-from quorum._remote.client import with_own_view
 from quorum.batteries._leases import Leases, check_ttl
 from quorum.batteries._lock import RETRY_SECONDS, TTL, do_eventually, keep_renewing
 from quorumkit._bridge.callers import Facade

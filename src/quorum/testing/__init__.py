@@ -21,7 +21,7 @@ Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK
 See `docs/reference/simulations.md`.
 """
 
-from quorum._trio.server import simulate_crash
+from quorum._server.server import simulate_crash
 from quorum.testing._client import Client
 from quorum.testing._cluster import Cluster, open_cluster
 from quorum.testing._determinism import check_machine

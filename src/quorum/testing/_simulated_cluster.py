@@ -13,8 +13,8 @@ from attrs import define, field
 from quorum._core.messages import NodeId
 from quorum._machine.state_machine import StateMachine
 from quorum._objects.replicated_object import Replicated
-from quorum._trio.applying.observer import OBSERVER
-from quorum._trio.server import Server
+from quorum._server.applying.observer import OBSERVER
+from quorum._server.server import Server
 from quorum.errors import Stopped
 from quorum.storage._memory_storage import MemoryStorage
 from quorum.testing._cluster import POLL_SECONDS, Cluster

@@ -120,7 +120,7 @@ async def test_subscribers_report_an_outage_despite_a_long_hold_timeout(autojump
 
 def test_a_client_does_not_import_the_code_of_a_server():
     """It would take time and memory in each worker of a web server."""
-    code = "import sys; from catalog import connect; print('quorum._trio.server' in sys.modules)"
+    code = "import sys; from catalog import connect; print('quorum._server.server' in sys.modules)"
 
     assert "False" == subprocess.check_output([sys.executable, "-c", code], text=True).strip()
 

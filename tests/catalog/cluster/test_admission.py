@@ -166,8 +166,8 @@ def test_a_client_agent_does_not_load_raft():
     """Loading Raft would take a sixth of the startup time. Only types and sessions are shared."""
     needed = {"quorum._core", "quorum._core.messages"}
     needed |= {
-        "quorum._trio",
-        "quorum._calls.releases",
+        "quorum._server",
+        "quorum._replica.releases",
         "quorum._calls.retry",
         "quorum._calls.session",
     }
@@ -175,5 +175,5 @@ def test_a_client_agent_does_not_load_raft():
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert needed >= {
-        module for module in loaded if module.startswith(("quorum._core", "quorum._trio"))
+        module for module in loaded if module.startswith(("quorum._core", "quorum._server"))
     }

@@ -11,7 +11,7 @@ from attrs import define, evolve, field
 
 import catalog
 import quorum
-from quorum._trio.server import loop_of
+from quorum._server.server import loop_of
 from quorum.core import Forward
 from tests.catalog.cluster.test_open_replica import FAST, free_address
 from tests.quorum.replica.test_edited_code import CHECKED, OLD

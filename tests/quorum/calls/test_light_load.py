@@ -14,7 +14,6 @@ import quorum
 from quorum._calls import throttle
 from quorum._replica import replica as replica_module
 from quorumkit._tasks.nursery import background_tasks
-from tests.quorum.calls import test_releases as releases
 from tests.quorum.calls.load import (
     Disks,
     Outcomes,
@@ -27,6 +26,7 @@ from tests.quorum.calls.load import (
     compute,
     flood,
 )
+from tests.quorum.replica import test_releases as releases
 
 NAMES = ("n1", "n2", "n3")
 

@@ -18,7 +18,7 @@ from attrs import define
 from trio.testing import memory_stream_pair
 
 import quorum
-from quorum._remote import service
+from quorum._replica.service import service
 from quorumkit._tasks.nursery import background_tasks
 from tests.quorum.calls.load import (
     Disks,

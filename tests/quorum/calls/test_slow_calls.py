@@ -11,9 +11,9 @@ from attrs import define, field
 
 import quorum
 from quorum import Unavailable, blocking, command, migration
-from quorum._remote import service
-from quorum._remote.core import connection
-from quorum._remote.core import output as client_output
+from quorum._client.core import connection
+from quorum._client.core import output as client_output
+from quorum._replica.service import service
 from quorumkit import free_ports
 from tests.quorum.disk_cluster import until
 

@@ -14,9 +14,9 @@ import pytest
 import trio
 
 from quorum import command
-from quorum._bench import cluster, show
-from quorum._bench.calls import CallTemplate, sample_calls
 from quorum._cli.app import main
+from quorum._cli.bench_harness import cluster, show
+from quorum._cli.bench_harness.calls import CallTemplate, sample_calls
 from quorum.batteries import Value
 
 SHOP = "tests.quorum.cli.test_bench:Shop"

@@ -11,7 +11,7 @@ import pytest
 from quorum._cli.app import main
 from quorum._core.effects import Trim
 from quorum._core.messages import Entries, Kind, Members, SnapshotMark
-from quorum._trio.lifecycle.recovery import TERM_INCREMENT
+from quorum._server.lifecycle.recovery import TERM_INCREMENT
 from quorum.errors import CorruptJournal
 from quorum.storage._disk import RealDisk
 from quorum.storage._journal_files import JournalFiles, Layout

@@ -15,7 +15,7 @@ from quorum._config import tuned
 from quorum._core.effects import Refusal, Refuse
 from quorum._core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
 from quorum._core.messages import Kind
-from quorum._trio.futures import PendingTasks
+from quorum._server.futures import PendingTasks
 from quorum.errors import NotLeader, Superseded
 from quorum.lowlevel import Entries, Members
 from quorum.pending import _requests as pending_module

@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from quorum import Config, QuorumError
-from quorum._trio.backup_file import open_backup
-from quorum._trio.server import loop_of
+from quorum._server.server import loop_of
 from quorum.core import Forward, ReadIndex, Send
 from quorum.lowlevel import JournalStorage, Members, MemoryStorage
+from quorum.storage._backup_file import open_backup
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import (
     HARMLESS,
@@ -25,7 +25,7 @@ from tests.quorum.replica.test_edited_code import (
     as_in_production,  # noqa: F401 - a fixture
     written,
 )
-from tests.quorum.trio.test_snapshot_sender import BreakingLink
+from tests.quorum.server.test_snapshot_sender import BreakingLink
 from tests.simulation.stopwatches import without_stopwatches
 
 pytestmark = pytest.mark.usefixtures("as_in_production")
@@ -41,7 +41,7 @@ def large_state(monkeypatch):
         return await receive(storage, mark)
 
     monkeypatch.setattr(MemoryStorage, "receive_snapshot", receive_slowly)
-    monkeypatch.setattr("quorum._trio.applying.digest_taker.log2", lambda _: 12)
+    monkeypatch.setattr("quorum._server.applying.digest_taker.log2", lambda _: 12)
 
 
 @asynccontextmanager

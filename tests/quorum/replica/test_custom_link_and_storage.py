@@ -11,7 +11,7 @@ import trio
 from attrs import evolve
 
 import quorum
-from quorum._trio.server import simulate_crash
+from quorum._server.server import simulate_crash
 from quorum.batteries import Counter
 from quorum.net import Link, wire
 from quorum.storage import Storage

@@ -8,12 +8,12 @@ import pytest
 import trio
 
 import quorum
-from quorum._remote import joining
 from quorum.batteries import Counter
+from quorum.settings import _joining as joining
 from quorum.settings import load_settings
 from quorumkit._tls.secret import new_secret
 from tests.quorum.net.helpers import wait_until
-from tests.quorum.trio.site import NAMES, QUICK, Site
+from tests.quorum.server.site import NAMES, QUICK, Site
 
 
 @pytest.fixture

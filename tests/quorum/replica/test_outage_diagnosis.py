@@ -12,7 +12,7 @@ from quorum.batteries import Counter
 from quorumkit._net.addresses import parse_address
 from quorumkit._tls.secret import new_secret
 from tests.quorum.net.helpers import wait_until
-from tests.quorum.trio.site import Site
+from tests.quorum.server.site import Site
 
 pytestmark = pytest.mark.long
 

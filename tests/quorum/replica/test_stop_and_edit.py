@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorum import QuorumError
-from quorum._trio.server import loop_of
+from quorum._server.server import loop_of
 from quorum.lowlevel import Members, MemoryStorage
 from quorumkit._simulation.scheduling import without_threads
 from tests.quorum.replica.test_edited_code import OLD, SUFFIXED, HandingOver

@@ -6,15 +6,15 @@ import pytest
 
 import quorum
 from quorum._cli.app import main
+from quorum._client.core.connection import HelloReply
 from quorum._core.extensions.lineage import recovered_id
-from quorum._remote import joining
-from quorum._remote.core.connection import HelloReply
 from quorum.batteries import Counter
+from quorum.settings import _joining as joining
 from quorum.storage._bootstrap import INIT_FILE
 from quorum.storage._recovery import recover
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.replica.test_join import site  # noqa: F401 - a fixture
-from tests.quorum.trio.site import NAMES, QUICK
+from tests.quorum.server.site import NAMES, QUICK
 
 # ruff: noqa: F811 - the fixture
 

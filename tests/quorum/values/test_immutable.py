@@ -7,7 +7,7 @@ from attrs import define, field, frozen
 import quorum
 from quorum import Call, Denied, Guarded, Immutable, command
 from quorum._objects.commands import CommandMethod
-from quorum._trio.applying.offloader import Offloader
+from quorum._server.applying.offloader import Offloader
 from quorum._values import immutable
 from quorum._values.immutable import LastAnswers
 from quorum.batteries import Table

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import trio
 
-from quorum._trio.server import loop_of
+from quorum._server.server import loop_of
 from tests.simulation.api.application import FIXED, OLD, Release, Shop
 from tests.simulation.api.catching_up import enlarge_state, keep_visiting
 from tests.simulation.api.checks import require
@@ -36,7 +36,7 @@ async def roll_out_fix(world: World) -> None:
     world.nursery.start_soon(keep_visiting, world, 4.0)
     link = SlowLink(STATE_BYTES / TRANSFER_SECONDS) if is_large else None
     # A large state is compared every 2**4 seconds, and a small one every second.
-    with patch("quorum._trio.applying.digest_taker.log2", lambda _: 4 if is_large else 0):
+    with patch("quorum._server.applying.digest_taker.log2", lambda _: 4 if is_large else 0):
         await trio.sleep(2)
         await _follow_guide(world, link)
 

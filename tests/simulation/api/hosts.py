@@ -14,7 +14,7 @@ import trio
 from quorum import Config, QuorumError, Replica, Server
 from quorum._core.effects import Persist, Trim
 from quorum._core.messages import SnapshotMark
-from quorum._trio.server import skip_transfer
+from quorum._server.server import skip_transfer
 from quorum.errors import WrongCluster
 from quorum.health import check
 from quorum.lowlevel import JournalStorage, Members, TcpLinks, open_replica

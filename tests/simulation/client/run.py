@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from quorum._remote.core.choice import AWAY_SECONDS_MAX
-from quorum._remote.core.requests import READ, WATCH, WRITE, RemoteCall
+from quorum._client.core.choice import AWAY_SECONDS_MAX
+from quorum._client.core.requests import READ, WATCH, WRITE, RemoteCall
 from quorum.errors import Indeterminate, Overloaded, Unavailable
 from tests.simulation.client.world import NAMES, TIMEOUT, World, check_outcome, require
 

@@ -20,7 +20,7 @@ from random import Random
 from typing import Any
 
 from catalog._cluster.config.agent import AgentConfig
-from quorum._trio.server import simulate_crash
+from quorum._server.server import simulate_crash
 from tests.simulation.registry.loops import Clock, Process
 from tests.simulation.registry.network import Network, Way
 from tests.simulation.registry.replicas import Replicas

@@ -1,6 +1,6 @@
 """Sends the leader's state to a follower that has the log but cannot rebuild the state from it.
 
-This happens when commands were edited after a crash (`quorum._trio.lifecycle.replay_check`), or
+This happens when commands were edited after a crash (`quorum._server.lifecycle.replay_check`), or
 when the log contains a call that the follower's release lacks. Such a follower still votes and
 stores entries, but it applies nothing and does not campaign. Its replies report `NO_VERSION`. The
 leader then takes a snapshot and sends it. Unlike a follower in Figure 13, this one restores the

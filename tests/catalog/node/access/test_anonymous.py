@@ -24,7 +24,7 @@ from catalog._node.providers import Providers
 from catalog._registry.services.part import Services
 from catalog._registry.standard import Registry
 from catalog._registry.transactions import Transactions
-from quorum._remote.methods import CONTAINER_QUERIES
+from quorum._calls.methods import CONTAINER_QUERIES
 from tests.catalog.node.access import cases
 from tests.catalog.node.access.cases import Case
 from tests.catalog.node.access.test_model import Model, World, leaks, outcome_of, start

@@ -74,7 +74,7 @@ async def test_only_a_caller_with_a_write_permission_gets_a_session(agent, monke
     """Sessions are limited, so an anonymous caller could evict those of others."""
     writer = await create(agent, {"session": {"n1": {"policy": "write"}}})
     new_id = Mock(wraps=new_session_id)
-    monkeypatch.setattr("quorum._remote.service.new_session_id", new_id)
+    monkeypatch.setattr("quorum._replica.service.service.new_session_id", new_id)
     async with quorum.connect([agent.address], Registry) as client:
         sessions = client.part(lambda registry: registry.sessions)
         with pytest.raises(Denied):

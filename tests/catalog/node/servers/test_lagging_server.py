@@ -10,7 +10,7 @@ import trio
 from catalog import Consistency, Indeterminate, ReadOptions, Service, Unavailable
 from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
-from quorum._calls.watches import Watches
+from quorum._replica.watches import Watches
 from quorumkit._tasks.nursery import background_tasks
 
 pytestmark = pytest.mark.long
