@@ -7,12 +7,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, get_args, get_origin, get_type_hints
 
-from quorum._objects.command_table import part_of
 from quorum._objects.commands import CommandMethod, Path, command_or_none
 from quorum._objects.migrations import is_migration
-from quorum._objects.replicated_object import Replicated
-from quorum.errors import MachineTooOld
-from quorumkit._error_codes import ErrorCode, with_code
 
 CACHED_MAX = 1024
 """The number of methods whose converters are cached."""
@@ -73,24 +69,6 @@ def check_query(query: Callable[..., Any]) -> None:
             f"a client cannot send {query!r} to the servers: pass a public method of the "
             f"replicated class, such as `Counter.get`"
         )
-
-
-def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod]:
-    """Return the path and the converter of the query `field.method`.
-
-    Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
-    """
-    *fields, method = name.split(".")
-    path, state = tuple(fields), machine.state
-    query = (
-        getattr(type(part_of(state, path)), method, None)
-        if path in machine.commands.paths
-        else None
-    )
-    if query is None:
-        error = MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
-        raise with_code(error, ErrorCode.UNKNOWN_METHOD)
-    return path, describe_query(machine.state_type, path, query)
 
 
 def _is_private(name: str) -> bool:

@@ -46,7 +46,7 @@ from typing import Any, Final
 import cbor2
 
 from quorum import errors
-from quorum._objects.failures import details_for_client
+from quorum._machine.state_machine import ServerTraceback
 from quorum.net._framing import BODY_BYTES_MAX, frame
 from quorumkit._error_codes import ErrorCode, code_and_argument, with_code
 from quorumkit._errors import reason_of
@@ -95,6 +95,9 @@ NO_RELEASE: Final = "-"
 
 PART: Final = "part"
 BUSY: Final = "busy"
+
+SHOW: Final = "~show"
+"""The name under which a client reads `as_json.select`. No method has such a name."""
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     kind.__name__: kind
@@ -154,6 +157,13 @@ def fields_of(error: Exception) -> list[Any]:
     if isinstance(error, errors.CommandFailed):
         return ["CommandFailed", text, details_for_client(error)]
     return [next(names, "Indeterminate"), text, *code_and_argument(error)]
+
+
+def details_for_client(failed: errors.CommandFailed) -> bytes:
+    """Return the details, and the traceback as a second CBOR value."""
+    if failed.details and isinstance(failed.__cause__, ServerTraceback):
+        return failed.details + cbor2.dumps(str(failed.__cause__))
+    return failed.details
 
 
 def result_of(reply: list[Any]) -> Any:

@@ -33,7 +33,7 @@ import trio
 from attrs import define, field, frozen
 
 from quorum._calls.methods import describe, describe_query
-from quorum._calls.protocol import AGE, TIMEOUT, UNCHANGED, WITH_BASE
+from quorum._calls.protocol import AGE, SHOW, TIMEOUT, UNCHANGED, WITH_BASE
 from quorum._calls.undo import UndoableCall, UndoableCalls
 from quorum._client.core.choice import LockedOut
 from quorum._client.core.client import ClientCore
@@ -45,15 +45,13 @@ from quorum._client.handshakes import handshake_with
 from quorum._client.last_reads import ROWS_MIN, LastRead, LastReads
 from quorum._core.messages import Index, Members, NodeId, Term
 from quorum._log import log_event
-from quorum._objects.as_json import SHOW
 from quorum._objects.commands import CommandMethod, Path, command_of
 from quorum._objects.guarded import with_credential
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.rows import ReceivedRows, is_patch, split_patch
 from quorum._values.immutable import LastAnswers, is_shareable
 from quorum._values.mutability import is_immutable
-from quorum._variables import tls_from_environment
-from quorum.codec import unpack_mark
+from quorum._variables import inherited_passwords, tls_from_environment
 from quorum.errors import (
     AppliedWithoutResult,
     ClusterRecovered,
@@ -62,10 +60,7 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
-from quorum.net._private_port import inherited_passwords
 from quorum.net._tls import BaseTls, choose_tls
-from quorum.storage._backup_file import write_backup
-from quorum.storage._disk import Disk
 from quorumkit._bridge.callers import Watch
 from quorumkit._dialer.on_trio import OpenStream
 from quorumkit._errors import reason_of
@@ -76,6 +71,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 if TYPE_CHECKING:  # with the default, a client that was not given its class takes any command
     import typing_extensions
+
+    from quorum.storage._disk import Disk
 
     S = typing_extensions.TypeVar("S", default=Any)
 else:
@@ -412,6 +409,9 @@ class Client(Generic[S]):
 
         The `connect` timeout applies to taking the snapshot, but not to the transfer as a whole.
         """
+        from quorum.codec import unpack_mark  # noqa: PLC0415 - it loads Raft's core
+        from quorum.storage._backup_file import write_backup  # noqa: PLC0415 - likewise
+
         shared = self._shared
         # A server keeps one snapshot open for each connection, so a backup has one of its own.
         async with open_driver(shared.new_core(), shared.open_stream) as driver:

@@ -62,13 +62,6 @@ def failure_of(error: Exception) -> Failed:
     return Failed(reason, details_of(error), ServerTraceback.later(error))
 
 
-def details_for_client(failed: CommandFailed) -> bytes:
-    """Return the details, and the traceback as a second CBOR value."""
-    if failed.details and isinstance(failed.__cause__, ServerTraceback):
-        return failed.details + cbor2.dumps(str(failed.__cause__))
-    return failed.details
-
-
 def details_of(error: BaseException) -> bytes:
     """Encode an exception for `as_original_type`."""
     classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]

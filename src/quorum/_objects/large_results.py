@@ -13,6 +13,10 @@ from quorumkit._tasks.virtual_time import is_simulated
 
 R = TypeVar("R")
 
+RESULT_BYTES_MAX: Final = 8 << 20
+"""The size limit of a result. It equals the default for commands, so any stored value can be
+returned. Snapshots contain this number, too."""
+
 INLINE_VALUES_MAX: Final = 10_000
 """A result of more values is encoded or copied outside the event loop."""
 

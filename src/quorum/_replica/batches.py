@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from copy import copy
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import trio
 from outcome import Error
@@ -20,7 +20,12 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 from quorum._calls.retry import unavailable
 from quorum._calls.throttle import SUSPENDED_SECONDS, Mark, Throttle
 from quorum._machine.state_machine import Failed, WithoutResult, error_of
-from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL
+from quorum._objects.batch_format import (
+    BATCH_BYTES_MAX,
+    BATCH_CALLS_MAX,
+    CALL_OVERHEAD_BYTES,
+    OMITTED_CALL,
+)
 from quorum._objects.commands import CommandMethod
 from quorum._objects.failures import as_original_type
 from quorum._server.counters import CANCELLED, CallMeter
@@ -30,19 +35,6 @@ from quorumkit._bridge.portal import Reply
 from quorumkit._tasks.wakeup import Wakeup
 
 R = TypeVar("R")
-
-BATCH_CALLS_MAX: Final = 128
-"""The maximum number of calls in one batch.
-
-Nothing else runs on a server while it applies a batch. With larger batches, a client and its server
-would take turns instead of working at the same time.
-"""
-
-BATCH_BYTES_MAX: Final = 128 << 10
-"""The byte limit for the calls of a batch, and for the answers in a reply.
-
-A single call or answer that is larger is sent alone.
-"""
 
 
 class Postponed(Exception):

@@ -26,12 +26,13 @@ from weakref import WeakValueDictionary
 import trio
 from attrs import Factory, define, evolve
 
+from quorum._calls.methods import describe_query
 from quorum._core.messages import Index
 from quorum._log import log_event
 from quorum._machine.child_process import ChildLost
 from quorum._machine.state_machine import ServerTraceback, SnapshotData
 from quorum._objects.command_table import part_of
-from quorum._objects.commands import Path
+from quorum._objects.commands import CommandMethod, Path
 from quorum._objects.failures import details_of
 from quorum._objects.guarded import Call, Guarded, check_call, is_operator, run_as
 from quorum._objects.large_results import digest_of_answer, is_large
@@ -47,8 +48,9 @@ from quorum._server.server import Server, loop_of, refuse_if_diverged
 from quorum._timing import WARNING_SECONDS, WarningLimit
 from quorum._values.immutable import LastAnswers, is_shareable
 from quorum._values.object_graph import SCALARS
-from quorum.errors import CommandFailed, Denied, ProposalError, QuorumError
+from quorum.errors import CommandFailed, Denied, MachineTooOld, ProposalError, QuorumError
 from quorum.net._framing import BODY_BYTES_MAX
+from quorumkit._error_codes import ErrorCode, with_code
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tasks.virtual_time import is_simulated
 
@@ -156,6 +158,24 @@ class _SharedEncoding:
     index: Index | None = None
     """The result is from the state at this entry; None if there is no answer."""
     answer: Any = None
+
+
+def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod]:
+    """Return the path and the converter of the query `field.method`.
+
+    Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
+    """
+    *fields, method = name.split(".")
+    path, state = tuple(fields), machine.state
+    query = (
+        getattr(type(part_of(state, path)), method, None)
+        if path in machine.commands.paths
+        else None
+    )
+    if query is None:
+        error = MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
+        raise with_code(error, ErrorCode.UNKNOWN_METHOD)
+    return path, describe_query(machine.state_type, path, query)
 
 
 class QueryRunner:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Coroutine
-from typing import Any, Final, Generic, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, overload
 
 from attrs import define, field
 
-from quorum import Client, Replica, command
+from quorum import Client, command
 from quorum._objects.topics import note_change, note_read, tracked
 from quorum.batteries._sizes import fits_into_result, size_in_result
 from quorumkit._bridge.callers import Facade
 from quorumkit._bridge.from_asyncio import AsyncioCallers
 from quorumkit._bridge.from_threads import ThreadCallers, is_blocking
+
+if TYPE_CHECKING:  # a client must not load the server
+    from quorum import Replica
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -187,7 +190,7 @@ class Queue(Generic[V]):
         return len(self.items)
 
 
-TrioQueue: TypeAlias = Replica[Queue[V]] | Client[Queue[V]]
+TrioQueue: TypeAlias = "Replica[Queue[V]] | Client[Queue[V]]"
 
 
 @overload

@@ -14,12 +14,12 @@ from contextlib import (
     suppress,
 )
 from logging import WARNING
-from typing import Any, Final, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, overload
 
 import trio
 from attrs import define, field
 
-from quorum import Client, ClusterRecovered, Indeterminate, Replica, Unavailable
+from quorum import Client, ClusterRecovered, Indeterminate, Unavailable
 from quorum._client.client import with_own_view
 from quorum._log import log_event
 from quorum.batteries._leases import Leases, check_ttl
@@ -31,9 +31,12 @@ from quorumkit._tasks.leased import LeaseHolder
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tasks.outage import Outage
 
+if TYPE_CHECKING:  # a client must not load the server
+    from quorum import Replica
+
 V = TypeVar("V")
 
-TrioLeases: TypeAlias = Replica[Leases[V]] | Client[Leases[V]]
+TrioLeases: TypeAlias = "Replica[Leases[V]] | Client[Leases[V]]"
 
 RETRYABLE_ERRORS: Final = (Unavailable, Indeterminate, ClusterRecovered)
 """The errors after which a renewal is retried."""

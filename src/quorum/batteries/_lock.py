@@ -35,7 +35,7 @@ from functools import partial
 from itertools import takewhile
 from logging import WARNING
 from math import inf
-from typing import Any, Final, Self, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, overload
 
 import trio
 from attrs import define, field
@@ -47,7 +47,6 @@ from quorum import (
     Indeterminate,
     Moment,
     QuorumError,
-    Replica,
     Stopped,
     Unavailable,
     command,
@@ -61,6 +60,9 @@ from quorumkit._bridge.from_threads import ThreadCallers
 from quorumkit._tasks.leased import Leased, LeaseHolder
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._urgent import urgent
+
+if TYPE_CHECKING:  # a client must not load the server
+    from quorum import Replica
 
 T = TypeVar("T")
 
@@ -318,7 +320,7 @@ class Locks:
         self.recovered_at = at.time
 
 
-TrioLock: TypeAlias = Replica[Lock] | Replica[Locks] | Client[Lock] | Client[Locks]
+TrioLock: TypeAlias = "Replica[Lock] | Replica[Locks] | Client[Lock] | Client[Locks]"
 AsyncioLock: TypeAlias = Facade[AsyncioCallers, TrioLock]
 ThreadLock: TypeAlias = Facade[ThreadCallers, TrioLock]
 

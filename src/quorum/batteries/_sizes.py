@@ -21,7 +21,7 @@ import cbor2
 
 from quorum._machine.local_errors import raise_if_local
 from quorum._machine.running import RUNNING_COMMAND
-from quorum._replica.replica import RESULT_BYTES_MAX
+from quorum._objects.large_results import RESULT_BYTES_MAX
 from quorum._values.conversion import Form
 from quorum._values.custom_types import CUSTOM_TYPES
 from quorum._values.object_graph import SCALARS, field_names

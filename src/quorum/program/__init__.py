@@ -27,10 +27,10 @@ from quorum import health
 from quorum._client.client import SERVERS_VARIABLE
 from quorum._log import log_event
 from quorum._server.server import Server, loop_of
-from quorum._variables import TLS_VARIABLES
+from quorum._variables import PASSWORD_VARIABLE, TLS_VARIABLES
 from quorum.errors import ConfigError, QuorumError
 from quorum.monitoring import serve_monitoring
-from quorum.net._private_port import PASSWORD_VARIABLE, open_private_port
+from quorum.net._private_port import open_private_port
 from quorum.net._tcp import TcpLinks
 from quorum.program._application import SIGNAL_STATUS, Application, BroadcastDetector
 from quorum.program._loading import load_object

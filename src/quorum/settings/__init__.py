@@ -39,7 +39,7 @@ from quorum._core.events import Recovered
 from quorum._core.log import Log
 from quorum._core.messages import Members, NodeId, check_name
 from quorum._server.server import Server
-from quorum._variables import PREFIX, TABLES
+from quorum._variables import PREFIX
 from quorum.errors import ConfigError
 from quorum.net._addresses import is_local
 from quorum.net._tcp import TcpLinks
@@ -63,6 +63,9 @@ from quorumkit._settings import from_table, read, refuse_renamed
 from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 
 __all__ = ["Parts", "Settings", "load_settings"]
+
+TABLES: Final[Mapping[str, Any]] = {"raft": Config, "tls": Tls}
+"""The class for each table of the settings file."""
 
 STANDALONE_NAME: Final = "n1"
 STANDALONE_ADDRESS: Final = "127.0.0.1:0"

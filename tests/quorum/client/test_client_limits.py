@@ -14,6 +14,7 @@ import trio.testing
 import quorum
 from quorum._calls import protocol
 from quorum._client.core import output as client_output
+from quorum._client.core import requests
 from quorum._replica import batches
 from quorum._replica.service import answers, polls, service
 from quorum.batteries import Changes, Counter, Dict, Leases, Lock, Queue, hold, wait_item
@@ -74,8 +75,8 @@ async def test_a_call_while_the_connection_closes_is_retried(secure, monkeypatch
 async def test_a_full_outbox_drops_no_request_and_no_reply(secure, monkeypatch):
     """Raft retransmits at once, but a client would wait for its whole timeout."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 5000)
-    monkeypatch.setattr(batches, "BATCH_BYTES_MAX", 4900)
-    monkeypatch.setattr(answers, "BATCH_BYTES_MAX", 4900)
+    for module in (requests, batches, answers):
+        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 4900)
     leases, line = secure.part(lambda app: app.leases), current_connection(secure)
     for call in ((leases.do, Leases.put, "k", "v" * 2000), (leases.read, Leases.get, "k")):
         async with trio.open_nursery() as tasks:

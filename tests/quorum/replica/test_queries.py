@@ -14,11 +14,12 @@ from attrs import define, evolve, field
 
 import quorum
 from quorum import aio, blocking, command
+from quorum._calls.protocol import details_for_client
 from quorum._cli.app import main
 from quorum._machine import result_codec
 from quorum._machine.state_machine import error_of
 from quorum._objects import commands, large_results
-from quorum._objects.failures import details_for_client, failure_of
+from quorum._objects.failures import failure_of
 from quorum._replica.queries import Query
 from quorum._values import changes
 from tests.quorum.calls.test_slow_calls import CONFIG, parts

@@ -18,7 +18,8 @@ from catalog import BaseRegistry, Registry
 from quorum._core.messages import Entries, Kind, read_version
 from quorum._machine.sessions import Sessions
 from quorum._machine.state_machine import StateMachine, switch_version
-from quorum._replica.replica import RESULT_BYTES_MAX, WINDOW_MAX
+from quorum._objects.large_results import RESULT_BYTES_MAX
+from quorum._replica.replica import WINDOW_MAX
 
 __all__ = ["APPLY_SECONDS_MAX", "DRIFT", "Replicas", "Violation"]
 

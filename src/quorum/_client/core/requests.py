@@ -10,9 +10,13 @@ from quorum._calls.protocol import RETRY_MARK
 from quorum._calls.throttle import Mark, Throttle
 from quorum._client.core.cluster import ClusterView
 from quorum._core.messages import ClusterId
-from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL
+from quorum._objects.batch_format import (
+    BATCH_BYTES_MAX,
+    BATCH_CALLS_MAX,
+    CALL_OVERHEAD_BYTES,
+    OMITTED_CALL,
+)
 from quorum._objects.failures import as_original_type
-from quorum._replica import batches
 from quorum.errors import ClusterRecovered, CommandFailed
 
 if TYPE_CHECKING:
@@ -232,10 +236,7 @@ def in_batches(calls: Sequence[RemoteCall[Any]]) -> list[list[RemoteCall[Any]]]:
             continue
         size = len(call.data_with_base or call.data) + CALL_OVERHEAD_BYTES
         batch, batch_size = open_batches.get(kind, ([], 0))
-        if (
-            0 < len(batch) < batches.BATCH_CALLS_MAX
-            and batch_size + size <= batches.BATCH_BYTES_MAX
-        ):
+        if 0 < len(batch) < BATCH_CALLS_MAX and batch_size + size <= BATCH_BYTES_MAX:
             batch.append(call)
             open_batches[kind] = batch, batch_size + size
         else:

@@ -15,8 +15,8 @@ from quorum._client.core.client import ClientCore
 from quorum._client.core.connection import ClientConnection
 from quorum._client.core.requests import RemoteCall
 from quorum._client.drivers.base import ClientDriver
+from quorum._objects.batch_format import BATCH_CALLS_MAX
 from quorum._objects.large_results import is_large_answer
-from quorum._replica.batches import BATCH_CALLS_MAX
 from quorumkit._dialer import DialError, on_asyncio
 from quorumkit._net.addresses import Address
 from quorumkit._net.streams import READ_BYTES

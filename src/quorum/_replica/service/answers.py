@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from quorum._calls import protocol
-from quorum._replica.batches import BATCH_BYTES_MAX
+from quorum._objects.batch_format import BATCH_BYTES_MAX
 from quorum._server.counters import CallMeter
 
 

@@ -22,9 +22,10 @@ import trio
 from attrs import Factory, define, evolve
 
 from quorum._calls import protocol
+from quorum._objects.batch_format import BATCH_BYTES_MAX
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.rows import Patch, Rows
-from quorum._replica.batches import BATCH_BYTES_MAX, Postponed
+from quorum._replica.batches import Postponed
 from quorum._replica.queries import Query
 from quorum._replica.service.sent_rows import SentRows
 from quorum._replica.service.time_slices import SLICE_SECONDS, TimeSlices

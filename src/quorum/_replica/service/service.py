@@ -15,7 +15,6 @@ import trio
 from attrs import Factory, define
 
 from quorum._calls import protocol
-from quorum._calls.methods import find_query
 from quorum._machine.session_requests import (
     HEADER_BYTES,
     Request,
@@ -24,15 +23,19 @@ from quorum._machine.session_requests import (
     parse,
 )
 from quorum._machine.state_machine import Failed, Results, WithoutResult, error_of
-from quorum._objects.as_json import SHOW, select, to_json
-from quorum._objects.batch_format import CALL_OVERHEAD_BYTES, OMITTED_CALL, join_calls
+from quorum._objects.as_json import select, to_json
+from quorum._objects.batch_format import (
+    BATCH_CALLS_MAX,
+    CALL_OVERHEAD_BYTES,
+    OMITTED_CALL,
+    join_calls,
+)
 from quorum._objects.commands import CommandMethod
 from quorum._objects.guarded import check_operator, split_credential
 from quorum._objects.large_results import digest_of_answer
 from quorum._objects.replicated_object import Replicated, Write
 from quorum._objects.rows import Patch, Rows
-from quorum._replica.batches import BATCH_CALLS_MAX
-from quorum._replica.queries import Query, QueryRunner
+from quorum._replica.queries import Query, QueryRunner, find_query
 from quorum._replica.releases import encode_call, encode_nowait
 from quorum._replica.service.administration import Administration
 from quorum._replica.service.answers import Answers
@@ -438,7 +441,7 @@ class Service:
         """Decode a client's query. If the client sent the rows' `location`, it returns `Rows`."""
         token, name, plain, schema, is_untyped = _decode_call(call)
         caller, host = self._authorizer.caller_of(token), CLIENT_HOST.get()
-        if name == SHOW:
+        if name == protocol.SHOW:
             return Query((), _show, (caller, host, plain.get("field")), {}, to_json)
         path, query = find_query(self._machine, name)
         if is_untyped:

@@ -18,11 +18,11 @@ from functools import partial
 from logging import WARNING
 from math import inf
 from pathlib import Path
-from typing import Any, Final, TypeAlias, overload
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, overload
 
 import trio
 
-from quorum import Client, Replica
+from quorum import Client
 from quorum._log import log_event
 from quorum.batteries._job_records import Run
 from quorum.batteries._lock import TTL, check_ttl
@@ -38,13 +38,16 @@ from quorumkit._bridge.opening import Opening
 from quorumkit._functions import SCRIPT_MODULES
 from quorumkit._tasks.nursery import background_tasks
 
+if TYPE_CHECKING:  # a client must not load the server
+    from quorum import Replica
+
 GRACE: Final = 5.0
 """Seconds that a run gets to finish at the end of the block. Docker allows ten seconds in all."""
 
 SHUTDOWN_GAP_SECONDS: Final = 1.0
 """Blocks that end within this time of each other share one grace period."""
 
-TrioSchedules: TypeAlias = Replica[Schedules] | Client[Schedules]
+TrioSchedules: TypeAlias = "Replica[Schedules] | Client[Schedules]"
 
 _schedulers: list[Scheduler] = []
 """One for each open block of `every` in this process."""

@@ -4,8 +4,8 @@ import pytest
 from attrs import Factory, define
 
 import quorum
-from quorum._calls.methods import find_query
 from quorum._objects.replicated_object import Replicated
+from quorum._replica.queries import find_query
 from quorum.errors import MachineTooOld
 
 
