@@ -41,7 +41,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("dns", srv_records),
     ("encryption", lambda: import_module("rumor").Keyring(bytes(16))),
     ("metrics", lambda: import_module("quorum.metrics")),
-    ("metrics", lambda: import_module("quorum.monitoring").Monitoring(None)._metrics()),
+    ("metrics", lambda: import_module("quorum.program._monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog._node.metrics")),
     ("plot", lambda: import_module("quorum._cli.bench_harness.show").plot_file("rates.png")),

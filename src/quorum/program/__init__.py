@@ -6,6 +6,9 @@ directly.
 This is not a supervisor, and nothing is restarted: if either process exits, so does the other. The
 application and its server therefore always start together and run the same release.
 
+The package also has the other parts of such a program: `load_object` instantiates the class that a
+command line names, and `serve_monitoring` serves health checks and metrics over HTTP.
+
 This module is provisional, and may change in any release.
 """
 
@@ -29,11 +32,11 @@ from quorum._log import log_event
 from quorum._server.server import Server, loop_of
 from quorum._variables import PASSWORD_VARIABLE, TLS_VARIABLES
 from quorum.errors import ConfigError, QuorumError
-from quorum.monitoring import serve_monitoring
 from quorum.net._private_port import open_private_port
 from quorum.net._tcp import TcpLinks
 from quorum.program._application import SIGNAL_STATUS, Application, BroadcastDetector
 from quorum.program._loading import load_object
+from quorum.program._monitoring import serve_monitoring
 from quorum.settings import Settings
 from quorumkit._durable_files import absolute_path
 from quorumkit._frozen_process import dump_stacks_when_frozen
@@ -49,7 +52,7 @@ from quorumkit._system import (
 from quorumkit._tasks.nursery import background_tasks
 from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 
-__all__ = ["add_application", "load_object", "run_program"]
+__all__ = ["add_application", "load_object", "run_program", "serve_monitoring"]
 
 ENDING_SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS, *signals_named("SIGQUIT", "SIGUSR2"))
 """The signals that stop a server with no running application. nodemon restarts with SIGUSR2."""

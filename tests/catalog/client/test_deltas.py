@@ -18,7 +18,7 @@ from catalog._registry.keys.values import KeyChange
 from catalog.errors import Indeterminate
 from catalog.parts import Keys, Policy, Services, Tokens
 from catalog.testing import open_cluster
-from quorum.recover import recover
+from quorum.backup import recover
 from tests.catalog.node.access.conftest import ROOT, create
 
 NODES = "abcd"

@@ -9,7 +9,7 @@ import quorum
 from catalog import Status
 from catalog._registry.coordinates import Coordinates
 from catalog.testing import open_cluster
-from quorum.recover import recover
+from quorum.backup import recover
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ from typing import Any, Final
 import trio
 
 from quorum import QuorumError
-from quorum.monitoring import serve_monitoring
+from quorum.program import serve_monitoring
 from quorum.settings import load_settings
 from quorum_sqlite.server import LeaseClock, open_database
 from quorumkit import (

@@ -17,7 +17,7 @@ from quorum import aio
 from quorum._cli.bench_harness.calls import CallTemplate
 from quorum._cli.bench_harness.load import node_parser, node_settings, orders, run_load, say
 from quorum.errors import CommandFailed
-from quorum.program._loading import load_object
+from quorum.program import load_object
 
 
 async def serve(options: Namespace) -> None:

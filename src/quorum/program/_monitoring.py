@@ -2,8 +2,6 @@
 
 Each connection carries one request, of which only the request line is parsed. All endpoints are
 read-only.
-
-This module is provisional, and may change in any release.
 """
 
 from __future__ import annotations
@@ -20,8 +18,6 @@ from quorum._server.server import Server
 from quorum.health import check
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import open_tcp_listeners, peer_host
-
-__all__ = ["serve_monitoring"]
 
 REQUEST_BYTES_MAX: Final = 16 << 10
 REQUEST_SECONDS: Final = 5.0
