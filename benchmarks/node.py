@@ -2,8 +2,8 @@
 
     python benchmarks/node.py --id 0 --peers 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 --dir D
 
-This *node program* prints {"ev": "ready"} once it accepts commands; `quorum._cli.bench_harness.cluster`
-describes the protocol. The commands are:
+This *node program* prints {"ev": "ready"} once it accepts commands;
+`quorum._cli.bench_harness.cluster` describes the protocol. The commands are:
 
     {"cmd": "role"}         report this server's role
     {"cmd": "load", "c": 16, "size": 128, "warm": 1, "secs": 3}

@@ -1,7 +1,7 @@
 """The load generator of the `network` benchmark, which is the same for every system.
 
-It executes the commands `lead`, `arrive` and `watch`; see `quorum._cli.bench_harness.cluster` for the protocol.
-All hosts share one monotonic clock, so their times can be compared.
+It executes the commands `lead`, `arrive` and `watch`; see `quorum._cli.bench_harness.cluster` for
+the protocol. All hosts share one monotonic clock, so their times can be compared.
 """
 
 from __future__ import annotations

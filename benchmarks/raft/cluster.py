@@ -1,4 +1,6 @@
-"""The node programs for raw proposals, ours and the peers'. `quorum._cli.bench_harness.cluster` runs them.
+"""The node programs for raw proposals, ours and the peers'.
+
+`quorum._cli.bench_harness.cluster` runs them.
 
 You can compare any implementation, in any language, with ours in interleaved runs. It only has to
 handle the commands that `benchmarks/node.py` describes.

@@ -1,8 +1,11 @@
-"""`do`, `read` and `watch` on a server. A remote client has its own batches and retries.
+"""The rules for calls that clients and replicas share. This package imports no handle.
 
-    do -> releases (encodes the call) -> batches -> session -> retry -> a server
+    session   sequence numbers, with which a retried command is applied once; `open_session`
+    retry     which errors are retried, the backoff and the deadline
+    throttle  congestion control, which keeps excess calls waiting at their caller
+    undo      releases what a command acquired for a caller that has stopped waiting
+    protocol  the messages between a client and a replica's service, and the errors in them
+    methods   which methods a client may call, and the types of their arguments and results
 
-`batches` lets calls that arrive together share one log entry. `session` numbers each entry, so that
-`retry` can resend it without the risk of applying it twice. `undo` releases whatever a command
-acquired for a caller that has stopped waiting.
+`aio` and `blocking` have the few helpers that the facades of both handles need.
 """

@@ -6,7 +6,8 @@ them while the process runs. Code without a file gets a random identity, so it a
 edited.
 
 Libraries, settings, data files and closures are not covered. A matching identity is thus strong
-evidence but not proof, so `quorum._server.lifecycle.replay_check` compares states and results first.
+evidence but not proof, so `quorum._server.lifecycle.replay_check` compares states and results
+first.
 """
 
 from __future__ import annotations

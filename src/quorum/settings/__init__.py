@@ -21,6 +21,9 @@
 Environment variables such as `QUORUM_NAME=n1` or `QUORUM_RAFT_HEARTBEAT=0.1` override the file, so
 all servers can share one file and differ in a single variable. Arguments override both.
 
+The package also acts on the settings: it creates the storage and the links, and decides whether a
+server bootstraps a cluster or joins one.
+
 This module is provisional, and may change in any release.
 """
 

@@ -3,6 +3,8 @@
 `Storage` is the protocol, implemented on disk by `JournalStorage` and in memory by `MemoryStorage`.
 A storage makes no decisions: it performs writes in the given order and returns once they are
 durable.
+
+The package also has the file formats of snapshots and backups.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from standard input, prints events to standard output, and exits at end of input
 
     at the start                                       {"ev": "ready"}
     {"cmd": "role"}                                    {"ev": "role", "leader": true}
-    {"cmd": "load", "c": 16, "warm": 1, "secs": 3}     the three events of `quorum._cli.bench_harness.load`
+    {"cmd": "load", "c": 16, "warm": 1, "secs": 3}     the three events of the module `load`
 
 A program may support additional commands and fields. It reports errors as {"ev": "failed", "text":
 T}.
