@@ -5,9 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 from quorum._calls.undo import UndoableCall
-from quorumkit._bridge.from_asyncio import (
-    AsyncioCallers,
-)
+from quorumkit._bridge.from_asyncio import AsyncioCallers
 
 T = TypeVar("T")
 

@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from typing import Protocol, TypeVar
 
 from quorum._calls.undo import UndoableCall
-from quorumkit._bridge.from_threads import (
-    ThreadCallers,
-)
+from quorumkit._bridge.from_threads import ThreadCallers
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -15,11 +15,7 @@ from quorum._client.core.requests import RemoteCall
 from quorum._client.drivers.on_asyncio import AsyncioDriver
 from quorum._client.facade import ClientFacade, make_error
 from quorumkit._bridge.callers import Watch
-from quorumkit._bridge.from_asyncio import (
-    AsyncioCallers,
-    awaited,
-    opener,
-)
+from quorumkit._bridge.from_asyncio import AsyncioCallers, awaited, opener
 
 P = ParamSpec("P")
 T = TypeVar("T")

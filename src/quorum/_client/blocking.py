@@ -13,11 +13,7 @@ from quorum._client.client import connect as trio_connect
 from quorum._client.core.requests import RemoteCall
 from quorum._client.drivers.on_threads import ThreadDriver
 from quorum._client.facade import ClientFacade, make_error
-from quorumkit._bridge.from_threads import (
-    ThreadCallers,
-    blocking,
-    opener,
-)
+from quorumkit._bridge.from_threads import ThreadCallers, blocking, opener
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -15,11 +15,7 @@ from quorum._replica.serve import serve as trio_serve
 from quorum._server.aio import Closable, Server
 from quorum._server.facade import make_error
 from quorumkit._bridge.callers import Facade, Watch, immediate
-from quorumkit._bridge.from_asyncio import (
-    AsyncioCallers,
-    AsyncioWatch,
-    opener,
-)
+from quorumkit._bridge.from_asyncio import AsyncioCallers, AsyncioWatch, opener
 
 P = ParamSpec("P")
 T = TypeVar("T")

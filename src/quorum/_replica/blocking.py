@@ -15,11 +15,7 @@ from quorum._replica.serve import serve as trio_serve
 from quorum._server.blocking import Closable, Server
 from quorum._server.facade import make_error
 from quorumkit._bridge.callers import Facade, immediate
-from quorumkit._bridge.from_threads import (
-    ThreadCallers,
-    ThreadWatch,
-    opener,
-)
+from quorumkit._bridge.from_threads import ThreadCallers, ThreadWatch, opener
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -10,11 +10,7 @@ from quorum._server.facade import ServerFacade, make_error
 from quorum._server.server import Server as TrioServer
 from quorum._server.startup import open_server as trio_open_server
 from quorumkit._bridge.callers import as_async, immediate
-from quorumkit._bridge.from_asyncio import (
-    AsyncioCallers,
-    awaited,
-    opener,
-)
+from quorumkit._bridge.from_asyncio import AsyncioCallers, awaited, opener
 
 T = TypeVar("T")
 

@@ -11,11 +11,7 @@ from quorum._server.facade import ServerFacade, make_error
 from quorum._server.server import Server as TrioServer
 from quorum._server.startup import open_server as trio_open_server
 from quorumkit._bridge.callers import as_async, immediate
-from quorumkit._bridge.from_threads import (
-    ThreadCallers,
-    blocking,
-    opener,
-)
+from quorumkit._bridge.from_threads import ThreadCallers, blocking, opener
 from quorumkit._bridge.portal import Reply
 
 T = TypeVar("T")
