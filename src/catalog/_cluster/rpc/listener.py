@@ -136,21 +136,9 @@ class SharedListener:
                     log_event(ERROR, "accept_failed", text, error=str(error))
                     await trio.sleep(FULL_SECONDS)
                     continue
-                for stream in (first, *self._accept_waiting()):
+                for stream in (first, *_accept_waiting(self._listener)):
                     close_in_children(stream)  # gossip gets it only after its first bytes
                     nursery.start_soon(self._dispatch, stream)
-
-    def _accept_waiting(self) -> Iterator[trio.SocketStream]:
-        """Yield the rest of a batch. trio's `accept` returns only one connection per iteration."""
-        listening = socket.socket(fileno=self._listener.socket.fileno())
-        try:
-            listening.setblocking(False)
-            for _ in range(BATCH_MAX - 1):
-                yield trio.SocketStream(trio.socket.from_stdlib_socket(listening.accept()[0]))
-        except OSError:
-            pass  # usually none is left; trio's next `accept` handles any other error
-        finally:
-            listening.detach()
 
     async def _dispatch(self, stream: trio.SocketStream) -> None:
         accepted, host = False, peer_host(stream)
@@ -175,6 +163,19 @@ class SharedListener:
         finally:
             if not accepted:
                 await trio.aclose_forcefully(stream)
+
+
+def _accept_waiting(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
+    """Yield the rest of a batch. trio's `accept` returns only one connection per iteration."""
+    listening = socket.socket(fileno=listener.socket.fileno())
+    try:
+        listening.setblocking(False)
+        for _ in range(BATCH_MAX - 1):
+            yield trio.SocketStream(trio.socket.from_stdlib_socket(listening.accept()[0]))
+    except OSError:
+        pass  # usually none is left; trio's next `accept` handles any other error
+    finally:
+        listening.detach()
 
 
 async def _peek(stream: trio.SocketStream) -> bytes:
