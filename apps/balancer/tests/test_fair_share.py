@@ -55,6 +55,7 @@ class Consumer:
             for port, weight in enumerate(weights)
         )
         self.now, self.events, self.order = 0.0, [], count()
+        self.streams = Counter()
 
     def run(self, seconds):
         """Return the number of new requests for each instance."""
@@ -71,14 +72,10 @@ class Consumer:
         return requests
 
     def busy_instances(self):
-        """Return the instances that have more than their share of the requests in flight."""
-        found = self.pool.statistics()
-        mean = sum(stats.in_flight for stats in found) / sum(
-            stats.endpoint.weight for stats in found
-        )
-        return {
-            stats.endpoint.port for stats in found if stats.in_flight > mean * stats.endpoint.weight
-        }
+        """Return the instances that hold more than their share of the endless streams."""
+        weights = {stats.endpoint.port: stats.endpoint.weight for stats in self.pool.statistics()}
+        mean = self.streams.total() / sum(weights.values())
+        return {port for port, weight in weights.items() if self.streams[port] > mean * weight}
 
     def after(self, seconds, handle):
         heappush(self.events, (self.now + seconds, next(self.order), handle))
@@ -95,6 +92,7 @@ class Consumer:
         outcome = self.outcome_at(attempt.endpoint.port)
         healthy = (HEAD_SECONDS + self.random.choice(self.body_seconds), "", Failure.NO_ANSWER)
         seconds, failure, kind = OUTCOMES.get(outcome, healthy)
+        self.streams[attempt.endpoint.port] += seconds == inf
 
         def finish():
             self.pool.finish(attempt, now=self.now, failure=failure, kind=kind)
@@ -128,6 +126,7 @@ FAULTS = st.builds(
 )
 @example(weights=[1, 1], faults=[Fault(0, "refuses", 0, 1)], seed=0)
 @example(weights=[1, 1], faults=[Fault(1, "status 404", 0, 5), Fault(0, "refuses", 5, 120)], seed=0)
+@example(weights=[1, 1], faults=[Fault(0, "abandoned", 0, 1), Fault(1, "slow", 0, inf)], seed=0)
 def test_every_healthy_instance_gets_half_of_its_share(policy, traffic, weights, faults, seed):
     """The count begins `RECOVERY_SECONDS` after its last fault; other instances may stay faulty.
 

@@ -245,15 +245,14 @@ class Invariants(Replicas):
             for index in past.indexes[first:]
         )
 
-    def viewed(self, who: str, view: View, age: float) -> None:
-        """Check a subscriber's copy of a service, and its age."""
+    def viewed(self, who: str, view: View, age: float, *, paused: float = 0.0) -> None:
+        """Check a subscriber's copy of a service, and its age. `paused`: how long it was frozen."""
         self.counts["views"] += 1
         if view.instances != self.instances(view.name, view.index):
             raise Violation("Copy", f"{who} has {view.name} at {view.index}: {view.instances}")
         past = self.services[view.name]
-        self.aged(
-            f"{who}: {view.name}", past, view.index, age + FAILURE_DETECTION_SECONDS, at=self.now()
-        )
+        age += max(FAILURE_DETECTION_SECONDS, paused)
+        self.aged(f"{who}: {view.name}", past, view.index, age, at=self.now())
 
     def told(self, who: str, name: str, instances: Iterable[Instance], index: int) -> None:
         """Check the sum of all that a subscriber has received up to an index."""

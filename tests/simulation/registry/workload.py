@@ -144,14 +144,19 @@ class Workload:
 
     async def _watch_copy(self, agent: Agent, subscription: Subscription) -> None:
         """Look at a copy now and then, as those who route by it do."""
-        last = 0
+        last, paused_at, resumed_at = 0, 0.0, 0.0
         while True:
+            before = self.world.now
             await trio.sleep(agent.random.uniform(0.05, 0.8))
+            if self.world.now - before > 1.0:
+                paused_at, resumed_at = before, self.world.now
             view = subscription.view
             if view.index < last:
                 raise Violation("Order", f"{agent.site.id} went from {last} back to {view.index}")
             last = view.index
-            self.observer.viewed(agent.site.id, view, subscription.age)
+            is_catching_up = self.world.now - resumed_at < 2.0
+            paused = self.world.now - paused_at if is_catching_up else 0.0
+            self.observer.viewed(agent.site.id, view, subscription.age, paused=paused)
 
     async def follow_keys(self, agent: Agent) -> None:
         """Follow the keys under a prefix, and look at each step."""
