@@ -96,9 +96,10 @@ class Cluster:
         with (host.folder / "history").open("rb") as file:
             file.seek(self._read_bytes[host])
             for line in file:
-                if line.endswith(b"\n"):
-                    self._calls[host].append(json.loads(line))
-                    self._read_bytes[host] += len(line)
+                if not line.endswith(b"\n"):
+                    break  # it is still being written, and its rest would look like another line
+                self._calls[host].append(json.loads(line))
+                self._read_bytes[host] += len(line)
         return self._calls[host]
 
     def _connect(self) -> Any:
