@@ -30,7 +30,7 @@ from catalog.operator import Operator
 from catalog.parts import Policy, Token, Tokens
 from quorum.batteries import Dict, LeaseLost, Lock, Schedules, Table, hold
 from quorum.health import check
-from quorum.settings import Settings, load_settings
+from quorum.settings import load_settings
 
 PAUSE_SECONDS = 0.5
 SALES_PER_PAUSE = 400
@@ -43,21 +43,6 @@ GOSSIP = rumor.Config.wan()
 """With these long timeouts, a busy machine does not look like a failed one."""
 LONG_LEASE_SECONDS = 60
 """The lease of the lock that the first client holds from its start to its end."""
-IS_PREVIOUS = hasattr(Settings, "directory")
-PREVIOUS_NAMES = {
-    "data_dir": "directory",
-    "timeout": "hold",
-    "ttl": "lease",
-    "ca": "authority",
-    "cert": "certificate",
-}
-
-
-def keywords(**arguments: Any) -> dict[str, Any]:
-    """Return renamed arguments under the names that the running release uses."""
-    if IS_PREVIOUS:
-        return {PREVIOUS_NAMES[name]: value for name, value in arguments.items()}
-    return arguments
 
 
 def report(event: str, *details: object) -> None:
@@ -127,11 +112,11 @@ class ShopUser:
 
     @asynccontextmanager
     async def locked(self):
-        async with hold(self.shop.part(lambda shop: shop.till), **keywords(ttl=5)) as token:
+        async with hold(self.shop.part(lambda shop: shop.till), ttl=5) as token:
             yield int(token), lambda: token.seconds_left() > 0
 
     def locked_throughout(self):
-        return hold(self.shop.part(lambda shop: shop.office), **keywords(ttl=LONG_LEASE_SECONDS))
+        return hold(self.shop.part(lambda shop: shop.office), ttl=LONG_LEASE_SECONDS)
 
     async def watch(self):
         async for number in self.shop.part(lambda shop: shop.prices).watch(Dict.__len__):
@@ -149,8 +134,8 @@ def credentials(name: str) -> dict[str, Any]:
     """Return the certificate files, unless the test has set a secret."""
     if "QUORUM_SECRET" in os.environ:
         return {}
-    files = keywords(ca="ca.pem", cert=f"{name}.pem")
-    return {"tls": quorum.Tls(**files, key=f"{name}.pem", clients="first-client,second-client")}
+    own, clients = f"{name}.pem", "first-client,second-client"
+    return {"tls": quorum.Tls(ca="ca.pem", cert=own, key=own, clients=clients)}
 
 
 def connect(name: str, servers: dict[str, str], kind: type) -> Any:
@@ -167,7 +152,7 @@ async def open_class(name: str, servers: dict[str, str], version: int):
             members=servers,
             raft=RAFT,
             cluster="shop",
-            **keywords(data_dir=name),
+            data_dir=name,
             **credentials(name),
         )
         if name in servers
@@ -213,11 +198,11 @@ class DatabaseUser:
 
     @asynccontextmanager
     async def locked(self):
-        async with hold(self.schedules, name="till", **keywords(ttl=5)) as token:
+        async with hold(self.schedules, name="till", ttl=5) as token:
             yield int(token), lambda: token.seconds_left() > 0
 
     def locked_throughout(self):
-        return hold(self.schedules, name="office", **keywords(ttl=LONG_LEASE_SECONDS))
+        return hold(self.schedules, name="office", ttl=LONG_LEASE_SECONDS)
 
     async def watch(self):
         """A database has no watches, so this process watches a lock that it takes and releases."""
@@ -246,7 +231,7 @@ async def open_sqlite(name: str, servers: dict[str, str], _version: int):
             [f"{server}.db" for server in ([name] if name in servers else servers)],
         )
         if name in servers:
-            given: Any = {"name": name, "members": servers, "raft": RAFT, **keywords(data_dir=name)}
+            given: Any = {"name": name, "members": servers, "raft": RAFT, "data_dir": name}
             settings = load_settings(default_cluster="sqlite", **given, **credentials(name))
             raft = await stack.enter_async_context(open_database(settings, Path(*databases)))
         schedules = await stack.enter_async_context(connect(name, servers, Schedules))
@@ -370,14 +355,10 @@ class RegistryUser:
 async def open_registry(name: str, servers: dict[str, str], _version: int):
     addresses, files = list(servers.values()), [Path("ca.pem"), *[Path(f"{name}.pem")] * 2]
     tls: dict[str, Any] = {} if "QUORUM_SECRET" in os.environ else {"encrypt": GOSSIP_KEY}
-    if tls and IS_PREVIOUS:
-        tls |= {"tls_ca": files[0], "tls_cert": files[1], "tls_key": files[2]}
-    elif tls:
+    if tls:
         tls["tls"] = quorum.Tls(ca=files[0], cert=files[1], key=files[2])
     if name.endswith("client"):
-        options = keywords(timeout=60) | credentials(name)
-        if IS_PREVIOUS and options.pop("tls", None):
-            options["trust"] = getattr(catalog, "Trust")(*files)  # noqa: B009 - only 0.9 has it
+        options = {"timeout": 60, **credentials(name)}
         async with catalog.connect(addresses, ShopRegistry, wait=True, **options) as client:
             await (user := RegistryUser(client)).wait_for_token()
             yield user

@@ -14,7 +14,6 @@ import trio
 
 import quorum
 from quorum.batteries import Counter
-from quorum.settings import Settings
 
 
 @asynccontextmanager
@@ -34,8 +33,7 @@ async def udp(ports, name, arrived):
 async def main(example, name, ports):
     link = runpy.run_path(example)["BusLink"](name, "test", partial(udp, ports))
     members = quorum.lowlevel.Members(ports)
-    owner = {"node" if hasattr(Settings, "directory") else "name": name}  # as 0.9 calls it
-    storage = quorum.lowlevel.JournalStorage(name, cluster="test", members=members, **owner)
+    storage = quorum.lowlevel.JournalStorage(name, cluster="test", members=members, name=name)
     async with quorum.lowlevel.open_replica(
         name, Counter(), storage=storage, links=link
     ) as counter:

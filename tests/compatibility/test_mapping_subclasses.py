@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.releases import NEW, unpack_release
+from tests.compatibility.releases import NEW
 
 AUCTION = """
 import os, sys
@@ -38,7 +38,7 @@ with quorum.blocking.serve(Auction(), timeout=60, **{data_dir: "data"}) as aucti
 
 @pytest.mark.long
 @pytest.mark.parametrize("ending", ["stop", "crash"])
-def test_a_sorted_dict_loads_once_it_is_registered(tmp_path, ending):
+def test_a_sorted_dict_loads_once_it_is_registered(release_0_9, tmp_path, ending):
     def run(library, *arguments):
         line, env = [sys.executable, "auction.py", *arguments], library.environment
         done = subprocess.run(
@@ -47,6 +47,6 @@ def test_a_sorted_dict_loads_once_it_is_registered(tmp_path, ending):
         return done.stdout + done.stderr
 
     (tmp_path / "auction.py").write_text(AUCTION)
-    assert "[2050] [50]" in run(unpack_release(tmp_path / "old"), "50", ending)
+    assert "[2050] [50]" in run(release_0_9, "50", ending)
     assert "SortedDict is not a supported type" in run(NEW, "70")
     assert "[2090, 2050] [90, 50]" in run(NEW, "90", "register")

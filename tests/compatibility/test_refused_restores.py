@@ -40,19 +40,21 @@ async def python(library, *arguments):
 @pytest.mark.parametrize(
     "choice", ["keep", "keep, after a recovery", "replace", "replace with 0.9"]
 )
-async def test_a_refused_directory_waits_for_the_operator(old, nursery, tmp_path, choice):
+async def test_a_refused_directory_waits_for_the_operator(release_0_9, nursery, tmp_path, choice):
     """0.9 leaves its file behind if it starts after all, which must not count as a refusal."""
     site = RecoveredSite(nursery, tmp_path)
     await site.bootstrap()
     await site.stop("n3")
     await site.wait_converged(site.members)
     place = tmp_path / "new", "--name=n3", "--cluster=counter"
-    await python(old, "-m", "quorum", "backup", "restore", tmp_path / "backup", *place)
+    await python(release_0_9, "-m", "quorum", "backup", "restore", tmp_path / "backup", *place)
     if choice == "keep, after a recovery":
-        await python(old, "-m", "quorum", "recover", place[0], "--members=n3,n4,n5", "--yes")
+        await python(
+            release_0_9, "-m", "quorum", "recover", place[0], "--members=n3,n4,n5", "--yes"
+        )
     serve = "-m", "quorum", "serve", "quorum.batteries:Counter", "--data-dir", *place
     serve_once = *serve, "--listen", site.members["n3"], "--", "true"
-    assert "still running" in await python(old, *serve_once)
+    assert "still running" in await python(release_0_9, *serve_once)
     with pytest.raises(WrongCluster, match=r"0\.9 refused"):
         await site.start("n3", disk="new")
 
@@ -65,13 +67,13 @@ async def test_a_refused_directory_waits_for_the_operator(old, nursery, tmp_path
         await run("recover", tmp_path / "new", "--members=n3", "--yes")
     else:
         await site.stop("n1", "n2")
-        await python(old, *serve_once)
+        await python(release_0_9, *serve_once)
     await site.start("n3", disk="new")
     await wait_until(lambda: list(site.running) == ["n3"])
     assert 1 == await site.running["n3"].read(Counter.get)
 
 
-async def test_a_refused_registry_stops_no_server(old, tmp_path):
+async def test_a_refused_registry_stops_no_server(release_0_9, tmp_path):
     """Its file is outside the journal's directory."""
     bind = f"127.0.0.1:{free_ports(1)[0]}"
     config = catalog.AgentConfig("s1", server=True, bootstrap_expect=1, bind=bind)
@@ -79,8 +81,8 @@ async def test_a_refused_registry_stops_no_server(old, tmp_path):
         await original.put("key", b"old")
         await original.backup(tmp_path / "backup")
         place = tmp_path / "new", "--name=spare", "--cluster=default"
-        await python(old, "-m", "quorum", "backup", "restore", tmp_path / "backup", *place)
-        assert "still running" in await python(old, "-c", OPEN_REGISTRY, place[0], bind)
+        await python(release_0_9, "-m", "quorum", "backup", "restore", tmp_path / "backup", *place)
+        assert "still running" in await python(release_0_9, "-c", OPEN_REGISTRY, place[0], bind)
 
         assert "0.9 refused" in await python(NEW, "-c", OPEN_REGISTRY, place[0], bind)
         await original.put("key", b"new")

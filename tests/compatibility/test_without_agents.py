@@ -92,11 +92,6 @@ class Registry(Cluster):
 
 
 @pytest.fixture
-def old(release_0_10: Library) -> Library:
-    return release_0_10
-
-
-@pytest.fixture
 def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Registry]:
     monkeypatch.setenv("QUORUM_SECRET", new_secret())
     registry = Registry("registry", tmp_path)

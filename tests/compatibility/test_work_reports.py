@@ -18,7 +18,7 @@ PROGRAM = Path(__file__).with_name("busy_counter.py")
 @pytest.mark.long
 @pytest.mark.parametrize("upgraded", ["server", "client"])
 def test_a_busy_server_works_with_a_client_of_the_other_release(upgraded, tmp_path):
-    old = unpack_release(tmp_path / "old", "0.10.0", "1c12d9a8")
+    old = unpack_release(tmp_path / "old")
     server, client = (NEW, old) if upgraded == "server" else (old, NEW)
     command = [sys.executable, str(PROGRAM), f"127.0.0.1:{free_ports(1)[0]}"]
     with subprocess.Popen([*command, tmp_path / "data"], env=server.environment) as process:

@@ -1,4 +1,4 @@
-"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.9`.
+"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.11`.
 
 Never do that for a release that is published; see `docs/contributing/compatibility.md`.
 """
@@ -136,7 +136,7 @@ def main() -> None:
     parser.add_argument("release", help="for example 0.5")
     release = parser.parse_args().release
     if not release.replace(".", "", 1).isdigit():
-        parser.error("a release is two numbers, such as 0.9")
+        parser.error("a release is two numbers, such as 0.11")
     folder = SAMPLES / release
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)

@@ -114,12 +114,6 @@ def offer_despite_leases(patch):
     _mislead(patch, offers, "send", no_leases)
 
 
-@caught_by(Scenario("offers", "a_server_that_is_rolled_back_to_release_0_9_gets_no_offer"))
-def offer_too_new(patch):
-    """A leader sends a server of release 0.9 an offer, which it cannot decode."""
-    patch.setattr(offers, "OFFERS_VERSION", 0)
-
-
 @caught_by(
     EVERY_READ,
     Scenario("offers", "a_read_does_not_share_the_index_of_a_read_from_before_the_offer"),

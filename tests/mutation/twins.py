@@ -32,9 +32,3 @@ def twins_answer_taken(patch):
 def twins_share_request_ids(patch):
     """Leaves the server ID out of its request IDs."""
     patch.setattr(state, "crc32", lambda _: 0)
-
-
-@caught_by(Scenario("twins", "a_candidate_of_release_0_9_gets_a_vote_that_it_can_decode"))
-def vote_too_new(patch):
-    """Sends a server of release 0.9 a vote that it cannot decode."""
-    patch.setattr(identity, "ADDRESSED_VOTES_VERSION", 0)

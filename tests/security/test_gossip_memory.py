@@ -29,7 +29,7 @@ class Port:
     """A member's streams. They have no buffers, so whatever was sent has also been read."""
 
     def __init__(self, nursery):
-        self._nursery, self._unproven = nursery, streams.UnprovenFrames()
+        self._nursery = nursery
         self.options: Any = {"bytes_max": 4 * LARGE, "sealer": sealer_of("ann", Keyring(KEY), "")}
         self.wire, self.buffered = Wire("", "ann"), 0
 
@@ -41,9 +41,7 @@ class Port:
     async def _serve(self, stream):
         async with stream:
             with suppress(ProtocolError):
-                await streams.serve_request(
-                    stream, self.wire, lambda _: Same(), unproven=self._unproven, **self.options
-                )
+                await streams.serve_request(stream, self.wire, lambda _: Same(), **self.options)
 
     async def stall(self, proof=b""):
         """Send all but the last byte of a large frame, without a key."""
@@ -55,11 +53,11 @@ class Port:
             self.buffered += LARGE
 
 
-async def test_strangers_share_one_large_buffer_and_delay_no_member(nursery, autojump_clock):
+async def test_strangers_get_no_large_buffer_and_delay_no_member(nursery, autojump_clock):
     port = Port(nursery)
     for proof in (b"", bytes(4), (28).to_bytes(4) + bytes(28)) * 5:
         await port.stall(proof)
-    assert port.options["bytes_max"] == port.buffered
+    assert 0 == port.buffered
 
     request = Push((), wanted=tuple(f"{number:050}" for number in range(LARGE // 50)))
     with trio.fail_after(60):

@@ -157,7 +157,7 @@ def on_append_reply(state: State, sender: NodeId, reply: AppendReply, origin: Id
         peer.state_needed_at = 0
     if reply.round > peer.acked_round:
         peer.acked_round = reply.round
-    peer.read_lease, peer.protocol_version = reply.read_lease, origin.protocol_version
+    peer.read_lease = reply.read_lease
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):

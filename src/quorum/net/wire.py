@@ -8,8 +8,8 @@ A `Hello` offers a range of versions (`quorumkit._net.versions`), and has the sa
 them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five strings · additions from
 later releases, which are ignored. The first addition is an optional `Announcement`: index u64 · two
 lengths u16 · two addresses. All other bodies carry the oldest version that can express them. The
-core learns a peer's version from its `Identity` and sends nothing newer, so `encode` does not need
-to know the recipient.
+core learns a peer's version from its `Identity` and must send nothing newer, so `encode` does not
+need to know the recipient.
 
 Every other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons. Nothing is guessed or coerced: anything that `encode` would not produce is a

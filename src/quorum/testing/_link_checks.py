@@ -212,7 +212,7 @@ async def carries_the_present_identity(make: LinkFactory, config: Config = DEFAU
     async with running(make, config, "ann", "bob") as (ann, bob):
         first = ann.mailbox.identity
         stages = first, evolve(first, proposed_id="c" * 16), evolve(first, cluster_id="c" * 16)
-        upgraded = evolve(stages[-1], protocol_version=PROTOCOL_VERSION)
+        upgraded = evolve(stages[-1], protocol_version=PROTOCOL_VERSION + 1)  # a later release
         for term, identity in enumerate((*stages, upgraded)):
             ann.mailbox.identity = identity
             await send_until_received(ann, bob, Send("bob", TimeoutNow(term)))

@@ -101,19 +101,6 @@ def test_a_vote_counts_only_for_the_disk_that_asked():
         assert [disk for _, disk in bus.leaders()[before:]] in (["bob"], ["cem-new"])
 
 
-def test_a_candidate_of_release_0_9_gets_a_vote_that_it_can_decode():
-    """So does one whose link carries only the identity's fields of 0.9."""
-    bus = after_a_replacement()
-    current = bus.cores["cem-new"].identity
-    older = core.Identity(current.server_id, current.cluster_id, current.proposed_id)
-    for identity, candidate in ((older, ""), (current, "cem-new")):
-        request = core.Received("cem", core.RequestVote(9, 99, 8, pre_vote=True), identity)
-
-        (send,) = bus.cores["bob"].step([request], now=bus.now)
-
-        assert candidate == send.message.candidate
-
-
 def test_the_leaders_twin_cannot_refuse_a_followers_requests():
     """Both get the TimeoutNow and the requests, and the twin's refusals arrive first."""
     bus = after_a_replacement()

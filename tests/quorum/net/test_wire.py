@@ -257,7 +257,7 @@ def test_other_versions_and_types_are_refused() -> None:
 
 
 def test_only_offers_and_votes_that_name_their_candidate_need_version_9() -> None:
-    """Release 0.9 can decode everything else."""
+    """Each body carries the version that introduced its layout."""
     named, plain = encode(VoteReply(8, True, candidate="a1")), encode(VoteReply(8, True))
 
     assert {8} == {encode(message)[0] for message in SAMPLES}
@@ -395,7 +395,7 @@ def test_entries_that_no_leader_can_have_are_refused(message):
         decode(encode(message))
 
 
-def test_an_outdated_dry_run_is_refused_with_the_bytes_of_release_0_9():
+def test_an_outdated_dry_run_is_refused_with_the_bytes_of_release_0_10():
     reply = ForwardReply(8, 18, None, Refusal.DRY_RUN_OUTDATED.name)
 
     assert encode(reply).endswith(b"REHEARSAL_OUTDATED")

@@ -65,7 +65,7 @@ def wait_until(holds: Callable[[], bool]) -> None:
 
 @pytest.mark.parametrize("upgraded", ["primary", "secondary"])
 def test_either_data_centre_can_be_upgraded_first(tmp_path, upgraded):
-    old = unpack_release(tmp_path / "old", "0.10.0", "1c12d9a8")
+    old = unpack_release(tmp_path / "old")
     first, second = (NEW, old) if upgraded == "primary" else (old, NEW)
     home, away = (f"127.0.0.1:{port}" for port in free_ports(2))
     with (

@@ -41,9 +41,6 @@ from quorum._core.messages import CommitOffer, NodeId, ReadIndex
 from quorum._core.progress import Mode, Progress
 from quorum._core.state import State
 
-OFFERS_VERSION = 9
-"""The protocol version that added `CommitOffer`."""
-
 
 def send(state: State) -> None:
     """On the leader: offer each follower the entries that only need its sync (rules 1, 2 and 5).
@@ -58,7 +55,6 @@ def send(state: State) -> None:
         if (
             index > max(state.commit, peer.offered)
             and _is_worth_offering(state, peer)
-            and peer.protocol_version >= OFFERS_VERSION
             and won(members, {state.id: True, name: peer.counts_for_quorum})
         ):
             peer.offered = index

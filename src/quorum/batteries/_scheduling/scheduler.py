@@ -14,7 +14,7 @@ from zlib import crc32
 import trio
 from attrs import frozen
 
-from quorum import Indeterminate, NotUpgraded, QuorumError, Unavailable
+from quorum import Indeterminate, QuorumError, Unavailable
 from quorum._log import log_event
 from quorum.batteries._job_records import Run, RunStatus
 from quorum.batteries._lock import (
@@ -267,12 +267,9 @@ class Scheduler:
     async def _complete(self, run: RunStatus, started_at: float, error: str) -> None:
         """Record the end of an attempt, even if cancelled: otherwise it counts as interrupted."""
         ended_at = run.began + timedelta(seconds=trio.current_time() - started_at)
-        if error and self._retries_failure:
-            with suppress(TypeError, NotUpgraded):  # servers of 0.9 lack this command
-                await self._deliver(Schedules.fail_attempt, run.token, ended_at, error)
-                return
-            self._log_failure(run, error)
-        await self._deliver(Schedules.complete, run.token, ended_at, error)
+        is_retried = error and self._retries_failure
+        command = Schedules.fail_attempt if is_retried else Schedules.complete
+        await self._deliver(command, run.token, ended_at, error)
 
     async def _deliver(self, command: Callable[..., None], *arguments: object) -> None:
         while not await self._send(RELEASE_SECONDS, command, *arguments):

@@ -57,5 +57,5 @@ def test_an_unknown_code_is_still_an_error():
     assert QuorumError is type(error_of(Frame(FAILURE, 1, "from-the-future", b"x")))
 
 
-def test_not_upgraded_keeps_the_code_that_0_9_knows():
+def test_not_upgraded_keeps_the_code_that_0_10_knows():
     assert "bad-request" == failure_of(1, NotUpgraded("x")).label

@@ -754,16 +754,6 @@ async def test_a_stopping_worker_leaves_the_retry_to_its_successor(
     assert 0 == (await status_of(schedules)).failures
 
 
-async def test_a_failure_is_final_at_servers_that_cannot_record_an_attempt(autojump_clock, errors):
-    @define
-    class PreviousRelease(Schedules):
-        fail_attempt = None  # type: ignore[assignment]
-
-    async with open_in_trio("ann", PreviousRelease(), **alone(config=SLOW)) as schedules:
-        await run_until(15, schedules, 10, SimpleNamespace(run=fail))
-        assert 1 == (await status_of(schedules)).failures
-
-
 EXITING_WORKER = """
 import sys, threading, time
 from concurrent.futures import ThreadPoolExecutor

@@ -289,18 +289,6 @@ def test_a_cluster_with_leases_makes_no_offers():
     assert [Answer(READ, commit_of(group, "b"))] == outcomes(group, "a")
 
 
-def test_a_server_that_is_rolled_back_to_release_0_9_gets_no_offer():
-    group = led_by_a()
-    group.propose("a", b"x")
-    group.deliver(only_to("b"))
-    *_, reply = group.in_flight.pop()
-    group.step("a", Received("b", reply, evolve(group.nodes["b"].identity, protocol_version=8)))
-
-    group.propose("a", b"y")
-
-    assert ["c"] == offered_to(group)
-
-
 def test_the_next_heartbeat_replaces_a_lost_offer():
     group = led_by_a()
     group.propose("b", b"x")
