@@ -255,6 +255,10 @@ class KeptServices:
     def _start_lease(self, holder: str, seconds: float) -> None:
         self.claims.timers.start_lease(holder, max(seconds, self.extended_until - now().time))
 
+    def _on_restored(self, _shift: float) -> None:
+        """Forget the extension of the backup's cluster, whose time may be months ahead of ours."""
+        self.extended_until = 0.0
+
     def _is_current(self, holder: Holder) -> bool:
         """Return whether a block has a claim, and has not written it again since this attempt."""
         hold = self.claims.holds.get(holder.id)

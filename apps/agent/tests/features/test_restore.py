@@ -17,6 +17,7 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Mode
 from catalog._registry.calls import now, written
 from catalog._registry.indexes import Indexes
+from catalog._registry.kept_services import KeptServices, Report
 from catalog._registry.keys.part import LOCK_DELAYED, Keys
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions
@@ -276,6 +277,19 @@ def test_a_row_expires_after_its_remaining_time_in_a_younger_cluster():
 
     assert (8.0, 1) == (new.state.leases["a"].until, new.state.granted)
     assert 6.0 == new.state.workers.next_expiry()  # the first half of its ten seconds
+
+
+def test_an_instance_without_an_agent_expires_in_a_younger_cluster(old, new):
+    """The old cluster has extended the TTLs until a time that the new one reaches in a day."""
+    web = Service("web", address="10.0.0.7", checks=[TtlCheck(10)])
+    old.time = 86400.0
+    old.do(KeptServices.register, web, "dc1", None, None)
+    old.do(KeptServices.extend, 1.0)
+
+    restore(new, old)
+    new.do(KeptServices.heartbeat, "at-10.0.0.7/web", Report())
+
+    assert 5.0 == new.state.kept_services.claims.next_expiry()  # the first half of its ten seconds
 
 
 def test_a_secondary_index_follows_the_new_log_indexes():
