@@ -126,6 +126,12 @@ def _no_lone_caller(monkeypatch):
     monkeypatch.setattr(batches.Batches, "is_idle", False)
 
 
+@pytest.fixture
+def idle_server(monkeypatch):
+    """On a busy computer the first call would look expensive, which makes the batches smaller."""
+    monkeypatch.setattr("quorum._server.busy_clock.perf_counter", lambda: 0.0)
+
+
 @asynccontextmanager
 async def opened(kind, **settings):
     """Yield a replica or a client, which has a session, and the server."""
@@ -144,7 +150,7 @@ both = pytest.mark.parametrize("kind", ["replica", "client"])
 
 
 @both
-async def test_batched_calls_share_a_log_entry_but_have_separate_outcomes(kind):
+async def test_batched_calls_share_a_log_entry_but_have_separate_outcomes(kind, idle_server):
     """One fails, one is invalid, and two set a context variable."""
     async with opened(kind) as (notes, server):
         before = server.applied_index

@@ -2,8 +2,10 @@
 
 import os
 import re
+from collections import defaultdict
 from functools import partial
 from pathlib import Path
+from threading import get_ident
 from typing import ClassVar
 
 import pytest
@@ -18,6 +20,13 @@ from quorum.metrics import exported
 
 NOW = [0.0]
 """The clock by which servers time their work here. It advances only when a test says so."""
+WORKED: defaultdict[int, float] = defaultdict(float)
+"""Each thread's share of that time. A journal write that merely overlaps a slow query is quick."""
+
+
+def work(seconds):
+    NOW[0] += seconds
+    WORKED[get_ident()] += seconds
 
 
 @define
@@ -26,15 +35,15 @@ class Ledger:
 
     @command
     def pay(self, seconds: float = 0.0) -> None:
-        NOW[0] += seconds
+        work(seconds)
         self.payments += 1
 
     @command
     def close_books(self) -> None:
-        NOW[0] += 2.0
+        work(2.0)
 
     def report(self, seconds: float = 2.0) -> int:
-        NOW[0] += seconds
+        work(seconds)
         return self.payments
 
 
@@ -50,6 +59,7 @@ def _timed_by_our_clock(no_warnings_about_slow_machines, monkeypatch):
     for module in ("_replica.queries", "_server.applying.applier", "storage._journal_storage"):
         monkeypatch.setattr(f"quorum.{module}.perf_counter", lambda: NOW[0])
         monkeypatch.setattr(f"quorum.{module}.WARNING_SECONDS", _timing.WARNING_SECONDS)
+    monkeypatch.setattr("quorum.storage._journal_storage.perf_counter", lambda: WORKED[get_ident()])
     monkeypatch.setattr(_timing, "monotonic", lambda: NOW[0])
 
 
@@ -81,7 +91,7 @@ async def test_a_quick_query_with_a_large_result_is_named(kind, tmp_path, caplog
 
     class SlowToCopy:
         def __deepcopy__(self, _memo):
-            NOW[0] += 2.0
+            work(2.0)
 
     def everything(_ledger):
         return [*range(100_000), SlowToCopy()]
@@ -110,7 +120,7 @@ async def test_a_slow_disk_is_logged_once_and_counted_each_time(tmp_path, monkey
     """The histogram has the quick writes too."""
 
     def slow_sync(_descriptor):
-        NOW[0] += 1.5
+        work(1.5)
 
     def writes_within(bound):
         labels = {"server": "n1", "le": bound}
