@@ -429,7 +429,7 @@ async def keep_trio_busy(notes):
 
 
 @pytest.mark.parametrize("is_same_turn", [True, False])
-def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone(is_same_turn):
+def test_tasks_of_asyncio_share_an_entry_and_are_cancelled_alone(is_same_turn, idle_server):
     """The trio thread is busy meanwhile, so all arrive together.
 
     It finds the cancellation in the same turn, or only in the next one, after the batch has begun.
