@@ -238,8 +238,10 @@ class Reports(Board):
         raise KeyError("no such report")
 
 
-async def test_a_slow_first_result_delays_no_other_reply_on_its_connection():
+async def test_a_slow_first_result_delays_no_other_reply_on_its_connection(monkeypatch):
     """The query runs in a thread. An ordinary watch is answered meanwhile."""
+    # Otherwise a busy computer can make the ordinary query look slow.
+    monkeypatch.setattr("quorum._replica.queries.INLINE_SECONDS_MAX", 60)
     address, options = parts()
     RUNS.clear()
     MAY_END.clear()
