@@ -87,7 +87,7 @@ class LateStart:
         outage = Outage()
         for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._remote.random):
             try:
-                await self._remote.start(wait=False)
+                await self._remote.start(wait=False, tries=1)
                 self._error = None
                 break
             except QuorumError as error:

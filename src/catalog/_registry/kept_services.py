@@ -1,8 +1,8 @@
 """The instances of providers that have no agent. The servers keep them, as etcd keeps leased keys.
 
-Each registration is a *claim*: a row of a `KeptTable`, which expires without heartbeats. The newest
-claim on an instance defines it, and the instance is removed with its last claim. It is written to
-`Services` like any other, on a node that stands for its address and has no gossip health. So no
+`catalog._registry.instance_rules` says what each call does. This part stores the result, and adds
+the evidence of life: each claim has a lease, which heartbeats renew. A running instance is written
+to `Services` like any other, on a node that stands for its address and has no gossip health. So no
 reader needs to know of this part, and no server's failure concerns the instance.
 
 The provider's side is `catalog._client.kept_services`, and the servers' own work is in
@@ -11,195 +11,209 @@ The provider's side is `catalog._client.kept_services`, and the servers' own wor
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
-from attrs import Factory, define, evolve, frozen
+from attrs import Factory, define, evolve
 
 import quorum
-from catalog._cluster.callers import ANY_WRITE, WRITE, Need, needs
-from catalog._cluster.unchecked import evolve_unchecked
-from catalog._registry.calls import caller, now, registry
+from catalog._cluster.callers import ANY_WRITE, Need, needs
+from catalog._registry.calls import caller, now
+from catalog._registry.instance_rules import (
+    BLOCK_TTL_SECONDS,
+    PLAIN,
+    Claim,
+    InstanceRecord,
+    Overrides,
+    place_of,
+    process_of,
+    takes_address,
+)
 from catalog._registry.kept import Holder, KeptTable, PartRow
-from catalog._registry.services.checks import Status, TtlCheck
-from catalog._registry.services.part import UNKNOWN_SERVICE, Services
+from catalog._registry.kept_instance import (
+    DOWN_SECONDS,
+    EXPIRED,
+    LEASE,
+    OVERRIDES_SECONDS,
+    STATUS,
+    Block,
+    KeptInstance,
+    Report,
+    key_of,
+    node_name_of,
+    not_registered,
+    services_part,
+    ttl_name,
+)
+from catalog._registry.kept_services_0_11 import OldClaim, OldKeptServices
+from catalog._registry.services.part import UNKNOWN_CHECK, need_to_change
 from catalog._registry.services.tables import InstanceRow
-from catalog._registry.services.values import RAFT, CheckState, Node, Service, maintenance_check
-from catalog.errors import Refusal, Refused
+from catalog._registry.services.values import Service
+from catalog._registry.timers import Timers, expire_due_timers
+from catalog.errors import NotRegistered, Refused
+from quorum.batteries import Table
+from quorumkit._behaviours import SHARED_INSTANCE_RULES
 from quorumkit._urgent import urgent
 
 # These are part of the replicated behaviour, so they must not change.
-TTL_SECONDS: Final = 10.0
-"""The TTL of a `registered` block whose service has no TTL check."""
-OVERRIDES_SECONDS: Final = 7 * 86400.0
-"""How long an absent instance's maintenance and draining are remembered."""
-
-
-@frozen
-class Claim(PartRow):
-    """One registration of an instance: by a `registered` block, or by the last `register`."""
-
-    service: Service
-    is_block: bool
-    registered_at: int
-    """The index of the first write. Of several claims, the latest defines the instance."""
-    written_at: int
-    """The index of the last write."""
-    is_revoked: bool = False
-    """True if somebody has deregistered the instance. The row stays to tell that to the provider,
-    which would otherwise register again, as it does after an expiry."""
-
-    @property
-    def key(self) -> str:
-        """See `key_of`."""
-        return key_of(self.service)
-
-    @property
-    def service_id(self) -> str:
-        """The index key for finding an instance without its node."""
-        return self.service.id
-
-
-@frozen
-class Overrides(PartRow):
-    """An instance's maintenance and draining, which outlast its claims."""
-
-    maintenance: str | None = None
-    """The reason, or `None` if the instance is not in maintenance."""
-    terminating: bool = False
-
-
-@frozen
-class Report:
-    """The content of a heartbeat."""
-
-    status: Status = Status.PASSING
-    output: str = ""
-
-
-def why_agent_is_needed(service: Service) -> str:
-    """Return why the servers cannot keep a service and what to change; empty if they can."""
-    if not service.address:
-        return "it has no address, so it gets its agent's: give it an `address`"
-    if not all(isinstance(check, TtlCheck) for check in service.checks):
-        return "only an agent runs its checks: give it a `TtlCheck` instead, and send heartbeats"
-    if service.replication != RAFT:
-        return "only an agent can publish it by gossip: leave out `replication`"
-    return ""
-
-
-def key_of(service: Service) -> str:
-    """Return `NODE/ID`, which identifies a kept instance whichever server its provider uses."""
-    return f"{node_name_of(service)}/{service.id}"
-
-
-def node_name_of(service: Service) -> str:
-    """Return the name of a kept instance's node, such as `at-10.0.0.7`.
-
-    An ID is unique only on its node. If it is the default, the node's name also has the port, so
-    that two providers on one host do not replace each other.
-    """
-    port = f"-{service.port}" if service.id == service.name and service.port else ""
-    return f"at-{service.address.lower().replace(':', '-')}{port}"
-
-
-def ttl_of(service: Service) -> float:
-    """Return the seconds for which a heartbeat keeps a service."""
-    ttls = (check.ttl for check in service.checks if isinstance(check, TtlCheck))
-    return min(ttls, default=TTL_SECONDS)
-
-
-def claim_key_of(service: Service, holder: Holder | None) -> str:
-    """Return the key of a block's claim, or else the key that all calls of `register` share."""
-    return key_of(service) if holder is None else quorum.caller_of(holder.id)
+REPAIR_SECONDS: Final = 1.0
+"""The time after which a foreign write to a kept instance is undone, as anti-entropy would."""
+REMEMBERED_MAX: Final = 20_000
+"""How many instances that do not run are remembered; the next one to be forgotten is evicted."""
 
 
 @define
-class KeptServices:
+class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     """The registry part for providers without an agent. Requires the `services` part.
 
     `Catalog` calls it for them; see `Catalog.registered`. Instances are named by `NODE/ID`.
     """
 
-    claims: KeptTable[Claim] = Factory(KeptTable)
-    overrides: KeptTable[Overrides] = Factory(KeptTable)
-    extended_until: float = 0.0
-    """The cluster time before which no claim expires; see `extend`."""
+    instances: Table[str, KeptInstance] = Factory(Table)
+    blocks: KeptTable[Block] = Factory(KeptTable)
+    """The blocks by owner. They never expire here, but `Holders.release` ends them."""
+    ttls: Timers = Factory(Timers)
+    """See `KeptInstance.ttls`."""
+    extended_at: Table[str, float] = Factory(Table)
+    """The cluster time at which each TTL was first extended since its renewal; see `extend`."""
+    reviews: Timers = Factory(Timers)
+    """When each instance is forgotten or, if it is running, written to the catalog again."""
+
+    # Queries.
 
     @needs()
     def find(self, service_id: str, *, default_ids: bool = True) -> tuple[str, ...]:
-        """Return `NODE/ID` of each instance that has this ID or this `NODE/ID`.
+        """Return `NODE/ID` of the instances that have this ID or this `NODE/ID`.
 
-        Without `default_ids`, an ID that is just the name of its service matches nothing.
+        If any of them is running, the others are left out. Without `default_ids`, an ID that is
+        just the name of its service matches nothing.
         """
-        claims = self.claims.where("key", service_id) or self.claims.where("service_id", service_id)
-        listed = (
-            claim
-            for claim in claims.values()
-            if not claim.is_revoked and (default_ids or claim.service.name != service_id)
-        )
-        may_read = caller().may_read
-        return tuple(sorted({it.key for it in listed if may_read("service", it.service.name)}))
+        known = [instance for instance in self._matching(service_id) if instance.record.is_known]
+        running = [instance for instance in known if instance.record.is_running]
+        names = {instance.key: instance.record.service_name for instance in running or known}
+        names |= self._old_names(service_id)
+        found = (key for key, name in names.items() if default_ids or name != service_id)
+        return tuple(sorted(key for key in found if caller().may_read("service", names[key])))
 
-    # What providers call.
+    @needs()
+    def list_overrides(self, service_id: str = "") -> dict[str, Overrides]:
+        """Return the maintenance and draining by `NODE/ID`, including those of absent instances.
+
+        An ID or a `NODE/ID` selects only the instances that have it.
+        """
+        instances = self._matching(service_id) if service_id else self.instances.scan().values()
+        return {
+            instance.key: overrides
+            for instance in instances
+            if (overrides := instance.record.overrides)
+            if caller().may_read("service", overrides.service_name)
+        }
+
+    def count_leases(self) -> int:
+        """Return the number of claims that must be renewed. Needs a management token."""
+        leases = (name for name in self.ttls.by_name if name.split("\n")[1] == LEASE)
+        return len(self.claims) + sum(1 for _ in leases)
+
+    def _matching(self, service_id: str) -> Iterable[KeptInstance]:
+        if instance := self.instances.get(service_id):
+            return [instance]
+        return self.instances.where("service_id", service_id).values()
+
+    # Permissions.
 
     def _permissions_to_register(self, service: Service) -> list[Need]:
-        return _services()._permissions_for_service(node_name_of(service), service)  # noqa: SLF001 - hidden from clients
+        return services_part()._permissions_for_service(node_name_of(service), service)  # noqa: SLF001 - hidden from clients
 
     def _permissions_to_change(self, key: str) -> Need:
-        row = self._instance(key)
-        return ANY_WRITE if row is None else Need("service", WRITE, row.service.name)
+        instance = self.instances.get(key)
+        if instance is not None and instance.record.is_known:
+            return need_to_change(instance.node, instance.record.service_name)
+        row = self._old_instance(key)
+        return ANY_WRITE if row is None else need_to_change(row.node, row.service.name)
+
+    # What providers call.
 
     @needs(_permissions_to_register)
     @quorum.command
     def register(
-        self, service: Service, datacenter: str, holder: Holder | None, report: Report | None
+        self,
+        service: Service,
+        datacenter: str,
+        holder: Holder | None,
+        report: Report | None,
+        process: str = "",
     ) -> int:
         """Write a claim, and return the index.
 
         Args:
             service: the definition.
             datacenter: the data centre of the servers, for the node.
-            holder: identifies a block. Without one, a service without checks never expires.
-            report: the provider's last heartbeat, if it registers again.
+            holder: identifies a block. Its `attempt` is the claim's rank, and `begins` is false if
+                it only repeats the claim. Without one, a service without checks never expires.
+            report: the heartbeat that has revealed that the claim was lost.
+            process: the process that calls `register`. A block's ID already names its own.
 
         """
-        name, index = claim_key_of(service, holder), now().index
-        if name in self.claims and self.claims[name].key != key_of(service):
-            self.claims.pop(name)  # a block has changed its address
-        self._add_node(service, datacenter)
-        old = None if holder is None or holder.begins else self.claims.get(name)
-        if old is not None and old.is_revoked:
-            raise _not_registered(old.key)
-        claim = Claim(service, holder is not None, old.registered_at if old else index, index)
-        if holder is None:
-            self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
-        else:
-            self.claims.hold(name, claim, evolve(holder, begins=True), ttl=ttl_of(service))
-        self._renew(name)
-        self._write_instance(claim.key, report, retag=old is None)
-        return index
+        if self._follows_old_rules():
+            return self._old_register(service, datacenter, holder, report)
+        claim = Claim(service, process=process)
+        if holder is not None:
+            owner = quorum.caller_of(holder.id)
+            claim = Claim(service, owner, holder.attempt, process_of(holder.id))
+            self._put_block(holder, Block(owner, key_of(service), now().index))
+        before = self._instance(key_of(service))
+        is_repetition = holder is not None and not holder.begins
+        try:
+            record = before.record.repeat(claim) if is_repetition else before.record.define(claim)
+        except NotRegistered:
+            raise not_registered(before.key) from None
+        instance = evolve(before.with_record(record), datacenter=datacenter)
+        self._renew(instance, [claim.owner], report)
+        if takes_address(claim, before.record, record):
+            self._displace_others(claim)
+        return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
     @urgent
     def heartbeat(self, key: str, report: Report, claim: str = "", written_at: int = 0) -> bool:
-        """Renew one claim, or all of an instance. Return false if the provider must register again.
+        """Take a heartbeat. Return false if the provider must write its claim again.
 
-        With `written_at`, that is also the case if a restore has brought back an older definition.
+        Args:
+            key: `NODE/ID` of the instance.
+            report: the status for its TTL checks. A block without checks only renews its lease.
+            claim: the owner of the block that sends it, or `key` for the plain claim. Unless it is
+                from a block, it renews all claims with a TTL check, because it may stand for any.
+            written_at: the index of the block's last write, which a restore may have undone.
+
         """
-        claims = self.claims.where("key", key)
-        if claim:
-            if claim not in claims or written_at not in (0, claims[claim].written_at):
-                return False
-            if claims[claim].is_revoked:
-                raise _not_registered(key)
-        if (row := self._instance(key)) is None:
+        if self._follows_old_rules():
+            return self._old_heartbeat(key, report, claim, written_at)
+        instance = self._instance(key)
+        owner = PLAIN if claim == key else claim
+        if owner != PLAIN:
+            return self._take_heartbeat_of_block(instance, report, owner, written_at)
+        record = instance.record
+        if not record.claims:
+            if PLAIN in record.revoked:
+                raise not_registered(key)
             return False
-        for name in [claim] if claim else claims:
-            self._renew(name)
-        if {state.status for state in row.checks if state.kind == TtlCheck.KIND} - {report.status}:
-            self._write_instance(key, report)
+        if not record.takes_heartbeats:
+            text = f"service {instance.service_id!r} has no TTL check that could take a heartbeat"
+            raise Refused(text, UNKNOWN_CHECK)
+        self._renew(instance, [it.owner for it in record.claims if it.has_ttl_check], report)
+        return True
+
+    def _take_heartbeat_of_block(
+        self, instance: KeptInstance, report: Report, owner: str, written_at: int
+    ) -> bool:
+        if owner in instance.record.revoked:
+            raise not_registered(instance.key)
+        claim = instance.record.claim_of(owner)
+        if claim is None or written_at not in (0, self.blocks[owner].written_at):
+            return False
+        self._renew(instance, [owner], report if claim.has_ttl_check else None)
         return True
 
     # What operators call.
@@ -208,159 +222,218 @@ class KeptServices:
     @quorum.command
     def maintain(self, key: str, reason: str | None) -> int:
         """Start an instance's maintenance, or end it with `None`; see `Catalog.maintain`."""
-        return self._override(key, evolve(self._overrides_of(key), maintenance=reason))
+        if self._follows_old_rules():
+            return self._old_maintain(key, reason)
+        self._put_record(key, self._require_known(key).maintain(reason))
+        return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
     def drain(self, key: str, *, terminating: bool) -> int:
         """See `Catalog.drain`."""
-        return self._override(key, evolve(self._overrides_of(key), terminating=terminating))
+        if self._follows_old_rules():
+            return self._old_drain(key, terminating=terminating)
+        self._put_record(key, self._require_known(key).drain(terminating=terminating))
+        return now().index
 
     @needs(_permissions_to_change)
     @quorum.command
     def deregister(self, key: str) -> int:
         """See `Catalog.deregister`."""
-        if (row := self._instance(key)) is None:
-            raise _not_registered(key)
-        _services().deregister_service(row.node, row.service.id)
-        self._remove_node_if_empty(row.node)
+        if self._follows_old_rules():
+            return self._old_deregister(key)
+        self._put_record(key, self._require_known(key).deregister())
         return now().index
 
     # What the servers call.
 
     @quorum.command
-    def suspect(self, holders: tuple[Holder, ...], seconds: float) -> None:
-        """Let claims expire in `seconds` at the latest, because their connections have closed."""
-        for holder in holders:
-            if self._is_current(holder) and self.claims.timers.seconds_left(holder.id) > seconds:
-                self._start_lease(holder.id, seconds)
-
-    @quorum.command
     @urgent
     def extend(self, seconds: float) -> None:
-        """Give each claim its whole TTL, or at least the usual one, plus these seconds.
+        """Give providers their whole TTL, or at least the usual one, plus these seconds.
 
-        No claim expires within `seconds`, even if its provider is back: while the others still
-        reconnect, the servers may be too busy for its next heartbeat.
+        That time counts from the first extension since a TTL was last renewed, so a dead provider
+        expires however often this is called. Nothing expires within `seconds` even if it is renewed
+        meanwhile: while others still reconnect, the servers may be too busy for a heartbeat.
         """
-        for holder, hold in self.claims.holds.scan().items():
-            self._start_lease(holder, max(hold.ttl, TTL_SECONDS) + seconds)
-        if self.claims:
-            self.extended_until = max(self.extended_until, now().time + seconds)
+        if self._follows_old_rules():
+            self._old_extend(seconds)
+            return
+        for instance in self.instances.scan().values():
+            for name, ttl in instance.ttls().items():
+                if name not in self.extended_at:
+                    self.extended_at.put(name, now().time)
+                ends_at = self.extended_at[name] + max(ttl, BLOCK_TTL_SECONDS) + seconds
+                if ends_at - now().time > self.ttls.seconds_left(name):
+                    self.ttls.start_lease(name, ends_at - now().time)
+        self.extended_until = max(self.extended_until, now().time + seconds)
 
-    def _renew(self, claim: str) -> None:
-        for holder, hold in self.claims.holds.where("key", claim).items():
-            self._start_lease(holder, hold.ttl)
+    @quorum.command
+    def end_ttl(self, name: str) -> None:
+        """Let a claim or a status expire. As a command, it is undone if a reaction raises."""
+        key, kind, subject = name.split("\n")
+        instance = self._instance(key)
+        if kind == LEASE:
+            self._put_record(key, instance.record.lose(subject, "its TTL has expired"))
+        elif subject in instance.reports:
+            self._put(evolve(instance, reports={**instance.reports, subject: EXPIRED}))
 
-    def _start_lease(self, holder: str, seconds: float) -> None:
-        self.claims.timers.start_lease(holder, max(seconds, self.extended_until - now().time))
-
-    def _on_restored(self, _shift: float) -> None:
-        """Forget the extension of the backup's cluster, whose time may be months ahead of ours."""
-        self.extended_until = 0.0
-
-    def _is_current(self, holder: Holder) -> bool:
-        """Return whether a block has a claim, and has not written it again since this attempt."""
-        hold = self.claims.holds.get(holder.id)
-        is_block = hold is not None and hold.key == quorum.caller_of(holder.id)
-        return is_block and self.claims.holds[holder.id].holder.attempt <= holder.attempt
-
-    # From claims to instances.
-
-    def _live_claims(self, key: str) -> list[Claim]:
-        return [claim for claim in self.claims.where("key", key).values() if not claim.is_revoked]
-
-    def _instance(self, key: str) -> InstanceRow | None:
-        for claim in self._live_claims(key):
-            return _services().instance_rows.get((node_name_of(claim.service), claim.service.id))
-        return None
-
-    def _overrides_of(self, key: str) -> Overrides:
-        return self.overrides.get(key) or Overrides()
-
-    def _add_node(self, service: Service, datacenter: str) -> None:
-        """Add the node of a new claim; refuse a service that cannot be there."""
-        if reason := why_agent_is_needed(service):
-            raise Refused(f"the servers cannot keep service {service.id!r}, because {reason}")
-        services, name = _services(), node_name_of(service)
-        services.register_node(Node(name, service.address, datacenter=datacenter), update=False)
-        if services.read_node(name).health is not None:
-            raise Refused(f"an agent has the name {name!r}: rename that agent", Refusal.ID_TAKEN)
-        old = services.instance_rows.get((name, service.id))
-        for check_id in service.named_checks():
-            services._require_free(name, check_id, old)  # noqa: SLF001 - hidden from clients
-
-    def _override(self, key: str, overrides: Overrides) -> int:
-        if self._instance(key) is None:
-            raise _not_registered(key)
-        self.overrides.put(key, overrides, ttl=inf)
-        self._write_instance(key)
-        return now().index
-
-    def _write_instance(
-        self, key: str, report: Report | None = None, *, retag: bool = False
-    ) -> None:
-        """Write the newest claim's definition to `Services`. Known checks keep their status."""
-        service = max(self._live_claims(key), key=lambda claim: claim.registered_at).service
-        old, overrides = self._instance(key), self._overrides_of(key)
-        states = []
-        for check_id, check in service.named_checks().items():
-            state = CheckState.begin(check_id, check, service.name)
-            if last := report or (old and old.states.get(check_id)):
-                state = evolve_unchecked(state, status=last.status, output=last.output)
-            states.append(state)
-        if overrides.maintenance is not None:
-            states.append(maintenance_check(service.id, overrides.maintenance))
-        if overrides.terminating:
-            service = evolve_unchecked(service, terminating=True)
-        _services().sync(node_name_of(service), service, tuple(states), retag=retag)
-        self._keep_overrides(key, inf)
-
-    def _keep_overrides(self, key: str, seconds: float) -> None:
-        if (overrides := self._overrides_of(key)) == Overrides():
-            self.overrides.pop(key)
+    @quorum.command
+    def review(self, key: str) -> None:
+        """Write a running instance to the catalog again, or forget one that does not run."""
+        instance = self._instance(key)
+        if instance.record.is_running:
+            instance.publish()
         else:
-            self.overrides.put(key, overrides, ttl=seconds)
+            self._put(KeptInstance(key))
 
-    def _on_part_row_removed(self, table: object, row: Claim) -> None:
-        """Let the next claim define the instance, or remove the instance with its last claim."""
-        if table is not self.claims:
-            return
-        if others := self._live_claims(row.key):
-            if row.is_block and not row.is_revoked and not any(it.is_block for it in others):
-                self.claims.pop(row.key)  # the provider has stopped, whoever called `register`
-            else:
-                self._write_instance(row.key, retag=True)
-            return
-        self._keep_overrides(row.key, OVERRIDES_SECONDS)
-        if not self.claims:
-            self.extended_until = 0.0  # 0.10 loads a snapshot only if this part is as new
-        if not row.is_revoked:
-            _services().deregister_service(node_name_of(row.service), row.service.id)
-        self._remove_node_if_empty(node_name_of(row.service))
+    def next_expiry(self) -> float | None:
+        """See `quorum.lowlevel.Expiring.next_expiry`."""
+        deadlines = self.ttls.earliest(), self.reviews.earliest()
+        return min((due for due in deadlines if due is not None), default=None)
+
+    def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
+        describe = lambda name: f"instance {name.splitlines()[0]!r}"
+        expire_due_timers(self.ttls, self.end_ttl, describe)
+        expire_due_timers(self.reviews, self.review, describe)
+
+    # Reactions.
+
+    def _on_part_row_removed(self, _table: object, row: PartRow) -> None:
+        """End the claim of a block that was released."""
+        if isinstance(row, OldClaim):
+            self._old_claim_removed(row)
+        elif isinstance(row, Block):
+            record = self._instance(row.key).record
+            if row.owner in _owners_of(record):  # otherwise `_store` is removing its row
+                self._put_record(row.key, record.release(row.owner))
 
     def _on_instance_changed(self, old: InstanceRow | None, new: InstanceRow | None) -> None:
-        """Revoke the claims on an instance that was deregistered, here or through `Services`."""
-        if old is None or new is not None:
+        """Follow what others write through `Services`. Only a removal and allowed tags last."""
+        if old is None:
             return
-        key = f"{old.node}/{old.service.id}"
-        claims = self.claims.where("key", key)
-        for name, claim in claims.items():
-            self.claims.put(name, evolve(claim, is_revoked=True))
-        if key in claims:  # that of `register`, which may have no TTL
-            self.claims.put(key, self.claims[key], ttl=ttl_of(old.service))
-        if claims.keys() == {key}:  # as on an agent, they outlast only the removal of a block
-            self.overrides.pop(key)
+        if new is None:
+            self._old_instance_removed(old)
+        instance = self.instances.get(f"{old.node}/{old.service.id}")
+        if instance is None or not instance.record.is_running:
+            return
+        if new is None:
+            self._store(instance.with_record(instance.record.deregister()))
+        elif not instance.is_listed_as(new):
+            self._store(instance.with_tags_of(new))
+            self.reviews.start(instance.key, REPAIR_SECONDS)
 
-    def _remove_node_if_empty(self, node: str) -> None:
-        if not _services().instance_rows.where("node", node, limit=1):
-            _services().deregister_node(node)
+    def _on_restored(self, _shift: float) -> None:
+        """Restart all TTLs. The backup's extensions are in a time that may be months ahead."""
+        self.extended_until = 0.0
+        for instance in self.instances.scan().values():
+            for name, ttl in instance.ttls().items():
+                self._restart_ttl(name, ttl)
+
+    # Storage.
+
+    def _instance(self, key: str) -> KeptInstance:
+        return self.instances.get(key) or KeptInstance(key)
+
+    def _require_known(self, key: str) -> InstanceRecord:
+        record = self._instance(key).record
+        if not record.is_known:
+            raise not_registered(key)
+        return record
+
+    def _put_block(self, holder: Holder, block: Block) -> None:
+        if block.owner in self.blocks and self.blocks[block.owner].key != block.key:
+            self.blocks.pop(block.owner)  # it has moved to another address
+        self.blocks.hold(block.owner, block, evolve(holder, begins=True), ttl=inf)
+
+    def _renew(self, instance: KeptInstance, owners: list[str], report: Report | None) -> None:
+        """Store an instance whose owners have shown that they live, with their report, if any."""
+        if (record := instance.record.revive(owners)) is not instance.record:
+            instance = instance.with_record(record)
+        names = [ttl_name(instance.key, LEASE, owner) for owner in owners]
+        if report is not None:
+            instance = instance.with_report(report)
+            names += [ttl_name(instance.key, STATUS, check_id) for check_id in instance.reports]
+        if instance is not self.instances.get(instance.key):
+            self._put(instance)
+        ttls = instance.ttls()
+        for name in names:
+            if name in ttls:
+                self._restart_ttl(name, ttls[name])
+
+    def _displace_others(self, claim: Claim) -> None:
+        for other in self.instances.where("places", place_of(claim.service)).values():
+            record = other.record.displace(claim)
+            if record is not other.record and caller().may(self._permissions_to_change(other.key)):
+                self._put(other.with_record(record))
+
+    def _put_record(self, key: str, record: InstanceRecord) -> None:
+        self._put(self._instance(key).with_record(record))
+
+    def _put(self, instance: KeptInstance) -> None:
+        """Store an instance, and show consumers what has changed."""
+        self._store(instance)
+        instance.publish()
+
+    def _store(self, instance: KeptInstance) -> None:
+        """Write an instance's row, and let its timers and the rows of its blocks follow."""
+        key, record = instance.key, instance.record
+        before = self._instance(key)
+        self._update_ttls(before, instance)
+        self.instances.put(key, instance)
+        for owner in sorted(_owners_of(before.record) - _owners_of(record)):
+            self.blocks.pop(owner)
+        if record.is_running:
+            self.reviews.stop(key)
+        elif record.is_known or record.revoked:
+            self._remember(key, OVERRIDES_SECONDS if record.overrides else DOWN_SECONDS)
+        else:
+            self.instances.pop(key)
+            self.reviews.stop(key)
+
+    def _remember(self, key: str, seconds: float) -> None:
+        if key not in self.reviews.by_name and len(self.reviews.by_name) >= REMEMBERED_MAX:
+            (evicted,) = self.reviews.by_time.scan(limit=1).values()
+            self.reviews.stop(evicted)
+            self.review(evicted)
+        self.reviews.start(key, seconds)
+
+    def _update_ttls(self, before: KeptInstance, after: KeptInstance) -> None:
+        """Start the new TTLs, and stop the obsolete ones. The others keep their beginning."""
+        old, new = before.ttls(), after.ttls()
+        is_same_provider = before.record.generation == after.record.generation
+        for name in old:
+            if name not in new:
+                self.ttls.stop(name)
+                self.extended_at.pop(name)
+        for name, ttl in new.items():
+            if name not in old or not is_same_provider:
+                self._restart_ttl(name, ttl)
+            elif ttl != old[name] and name in self.ttls.by_name:
+                self.ttls.start_lease(
+                    name, max(0.0, self.ttls.seconds_left(name) + ttl - old[name])
+                )
+
+    def _restart_ttl(self, name: str, ttl: float) -> None:
+        self.ttls.start_lease(name, max(ttl, self.extended_until - now().time))
+        self.extended_at.pop(name)
+
+    # The upgrade from 0.11.
+
+    def _follows_old_rules(self) -> bool:
+        """Return whether a server may still run 0.11. Otherwise convert the rows that it wrote."""
+        lacks_fields = "kept_services.instances" in quorum.current_call().new_fields
+        if lacks_fields or not SHARED_INSTANCE_RULES.is_active():
+            return True
+        if self._has_old_rows:
+            instances, blocks = self._take_old_rows()
+            for holder, block in blocks:
+                self._put_block(holder, block)
+            for instance in instances:
+                self._put(instance)
+        return False
 
 
-def _services() -> Services:
-    services: Services = registry().services
-    return services
-
-
-def _not_registered(key: str) -> Refused:
-    return Refused(f"instance {key!r} is not registered: register it first", UNKNOWN_SERVICE)
+def _owners_of(record: InstanceRecord) -> set[str]:
+    """Return the blocks that a record mentions."""
+    return {*record.revoked, *(claim.owner for claim in record.claims)} - {PLAIN}

@@ -58,7 +58,8 @@ class Call:
     last_index: int = 0
     """In a query, the last command's `Moment.index`. Changes to it do not wake a watch."""
     new_fields: frozenset[str] = frozenset()
-    """In a command, the fields of `root` that some servers still lack. Leave them unchanged."""
+    """In a command, the fields of `root` that some servers still lack. Leave them unchanged. A
+    field of a part is named by its path, as in `"jobs.priorities"`."""
 
 
 class Guarded(ABC):

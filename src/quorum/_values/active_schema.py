@@ -131,10 +131,10 @@ class ActiveSchema:
 
     @cached_property
     def new_fields(self) -> frozenset[str]:
-        """The fields of the object itself that this release has, and the recorded one lacks."""
+        """The fields that this release has, and the recorded one lacks; see `Call.new_fields`."""
         found = self._writers[STATE].differences() if self.changes(STATE) else ()
         paths = (diff.path.removeprefix(".") for diff in found if diff.kind == "field")
-        return frozenset(filter(str.isidentifier, paths))
+        return frozenset(path for path in paths if all(map(str.isidentifier, path.split("."))))
 
     @cached_property
     def former_dicts(self) -> list[tuple[str, ...]]:

@@ -32,7 +32,6 @@ from catalog import (
     TtlCheck,
 )
 from catalog._node import providers
-from catalog._node.providers import Providers
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Services, Token, Tokens
 from catalog.testing import open_cluster

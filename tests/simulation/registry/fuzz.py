@@ -14,7 +14,6 @@ import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any, Final, get_type_hints
@@ -26,7 +25,6 @@ import catalog
 import quorum
 from catalog import AgentConfig, QuorumError, ReadOptions, Refused, Registry
 from catalog._cluster.config.access import AccessConfig
-from catalog._node.providers import Providers
 from quorum._objects.commands import command_or_none
 from tests.simulation.registry.extremes import Extremes
 
@@ -141,9 +139,7 @@ async def _send(
                 client.call if is_offered else client.do if command_or_none(method) else client.read
             )
             try:
-                # Only its caller can end a `hold`, upon which the server uses the arguments.
-                with trio.move_on_after(WAIT_SECONDS if method is Providers.hold else inf):
-                    await send(method, **arguments)
+                await send(method, **arguments)
             except (QuorumError, Refused, ValueError) as error:
                 outcomes[type(error).__name__] += 1
                 is_raised = isinstance(error, quorum.CommandFailed)

@@ -17,7 +17,8 @@ from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Mode
 from catalog._registry.calls import now, written
 from catalog._registry.indexes import Indexes
-from catalog._registry.kept_services import KeptServices, Report
+from catalog._registry.kept_instance import Report
+from catalog._registry.kept_services import KeptServices
 from catalog._registry.keys.part import LOCK_DELAYED, Keys
 from catalog._registry.services.part import Services
 from catalog._registry.sessions.part import Sessions

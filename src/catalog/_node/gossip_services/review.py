@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import trio
 
 from catalog._cluster.log import log_event
-from catalog._node.local.registrations import Claim, LocalState, Registration
+from catalog._node.local.registrations import LocalState
 from catalog._registry.services.values import GOSSIP
 from catalog.errors import QuorumError
 
@@ -82,11 +82,9 @@ class TokenReview:
 
     def in_use(self) -> set[tuple[str, str]]:
         """Return the name and token of each instance, and of each claim that may replace one."""
-        sources: list[Registration | Claim] = []
-        for registration in self._local.registrations.values():
-            sources += (registration, *registration.claims.values())
         return {
-            (source.service.name, source.token)
-            for source in sources
-            if source.service is not None and source.service.replication == GOSSIP
+            (claim.service.name, registration.sources[claim.owner].token)
+            for registration in self._local.registrations.values()
+            for claim in registration.record.claims
+            if claim.service.replication == GOSSIP
         }

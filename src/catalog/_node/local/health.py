@@ -14,6 +14,7 @@ from math import inf
 from attrs import define, field
 
 from catalog._cluster.unchecked import evolve_unchecked
+from catalog._registry.instance_rules import is_news
 from catalog._registry.services.checks import Check, Probe, Status, TtlCheck
 from catalog._registry.services.values import CheckState
 from catalog.limits import clip
@@ -113,13 +114,11 @@ class CheckRun:
         return Status.WARNING if warning is not None and self._failures >= warning else None
 
     def _set_status(self, status: Status, output: str, *, now: float) -> bool:
-        before, had_output = self.state.status, bool(self.state.output)
+        before, former_output = self.state.status, self.state.output
         if status is not before or output != self.state.output:
             self.state = evolve_unchecked(self.state, status=status, output=clip(output))
         if status is not Status.CRITICAL:
             self._critical_since = inf
         elif before is not Status.CRITICAL:
             self._critical_since = now
-        return status is not before or (
-            status is not Status.PASSING and not had_output and bool(output)
-        )
+        return is_news(status, output, former_status=before, former_output=former_output)

@@ -1,180 +1,150 @@
-"""The processes that own this agent's services.
+"""An agent's evidence that the blocks which own its services are alive: their open connections.
 
-The workers of a web server all register the same service, each as one owner. The service uses the
-newest owner's definition, and becomes critical if the last owner exits without deregistering it.
+`catalog._registry.instance_rules` says what a block's life or death means for its service.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable
 from hmac import compare_digest
-from itertools import takewhile
 from logging import WARNING
 from math import inf
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
 from catalog._cluster.log import log_event
-from catalog._node.local.registrations import Claim, LocalState, Registration
+from catalog._node.local.registrations import LocalState
 from catalog._node.local.writer import NodeWriter
-from catalog._registry.services.values import Service
+from catalog._registry.instance_rules import RENEW_SECONDS, Claim, InstanceRecord
 
 REREGISTER_SECONDS: Final = 10.0
 """How long after startup an agent waits for programs to register again."""
 RECONNECT_SECONDS: Final = 1.0
 """How long running programs need to reconnect after their agent has started."""
-ORPHAN_SECONDS: Final = 0.1
-"""The time after which a service without owners is critical. The end of a `hold` may just precede
-a deregistration, or the end of this agent."""
+DISCONNECT_SECONDS: Final = 0.1
+"""The time after which a block without a connection counts as dead. The end of a `hold` may just
+precede the block's release, or the end of this agent."""
+PROCESS_ENDED: Final = "the process that registered it has ended"
+
+BlockKey: TypeAlias = tuple[str, str]
+"""A service ID and an owner."""
 
 
 class Owners:
-    """Decides which owner's definition a service uses, and detects owners that are gone."""
+    """Tells the records of an agent's services which of their blocks are alive."""
 
     def __init__(
         self,
         local: LocalState,
         writer: NodeWriter,
-        *,
-        inherited: Iterable[str],
-        changed: Callable[[str], None],
-        deadlines_changed: Callable[[], None],
+        on_change: Callable[[str], None],
+        on_new_deadline: Callable[[], None],
     ) -> None:
-        self._local, self._writer = local, writer
-        self._on_change = changed
-        """Called with the ID of a service that has changed without a call."""
-        self._on_deadlines_change = deadlines_changed
+        """`on_change` is called with the ID of a service that has changed without a call."""
+        self._local = local
+        self._writer = writer
+        self._on_change = on_change
+        self._on_new_deadline = on_new_deadline
+        self._hold_counts: Counter[BlockKey] = Counter()
+        """The open calls of `hold`. The agent may notice a lost connection after the next one."""
+        self._deadlines: dict[BlockKey, float] = {}
+        """The times at which disconnected blocks count as dead, in order."""
+        self._awaited = {
+            (service_id, claim.owner)
+            for service_id, record in local.records().items()
+            for claim in record.blocks
+        }
+        """The blocks from before the agent's restart that have not returned yet."""
         self._started_at = trio.current_time()
-        self._hold_counts: Counter[tuple[str, str]] = Counter()
-        """The number of open calls of `hold` by service ID and owner."""
-        self._orphan_deadlines: dict[str, float] = {}
-        """The times at which services that have lost their last owner become critical, in order."""
-        self._owned_before_restart = set(inherited)
-        """The services that had owners before the restart, until these have had time to return."""
-        self._reconnected = trio.Event()
 
     @property
     def deadline(self) -> float:
-        """The time at which `mark_orphans_critical` is due."""
-        return next(iter(self._orphan_deadlines.values()), inf)
-
-    async def wait_reconnected(self, service_id: str) -> None:
-        """After the agent's restart, give a service's other owners a moment to find it again."""
-        if service_id in self._owned_before_restart:
-            with trio.move_on_after(RECONNECT_SECONDS, shield=True):  # the caller may not wait
-                await self._reconnected.wait()
+        """The time at which `expire` is due."""
+        return next(iter(self._deadlines.values()), inf)
 
     async def hold(self, service_id: str, owner: str) -> None:
-        """Count an owner as running until this is cancelled."""
-        key = service_id, owner
-        self._hold_counts[key] += (
-            1  # the agent may notice a lost connection only after the next one
-        )
+        """Count a block as alive until this is cancelled."""
+        block = service_id, owner
+        self._hold_counts[block] += 1
+        self._deadlines.pop(block, None)
         try:
-            await trio.sleep_forever()
+            while True:
+                await trio.sleep(RENEW_SECONDS)
+                claim = self._local.record(service_id).claim_of(owner)
+                if claim and not claim.has_ttl_check:  # the connection is its heartbeat
+                    self.note_life(service_id)
         finally:
-            self._hold_counts[key] -= 1
-            if not self._hold_counts[key]:
-                del self._hold_counts[key]
-                self.end_claim(*key)
+            self._hold_counts[block] -= 1
+            if not self._hold_counts[block]:
+                del self._hold_counts[block]
+                self._deadlines[block] = trio.current_time() + DISCONNECT_SECONDS
+                self._on_new_deadline()
 
-    def may_be_held(self, known: Registration) -> bool:
-        """Return whether the latest owner still runs, or may return after the agent's restart."""
-        return (
-            known.owner in known.claims
-            or trio.current_time() < self._started_at + REREGISTER_SECONDS
-        )
+    def note_call(self, service_id: str, owner: str) -> None:
+        """Prepare for a claim or a release, which must not count on a block that has just died."""
+        self._awaited.discard((service_id, owner))
+        self._deadlines.pop((service_id, owner), None)
+        blocks = [(service_id, claim.owner) for claim in self._local.record(service_id).blocks]
+        self._lose([block for block in blocks if block in self._deadlines])
 
-    def was_last(self, known: Registration, owner: str) -> bool:
-        """Return whether this departed owner was the service's only owner."""
-        if not known.owner or known.claims:
-            return False
-        return owner == known.owner or not self.may_be_held(known)
+    def note_life(self, service_id: str) -> None:
+        """Bring a displaced service back: it runs, so it shares its port, as behind a proxy."""
+        record = self._local.record(service_id)
+        if record.down_reason not in ("", PROCESS_ENDED):
+            self._update(service_id, record.revive([claim.owner for claim in record.claims]))
 
-    def define(self, claim: Claim) -> None:
-        """Give a service the definition of this claim."""
-        service, owner, now = claim.service, claim.owner, trio.current_time()
-        before = self._local.registrations.get(service.id) or Registration()
-        known = before.service
-        if known is not None and before.accepted and before.owner in before.claims:
-            before.replaced[before.owner] = known
-        self._local.register(service, now=now, token=claim.token, keep=claim.keep, owner=owner)
-        before.accepted |= before.replaced.pop(owner, None) == self._local.as_registered(service)
-        # An owner repeats its claim after each lost connection, which must not undo an override.
-        if known is not None and (known.tags != service.tags or not owner):
-            self._local.registrations[service.id].retagged = True
-        if owner:
-            self._local.registrations[service.id].claims[owner] = claim
+    async def release(self, service_id: str, owner: str) -> None:
+        """End a block. After the agent's restart, the service's other blocks may first return."""
+        self.note_call(service_id, owner)
+        if any(awaited == service_id for awaited, _ in self._awaited):
+            with trio.CancelScope(shield=True):  # the caller may not wait
+                await trio.sleep_until(self._started_at + RECONNECT_SECONDS)
+            if self._local.record(service_id).claim_of(owner):
+                self._lose([block for block in self._awaited if block[0] == service_id])
+        self._update(service_id, self._local.record(service_id).release(owner))
 
-    def end_claim(self, service_id: str, owner: str) -> None:
-        """Remove an owner; if its definition was in use, switch to the next owner's."""
-        known = self._local.registrations.get(service_id)
-        if known is None:
-            return
-        ended = known.claims.pop(owner, None)
-        known.replaced.pop(owner, None)
-        if known.claims and known.owner == owner:
-            if ended is not None:  # the token of the next one may have expired
-                self._writer.remember_token(service_id, ended.token)
-            with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
-                self.define(known.claims[max(known.claims)])
-            self._on_change(service_id)
-        elif known.owner and not known.claims:
-            self._orphan_deadlines.pop(service_id, None)
-            self._orphan_deadlines[service_id] = trio.current_time() + ORPHAN_SECONDS
-            self._on_deadlines_change()
+    def displace_others(self, claim: Claim, token: str) -> list[str]:
+        """Take a claim's address from other services, and return their IDs.
 
-    def mark_orphans_critical(self, now: float) -> None:
-        """Mark a service critical if its last owner exited without deregistering it."""
-        for key in list(
-            takewhile(lambda key: self._orphan_deadlines[key] <= now, self._orphan_deadlines)
-        ):
-            del self._orphan_deadlines[key]
-            known = self._local.registrations.get(key)
-            if known is None or not known.owner or known.claims or known.vacated:
-                continue
-            if not any(held == key for held, _ in self._hold_counts):
-                self.vacate(key, "the process that registered it has ended")
-
-    def displace_others(self, claim: Claim, known: Service | None) -> set[str]:
-        """Mark services critical if an owner has just taken their address; return their IDs.
-
-        One process may serve several names at a port. A token displaces only what it registered.
+        A token displaces only what it has registered, because it may have no other permission.
         """
-        service = claim.service
-        if not claim.owner or (
-            known and (known.address, known.port) == (service.address, service.port)
-        ):
-            return set()
-        process = claim.owner.rpartition("-")[2]
-        displaced = {
-            key
-            for key, other in self._local.sharing_address(service).items()
-            if not other.vacated
-            and compare_digest(other.token.encode(), claim.token.encode())
-            and all(owner.rpartition("-")[2] != process for owner in other.claims)
-        }
-        for key in displaced:
-            self.vacate(key, f"service {service.name!r} has taken its address and port")
+        displaced = []
+        for service_id in self._local.sharing_address(claim.service):
+            other = self._local.registrations[service_id]
+            record = other.record.displace(claim)
+            if record is not other.record and compare_digest(other.token.encode(), token.encode()):
+                self._update(service_id, record)
+                displaced.append(service_id)
         return displaced
 
-    def vacate(self, key: str, reason: str | None) -> None:
-        """Make a service critical for this reason; `None` clears the reason."""
-        if reason is not None:
-            text = "%(service)s is critical: %(reason)s"
-            log_event(WARNING, "owner_lost", text, service=key, reason=reason)
-        self._local.vacate(key, reason)
-        self._on_change(key)
+    def expire(self, now: float) -> None:
+        """Count the blocks as dead that have not reconnected in time."""
+        while self.deadline <= now:
+            self._lose([next(iter(self._deadlines))])
 
     async def forget_missing(self) -> None:
-        """Let the owners that have not returned after a restart give way to the others."""
-        await trio.sleep(RECONNECT_SECONDS)
-        self._owned_before_restart.clear()
-        self._reconnected.set()
+        """Count the blocks as dead that have not returned after the agent's restart."""
         await trio.sleep_until(self._started_at + REREGISTER_SECONDS)
-        for key, known in list(self._local.registrations.items()):
-            if known.owner and known.owner not in known.claims:
-                self.end_claim(key, known.owner)
+        self._lose([block for block in self._awaited if block not in self._hold_counts])
+        self._awaited.clear()
+
+    def _lose(self, blocks: list[BlockKey]) -> None:
+        for service_id, owner in sorted(blocks):
+            self._deadlines.pop((service_id, owner), None)
+            self._awaited.discard((service_id, owner))
+            self._update(service_id, self._local.record(service_id).lose(owner, PROCESS_ENDED))
+
+    def _update(self, service_id: str, record: InstanceRecord) -> None:
+        before = self._local.record(service_id)
+        if record == before:
+            return
+        if record.down_reason and record.down_reason != before.down_reason:
+            text = "%(service)s is critical: %(reason)s"
+            log_event(WARNING, "owner_lost", text, service=service_id, reason=record.down_reason)
+        known = self._local.registrations.get(service_id)
+        if known and record.claims and record.claims[-1].owner != known.owner:
+            self._writer.remember_token(service_id, known.token)  # the older one may have expired
+        self._local.update(service_id, record, now=trio.current_time())
+        self._on_change(service_id)

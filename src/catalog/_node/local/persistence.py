@@ -1,11 +1,15 @@
 """The files in which an agent keeps its registrations and the results of its checks.
 
     data_dir/registrations    replaced, and synced to the disk, before the catalog is changed
+    data_dir/claims           replaced before `registrations`, but not synced
     data_dir/checks           replaced every few seconds if a status changed or a TTL was renewed
 
 Registrations and deregistrations therefore both survive a crash. The files hold only what other
 processes registered. The agent's own process registers its services afresh, including those in its
 configuration file.
+
+`claims` adds what concerns running processes, such as the definitions of older workers. A power
+failure ends those processes too, so the agent can do without the file.
 
 A restart does not change the status of checks: the last result stands until its TTL expires, or
 until the next probe. Results older than `RESULT_SECONDS` are ignored, except those with a TTL.
@@ -25,12 +29,13 @@ from time import time
 from typing import Final, TypeVar
 
 import cbor2
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 import quorum
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.saved_files import read_saved
 from catalog._cluster.log import log_event
+from catalog._registry.instance_rules import PLAIN, Claim, InstanceRecord, Overrides, process_of
 from catalog._registry.services.checks import Check, Status
 from catalog._registry.services.values import Service
 from catalog.errors import ProtocolError, StartError
@@ -40,6 +45,7 @@ from quorumkit._net.versions import check_header
 T = TypeVar("T")
 
 REGISTRATIONS: Final = "registrations"
+CLAIMS: Final = "claims"
 RESULTS: Final = "checks"
 MAGIC: Final = b"catalog registrations 2\n"
 DIGEST_BYTES: Final = 16
@@ -49,6 +55,34 @@ CONFIRM_SECONDS: Final = 30.0
 """Time after which an agent notes on its disk that its unchanged results still hold."""
 RESULT_SECONDS: Final = 60.0 + CONFIRM_SECONDS
 """How long probe results stay valid after their last confirmation; covers a minute's downtime."""
+
+
+@frozen
+class Source:
+    """The call that has made a claim."""
+
+    token: str = field(default="", repr=False)
+    """The secret of its token. The catalog is written with it."""
+    keep: bool = True
+    """True if the agent restores the claim after a restart; this needs a `data_dir`."""
+    accepted: bool = False
+    """True once the catalog has had the claim's definition. Until then only a cached token may have
+    permitted it, so it is written with no other token."""
+
+
+@frozen
+class SavedInstance:
+    """A service's record, with the sources of its claims by owner."""
+
+    record: InstanceRecord
+    sources: Mapping[str, Source] = field(factory=dict, hash=False)
+
+    @classmethod
+    def of(cls, record: InstanceRecord, sources: Mapping[str, Source]) -> SavedInstance:
+        """Return the part of a record that survives a restart."""
+        kept = {owner: source for owner, source in sources.items() if source.keep}
+        claims = tuple(claim for claim in record.claims if claim.owner in kept)
+        return cls(evolve(record, claims=claims), kept)
 
 
 @frozen
@@ -70,17 +104,54 @@ class SavedRegistrations:
     maintenance: Mapping[str, str] = field(factory=dict, hash=False)
     """Reasons by service ID; the node has the empty ID."""
     owners: Mapping[str, str] = field(factory=dict, hash=False)
-    """See `Claim.owner`; by service ID."""
+    """The owner of the claim that defines each service, by service ID."""
     others: tuple[str, ...] = ()
     """IDs of the services that the agent's own process registers again by itself."""
     tokens: Mapping[str, str] = field(factory=dict, repr=False, hash=False)
-    """See `Registration.token`; by service ID."""
+    """See `Source.token`; by service ID."""
     accepted: tuple[str, ...] = ()
-    """The IDs of the services with a token that are `Registration.accepted`."""
+    """The IDs of the services with a token that are `Source.accepted`."""
     drained: tuple[str, ...] = ()
     """The IDs of the services that an operator has drained."""
     vacated: Mapping[str, str] = field(factory=dict, hash=False)
-    """See `Registration.vacated`; the reasons by service ID."""
+    """See `InstanceRecord.down_reason`; by service ID."""
+
+    def completed_by(self, instances: Mapping[str, SavedInstance]) -> dict[str, SavedInstance]:
+        """Return each service's record. Where `instances` disagree with this file, it counts."""
+        services = {service.id: service for service in self.services}
+        drained, accepted = set(self.drained), set(self.accepted)
+        completed = {}
+        for key in dict.fromkeys([*services, *self.maintenance, *self.drained, *instances]):
+            instance = instances.get(key) or SavedInstance(InstanceRecord())
+            name = instance.record.overrides.service_name
+            overrides = Overrides(name, self.maintenance.get(key), key in drained)
+            if (service := services.get(key)) is None:
+                instance = SavedInstance(InstanceRecord(revoked=instance.record.revoked))
+            else:
+                overrides = evolve(overrides, service_name=service.name)
+                if instance.record.service != service:
+                    claim = claim_of(service, self.owners.get(key, PLAIN))
+                    source = Source(self.tokens.get(key, ""), accepted=key in accepted)
+                    instance = SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
+            reason = self.vacated.get(key, "")
+            record = evolve(instance.record, overrides=overrides, down_reason=reason)
+            completed[key] = evolve(instance, record=record)
+        completed.pop("", None)  # the node
+        return completed
+
+
+@frozen
+class Claims:
+    """The content of the file `claims`."""
+
+    instances: Mapping[str, SavedInstance] = field(factory=dict, hash=False)
+
+
+def claim_of(service: Service, owner: str) -> Claim:
+    """Return the claim of an owner that has named no rank. Its ID begins with its start time."""
+    digits = owner.partition("-")[0]
+    rank = int(digits[:20].ljust(20, "0")) if digits.isdecimal() else 0
+    return Claim(service, owner, rank, process_of(owner))
 
 
 @frozen
@@ -112,14 +183,19 @@ class RegistrationFiles:
         """The content of the registrations file."""
         self.path = directory / REGISTRATIONS
         self._results = directory / RESULTS
+        self._claims = directory / CLAIMS
+        self._saved_claims: Claims | None = None
 
-    def save(self, saved: SavedRegistrations) -> None:
+    def save(self, saved: SavedRegistrations, instances: Mapping[str, SavedInstance]) -> None:
         """Replace the registrations; return when they are on the disk.
 
         Raises:
             OSError: the file is unchanged.
 
         """
+        if (claims := Claims(instances)) != self._saved_claims:
+            _replace_without_sync(self._claims, claims)
+            self._saved_claims = claims
         if saved == self.saved:
             return
         body = _add_checksum(_encode(saved))
@@ -127,15 +203,17 @@ class RegistrationFiles:
         write_durably(self.path, body, mode=0o600)
         self.saved = saved
 
+    def load_instances(self) -> Mapping[str, SavedInstance]:
+        """Return the saved records; none if the file is missing or corrupt."""
+        try:
+            return _verify_and_decode(self._claims.read_bytes(), Claims).instances
+        except (OSError, ProtocolError):
+            return {}
+
     def save_results(self, results: Mapping[str, CheckResult]) -> None:
         """Replace the results of checks, without a sync. A failure is only logged."""
-        path = self._results
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            temporary = path.with_suffix(".new")
-            temporary.touch(0o600)
-            temporary.write_bytes(_add_checksum(_encode(Results(time(), tuple(results.items())))))
-            temporary.replace(path)
+            _replace_without_sync(self._results, Results(time(), tuple(results.items())))
         except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
@@ -188,6 +266,14 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
             f"agent its own data_dir"
         )
     return RegistrationFiles(config.data_dir, saved)
+
+
+def _replace_without_sync(path: Path, content: object) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    temporary = path.with_suffix(".new")
+    temporary.touch(0o600)
+    temporary.write_bytes(_add_checksum(_encode(content)))
+    temporary.replace(path)
 
 
 def _add_checksum(body: bytes) -> bytes:

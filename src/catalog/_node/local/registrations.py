@@ -2,23 +2,22 @@
 
 This record is authoritative: `catalog._node.local.anti_entropy` makes the catalog agree with it.
 
+`catalog._registry.instance_rules` says what each call does to a service. This module stores the
+result, and adds the checks that the agent runs.
+
 A check belongs to a service or to the node. It is part of its service's definition, or it was
 registered separately. Maintenance mode is a critical check without a probe. So is the mark of a
-service that has *vacated* its address: its last owner has died, or another service has taken it.
-
-Draining and maintenance belong to the operator. They survive re-registration, and periods without
-an owner, such as a web server reload.
+service that is down: its last process has died, or another service has taken its address.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from hmac import compare_digest
 from logging import ERROR
 from math import inf
 
-from attrs import Factory, define, evolve, field, frozen
+from attrs import Factory, define, evolve, frozen
 
 from catalog._cluster.agent_info import Role
 from catalog._cluster.callers import WRITE, Caller, Need
@@ -26,8 +25,21 @@ from catalog._cluster.log import log_event
 from catalog._cluster.unchecked import evolve_unchecked
 from catalog._node.local.deadlines import Deadlines
 from catalog._node.local.health import CheckRun
-from catalog._node.local.persistence import CheckResult, SavedCheck, SavedRegistrations
+from catalog._node.local.persistence import (
+    CheckResult,
+    SavedCheck,
+    SavedInstance,
+    SavedRegistrations,
+    Source,
+)
 from catalog._node.reconcile import SERVERS
+from catalog._registry.instance_rules import (
+    PLAIN,
+    Claim,
+    InstanceRecord,
+    place_of,
+    resets_tags,
+)
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck, worst
 from catalog._registry.services.credentials import public_check
 from catalog._registry.services.values import (
@@ -43,25 +55,10 @@ from catalog.errors import NotRegistered
 
 NODE = ""
 """The key of the node itself among the services."""
-SERVICE_VACATED = "_service_vacated:"
-"""The prefix of the critical check for a service that no longer listens at its address."""
+SERVICE_DOWN = "_service_vacated:"
+"""The prefix of the critical check of a service that is down."""
 ABSENT_MAX = 1024
-"""How many absent services keep their draining or maintenance state; the oldest is evicted."""
-
-
-@frozen
-class Claim:
-    """One call that registers a service."""
-
-    service: Service
-    keep: bool
-    """True if the agent registers the service again after a restart; this needs a `data_dir`."""
-    owner: str
-    """The process that registers the service, as a string that sorts by the time of its first
-    registration. The part after its last `-` is the same within a process. A service may have
-    several owners: it has the definition of the latest one, and stays until the last one
-    deregisters it. Empty: the call acts alone, and the service belongs to no owner then."""
-    token: str = field(repr=False)
+"""How many absent services keep their record; the oldest is evicted."""
 
 
 @frozen
@@ -90,43 +87,40 @@ class LocalCheck:
 class Registration:
     """A service of this agent with its checks, or the node with its own."""
 
+    record: InstanceRecord = Factory(InstanceRecord)
+    """It has no claims for the node."""
+    sources: dict[str, Source] = Factory(lambda: {PLAIN: Source()})
+    """The source of each claim, by its owner."""
     service: Service | None = None
-    """`None` for the node."""
+    """The `service` of the record; `None` for the node."""
     runs: dict[str, CheckRun] = Factory(dict)
     """The checks by ID."""
     separate: dict[str, None] = Factory(dict)
     """IDs of the checks that are not part of the service's definition."""
-    maintenance: CheckState | None = None
-    vacated: CheckState | None = None
-    """Set while the service is known not to listen at its address; a registration ends that."""
-    keep: bool = True
-    """True if the registration is kept on disk."""
-    owner: str = ""
-    """The owner whose definition the service has; see `Claim.owner`."""
-    claims: dict[str, Claim] = Factory(dict)
-    """The claim of each owner that has not ended. They are not saved: owners repeat them."""
-    replaced: dict[str, Service] = Factory(dict)
-    """Each owner's `accepted` definition, if a later owner's has replaced it."""
-    token: str = ""
-    """The secret of the token by which it was registered. The catalog is written with it."""
+    marks: list[CheckState] = Factory(list)
+    """The critical checks that nothing runs."""
     retagged: bool = False
-    """True until the catalog has the tags of a repeated registration, which replace others'."""
-    accepted: bool = False
-    """True once the catalog has had this definition of the service. Until then only a cached token
-    may have permitted it, so it is written with no other token."""
-
-    def is_from(self, owner: str, token: str) -> bool:
-        """Return whether the service has the definition that an owner gave it with this token."""
-        return (
-            bool(owner)
-            and owner == self.owner
-            and compare_digest(token.encode(), self.token.encode())
-        )
+    """True until the catalog has the service's own tags, in place of those that others wrote."""
 
     @property
-    def marks(self) -> list[CheckState]:
-        """The critical checks that nothing runs."""
-        return [mark for mark in (self.maintenance, self.vacated) if mark is not None]
+    def owner(self) -> str:
+        """The owner of the claim that defines the service."""
+        return self.record.claims[-1].owner if self.record.claims else PLAIN
+
+    @property
+    def source(self) -> Source:
+        """The source of the claim that defines the service."""
+        return self.sources[self.owner]
+
+    @property
+    def token(self) -> str:
+        """The secret of the token with which the catalog is written."""
+        return self.source.token
+
+    def accept(self) -> None:
+        """Note that the catalog has the service as it is here."""
+        self.sources[self.owner] = evolve(self.source, accepted=True)
+        self.retagged = False
 
     @property
     def states(self) -> dict[str, CheckState]:
@@ -164,12 +158,10 @@ class LocalState:
         self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
         """The registration of each check, by check ID."""
         self._deadlines = Deadlines(self._deadline_of)
-        self._saved_results: Mapping[str, CheckResult] = {}
+        self._saved_results: dict[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
-        self._maintenance_reasons: dict[str, str] = {}
-        """The maintenance reasons of absent services, by ID."""
-        self._drained_ids: dict[str, None] = {}
-        """The IDs of the services that an operator has drained, including absent ones."""
+        self._absent: dict[str, InstanceRecord] = {}
+        """The records of the services that nobody has a claim on, by ID."""
 
     # Reading.
 
@@ -191,6 +183,17 @@ class LocalState:
         """Return a service, or `None`."""
         found = self.registrations.get(service_id)
         return None if found is None else found.service
+
+    def record(self, service_id: str) -> InstanceRecord:
+        """Return what is known of a service, even of an absent one."""
+        if (found := self.registrations.get(service_id)) is not None:
+            return found.record
+        return self._absent.get(service_id) or InstanceRecord()
+
+    def records(self) -> dict[str, InstanceRecord]:
+        """Return the record of each service by ID, including the absent ones."""
+        present = {key: entry.record for key, entry in self.registrations.items() if key != NODE}
+        return self._absent | present
 
     def in_raft(self, key: str) -> Registration | None:
         """Return a registration if the servers are to store it."""
@@ -228,124 +231,74 @@ class LocalState:
             found += [LocalCheck(mark, None, entry.service) for mark in entry.marks]
         return tuple(sorted(found, key=lambda check: check.state.id))
 
-    def as_registered(self, service: Service) -> Service:
-        """Return a definition as `register` stores it: a drained service stays drained."""
-        is_changed = service.id in self._drained_ids and not service.terminating
-        return evolve_unchecked(service, terminating=True) if is_changed else service
-
-    def sharing_address(self, service: Service) -> dict[str, Registration]:
-        """Return the differently named services that have this service's address and port."""
-
-        def place(instance: Service) -> tuple[str, int]:
-            return instance.address or self.node.address, instance.port
-
-        return {
-            key: self.registrations[key]
-            for key, other in self.services.items()
-            if other.port
-            and place(other) == place(service)
-            and other.name.lower() != service.name.lower()
-        }
+    def sharing_address(self, service: Service) -> list[str]:
+        """Return the IDs of the services that have this service's address and port."""
+        place = place_of(service, self.node.address)
+        services = self.services.items()
+        return [key for key, other in services if place_of(other, self.node.address) == place]
 
     # Services.
 
-    def register(
-        self,
-        service: Service,
-        *,
-        now: float,
-        keep: bool = True,
-        owner: str = "",
-        token: str = "",
-    ) -> None:
-        """Add a service, or replace the one with the same ID; known checks keep their status.
+    def register(self, service: Service, *, now: float) -> None:
+        """Write the plain claim on a service, without a token; see `claim`."""
+        self.claim(Claim(service), Source(), is_repetition=False, now=now)
 
-        Args:
-            service: the service.
-            now: the time in seconds.
-            keep: true to include it in `saved`.
-            owner: see `Claim.owner`.
-            token: see `Registration.token`.
+    def claim(self, claim: Claim, source: Source, *, is_repetition: bool, now: float) -> None:
+        """Define or repeat a claim; see `InstanceRecord`.
 
         Raises:
             ValueError: a check's ID is in use elsewhere, or the ID is reserved; nothing changed.
+            NotRegistered: a repeated claim was deregistered.
 
         """
-        if service.id == SERVERS and self.node.role is Role.SERVER:
-            raise ValueError(f"the leader registers {SERVERS!r} for each server: choose another ID")
-        service = self.as_registered(service)
-        checks = service.named_checks()
-        for check_id in checks:
-            self._require_free_check_id(check_id, service.id)
+        service = claim.service
+        self._require_free_ids(service)
+        before = self.record(service.id)
+        record = before.repeat(claim) if is_repetition else before.define(claim)
         known = self.registrations.setdefault(service.id, Registration())
-        before = () if known.service is None else known.service.named_checks()
-        for check_id in before:
-            if check_id not in checks and check_id not in known.separate:
-                self._remove_run(known, check_id)
-        known.accepted = known.accepted and known.service == service
-        known.service, known.keep, known.owner, known.token = service, keep, owner, token
-        for check_id, check in checks.items():
-            known.separate.pop(check_id, None)
-            self._start_check(service.id, check_id, check, now=now)
-        self.vacate(service.id, None)
-        if service.id in self._maintenance_reasons:
-            self.maintain(service.id, self._maintenance_reasons.pop(service.id))
-        self._mark_changed(service.id)
+        was_accepted = any(
+            other.service == service and known.sources[other.owner].accepted
+            for other in before.claims
+        )
+        known.sources[claim.owner] = evolve(source, accepted=was_accepted)
+        self.update(service.id, record, now=now)
 
-    def deregister(self, service_id: str, *, may_return: bool = False) -> None:
-        """Remove a service with all its checks; raise `NotRegistered` if there is none.
-
-        With `may_return` its draining and its maintenance apply to its next registration.
-        """
-        removed = self._require_registration(service_id)
-        if not may_return:
-            self._drained_ids.pop(service_id, None)
-        elif removed.maintenance is not None:
-            self._maintenance_reasons[service_id] = removed.maintenance.notes
-        self.vacate(service_id, None)
-        for check_id in list(removed.runs):
-            self._remove_run(removed, check_id)
-        self._set_maintenance(removed, None)
-        del self.registrations[service_id]
-        for remembered in (self._maintenance_reasons, self._drained_ids):
-            for key in [key for key in remembered if key not in self.registrations][:-ABSENT_MAX]:
-                del remembered[key]
-        self._mark_changed(service_id)
+    def update(self, service_id: str, record: InstanceRecord, *, now: float) -> None:
+        """Store a service's next record, and run the checks of its definition."""
+        if record.service is not None:
+            known = self.registrations[service_id]
+            self._follow_definition(known, record, now=now)
+        self._store(service_id, record)
 
     def roll_back(self, service_id: str, before: Registration, *, now: float) -> None:
-        """Undo a registration. `before` is a copy of the earlier one, and may have no service."""
-        if before.service is None:
-            self.deregister(service_id, may_return=True)
-            return
-        self.register(
-            before.service, now=now, token=before.token, keep=before.keep, owner=before.owner
-        )
+        """Undo a claim. `before` has the earlier record and a copy of its sources."""
         known = self.registrations[service_id]
-        known.retagged, known.accepted = before.retagged, before.accepted
-        self.vacate(service_id, before.vacated.output if before.vacated else None)
+        known.sources |= before.sources
+        self.update(service_id, before.record, now=now)
+        known.retagged = before.retagged
+
+    def deregister(self, service_id: str) -> None:
+        """Remove a service with all its checks; raise `NotRegistered` if it is unknown."""
+        self._store(service_id, self._require_known(service_id).deregister())
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
-        """Start or stop draining a service; raise `NotRegistered` if there is none."""
-        found = self._require_registration(service_id)
-        assert found.service is not None, "it is not the node"
-        found.service = evolve_unchecked(found.service, terminating=terminating)
-        self._drained_ids.pop(service_id, None)
-        if terminating:
-            self._drained_ids[service_id] = None
-        self._mark_changed(service_id)
+        """Start or stop draining a service; raise `NotRegistered` if it is unknown."""
+        self._store(service_id, self._require_known(service_id).drain(terminating=terminating))
 
-    def vacate(self, service_id: str, reason: str | None) -> None:
-        """Mark a service critical because it has left its address; `None` clears the mark."""
-        found, check_id = self._require_registration(service_id), SERVICE_VACATED + service_id
-        if reason is not None:
-            found.vacated = CheckState(check_id, Status.CRITICAL, reason, "Service Process")
-            self._owners[check_id] = service_id
-        elif found.vacated is not None:
-            found.vacated = None
-            del self._owners[check_id]
-        else:
+    def maintain(self, service_id: str, reason: str | None) -> None:
+        """Start the maintenance of a service or of the node; `None`: end it.
+
+        Raises:
+            NotRegistered: the service is unknown.
+
+        """
+        if service_id != NODE:
+            self._store(service_id, self._require_known(service_id).maintain(reason))
             return
-        self._mark_changed(service_id)
+        node = self.registrations[NODE]
+        node.record = node.record.maintain(reason)
+        self._set_marks(NODE, node)
+        self._mark_changed(NODE)
 
     # Checks.
 
@@ -363,13 +316,13 @@ class LocalState:
         self._require_free_check_id(check.id, service_id)
         self._remove_from_definition(found, check.id)
         found.separate[check.id] = None
-        self._start_check(service_id, check.id, check, now=now)
+        self._start_check(service_id, found.record.service_name, check.id, check, now=now)
         self._mark_changed(service_id)
 
     def health_of(self, service_id: str) -> str:
         """Return "maintenance", or else the worst status of a service's and the node's checks."""
         both = self.registrations[NODE], self._require_registration(service_id)
-        if any(entry.maintenance is not None for entry in both):
+        if any(entry.record.overrides.maintenance is not None for entry in both):
             return "maintenance"
         return worst(state.status for entry in both for state in entry.states.values()).value
 
@@ -382,8 +335,8 @@ class LocalState:
         """
         key = self.owner(check_id)
         found = self.registrations[key]
-        if found.maintenance is not None and found.maintenance.id == check_id:
-            self._set_maintenance(found, None)
+        if any(mark.id == check_id and mark.kind == "maintenance" for mark in found.marks):
+            self.maintain(key, None)
         else:
             self.run(check_id)
             self._remove_from_definition(found, check_id)
@@ -391,20 +344,6 @@ class LocalState:
             self._remove_run(found, check_id)
         self._mark_changed(key)
         return key
-
-    def maintain(self, service_id: str, reason: str | None) -> None:
-        """Start the maintenance of a service or of the node; `None`: end it.
-
-        Raises:
-            NotRegistered: there is no such service.
-
-        """
-        found = self._require_registration(service_id) if service_id else self.registrations[NODE]
-        state = None if reason is None else maintenance_check(service_id, reason)
-        self._set_maintenance(found, state)
-        if state is not None:
-            self._owners[state.id] = service_id
-        self._mark_changed(service_id)
 
     def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
         """Take the result of a check; return whether its status changed.
@@ -444,7 +383,7 @@ class LocalState:
                 self._status_changed(check_id)
                 expired.append(check_id)
             elif key != NODE:
-                self.deregister(key, may_return=True)
+                self._store(key, self.record(key).abandon())
                 removed.append(key)
         return [check_id for check_id in expired if check_id in self._owners], removed
 
@@ -452,8 +391,9 @@ class LocalState:
 
     def saved(self) -> SavedRegistrations:
         """Return the registrations that the agent restores after a restart."""
-        saved = {key: entry for key, entry in sorted(self.registrations.items()) if entry.keep}
-        maintenance = {key: entry.maintenance for key, entry in self.registrations.items()}
+        saved = {key: it for key, it in sorted(self.registrations.items()) if it.source.keep}
+        records = self.records() | {NODE: self.record(NODE)}
+        reasons = {key: record.overrides.maintenance for key, record in records.items()}
         return SavedRegistrations(
             self.node.name,
             tuple(entry.service for entry in saved.values() if entry.service),
@@ -462,37 +402,49 @@ class LocalState:
                 for key, entry in saved.items()
                 for check_id in sorted(entry.separate)
             ),
-            self._maintenance_reasons
-            | {key: state.notes for key, state in maintenance.items() if state},
+            {key: reason for key, reason in reasons.items() if reason is not None},
             {key: entry.owner for key, entry in saved.items() if entry.owner},
             tuple(sorted(self.registrations.keys() - saved.keys())),
             {key: entry.token for key, entry in saved.items() if entry.token},
-            tuple(key for key, entry in saved.items() if entry.token and entry.accepted),
-            tuple(self._drained_ids),
-            {key: entry.vacated.output for key, entry in saved.items() if entry.vacated},
+            tuple(key for key, entry in saved.items() if entry.token and entry.source.accepted),
+            tuple(key for key, record in records.items() if record.overrides.is_draining),
+            {key: it.record.down_reason for key, it in saved.items() if it.record.down_reason},
         )
 
+    def saved_instances(self) -> dict[str, SavedInstance]:
+        """Return the records of which `saved` tells only a part."""
+        instances = {key: SavedInstance(record) for key, record in self._absent.items()}
+        for key, entry in self.registrations.items():
+            record = entry.record
+            if key != NODE and (record.overrides or any(claim.process for claim in record.claims)):
+                instances[key] = SavedInstance.of(record, entry.sources)
+        return instances
+
     def restore(
-        self, saved: SavedRegistrations, results: Mapping[str, CheckResult], *, now: float
+        self,
+        saved: SavedRegistrations,
+        instances: Mapping[str, SavedInstance],
+        results: Mapping[str, CheckResult],
+        *,
+        now: float,
     ) -> None:
         """Register again everything that was kept, with the last results of checks.
 
         Call `forget_results` later: the results are also for services that others register again.
         """
-        self._saved_results, self._maintenance_reasons = results, dict(saved.maintenance)
-        self._drained_ids = dict.fromkeys(saved.drained)
-        accepted = set(saved.accepted)
-        for service in saved.services:
-            with _logged_errors(service.id):
-                owner, token = (by_id.get(service.id, "") for by_id in (saved.owners, saved.tokens))
-                self.register(service, now=now, owner=owner, token=token)
-                self.registrations[service.id].accepted = service.id in accepted
-                self.vacate(service.id, saved.vacated.get(service.id))
+        self._saved_results = dict(results)
+        for key, instance in saved.completed_by(instances).items():
+            with _logged_errors(key):
+                if (service := instance.record.service) is not None:
+                    self._require_free_ids(service)
+                    known = Registration(instance.record, dict(instance.sources))
+                    self.registrations[key] = known
+                self.update(key, instance.record, now=now)
         for saved_check in saved.checks:
             with _logged_errors(saved_check.check.id):
                 self.register_check(saved_check.check, saved_check.service_id, now=now)
-        if NODE in self._maintenance_reasons:
-            self.maintain(NODE, self._maintenance_reasons.pop(NODE))
+        if NODE in saved.maintenance:
+            self.maintain(NODE, saved.maintenance[NODE])
 
     def forget_results(self) -> None:
         """Discard the results from before the restart, so that new checks do not inherit them."""
@@ -520,16 +472,72 @@ class LocalState:
             self.changed[key] = None
         self._on_change(key)
 
-    def _start_check(self, key: str, check_id: str, check: Check, *, now: float) -> None:
+    def _store(self, service_id: str, record: InstanceRecord) -> None:
+        """Show a service's next record. Its checks must be those of its definition already."""
+        self._absent.pop(service_id, None)
+        if record.service is None:
+            self._remove_registration(service_id)
+            self._remember_absent(service_id, record)
+        else:
+            known = self.registrations[service_id]
+            known.retagged |= known.service is not None and resets_tags(known.record, record)
+            known.record = record
+            known.service = record.service
+            known.sources = {claim.owner: known.sources[claim.owner] for claim in record.claims}
+            self._set_marks(service_id, known)
+        self._mark_changed(service_id)
+
+    def _remove_registration(self, service_id: str) -> None:
+        if (removed := self.registrations.pop(service_id, None)) is not None:
+            for check_id in list(removed.runs):
+                self._remove_run(removed, check_id)
+            for mark in removed.marks:
+                del self._owners[mark.id]
+
+    def _remember_absent(self, service_id: str, record: InstanceRecord) -> None:
+        has_revoked_blocks = any(owner != PLAIN for owner in record.revoked)
+        if record.overrides or has_revoked_blocks:
+            self._absent[service_id] = record
+            if len(self._absent) > ABSENT_MAX:
+                del self._absent[next(iter(self._absent))]
+
+    def _set_marks(self, key: str, registration: Registration) -> None:
+        for mark in registration.marks:
+            del self._owners[mark.id]
+        record, marks = registration.record, []
+        if record.overrides.maintenance is not None:
+            marks.append(maintenance_check(key, record.overrides.maintenance))
+        if reason := record.down_reason:
+            marks.append(CheckState(SERVICE_DOWN + key, Status.CRITICAL, reason, "Service Process"))
+        registration.marks = marks
+        self._owners.update((mark.id, key) for mark in marks)
+
+    def _follow_definition(
+        self, known: Registration, record: InstanceRecord, *, now: float
+    ) -> None:
+        """Run the checks of the next record. They keep their status until the provider changes."""
+        service = record.claims[-1].service
+        checks = service.named_checks()
+        is_same_provider = known.record.generation == record.generation
+        for check_id in list(known.runs):
+            is_kept = is_same_provider and check_id in checks
+            if not is_kept and check_id not in known.separate:
+                self._remove_run(known, check_id)
+        for check_id, check in checks.items():
+            # While a newer claim defined the service, another service may have taken the ID.
+            if self._owners.get(check_id, service.id) == service.id:
+                known.separate.pop(check_id, None)
+                self._start_check(service.id, service.name, check_id, check, now=now)
+
+    def _start_check(self, key: str, name: str, check_id: str, check: Check, *, now: float) -> None:
         registration = self.registrations[key]
-        name = registration.service.name if registration.service else ""
         known = registration.runs.get(check_id)
         if known is not None:
             self._mark_redefined(known.check, check_id)
             known.redefine(check, service=name)
         else:
             run = CheckRun.begin(check_id, check, now=now, service=name)
-            last = self._saved_results.get(check_id)
+            last = self._saved_results.pop(check_id, None)
             if last is not None and last.kind == check.KIND:
                 run.resume(last.status, last.output, now=now)
             registration.runs[check_id] = run
@@ -556,12 +564,8 @@ class LocalState:
             return
         named_checks = service.named_checks().items()
         rest = tuple(evolve(check, id=name) for name, check in named_checks if name != check_id)
-        registration.service = evolve_unchecked(service, checks=rest)
-
-    def _set_maintenance(self, registration: Registration, state: CheckState | None) -> None:
-        if registration.maintenance is not None:
-            del self._owners[registration.maintenance.id]
-        registration.maintenance = state
+        amended = evolve_unchecked(registration.record.claims[-1].service, checks=rest)
+        self._store(service.id, registration.record.amend(amended))
 
     def _status_changed(self, check_id: str) -> None:
         self._mark_changed(self._owners[check_id])
@@ -574,22 +578,37 @@ class LocalState:
             return inf
         return run.expires_at if key == NODE else min(run.expires_at, run.removes_at)
 
+    def _require_free_ids(self, service: Service) -> None:
+        if service.id == SERVERS and self.node.role is Role.SERVER:
+            raise ValueError(f"the leader registers {SERVERS!r} for each server: choose another ID")
+        for check_id in service.named_checks():
+            self._require_free_check_id(check_id, service.id)
+
     def _require_free_check_id(self, check_id: str, key: str) -> None:
         owner = self._owners.get(check_id, key)
         if owner != key:
             owner_text = f"service {owner!r}" if owner else "the node"
             raise ValueError(f"check {check_id!r} belongs to {owner_text}: choose another check ID")
-        reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_VACATED)
+        reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_DOWN)
         if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
             raise ValueError(f"the ID {check_id!r} is reserved: choose another check ID")
 
     def _require_registration(self, service_id: str) -> Registration:
         registration = self.registrations.get(service_id)
         if registration is None or registration.service is None:
-            raise NotRegistered(
-                f"no service {service_id!r} is registered with this agent: register it first"
-            )
+            raise _not_registered(service_id)
         return registration
+
+    def _require_known(self, service_id: str) -> InstanceRecord:
+        record = self.record(service_id)
+        if service_id == NODE or not record.is_known:
+            raise _not_registered(service_id)
+        return record
+
+
+def _not_registered(service_id: str) -> NotRegistered:
+    text = f"no service {service_id!r} is registered with this agent: register it first"
+    return NotRegistered(text)
 
 
 @contextmanager

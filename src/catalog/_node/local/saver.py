@@ -41,7 +41,7 @@ class Saver:
                 return
             version, saved = self._version, self.local.saved()
             try:
-                await trio.to_thread.run_sync(files.save, saved)
+                await trio.to_thread.run_sync(files.save, saved, self.local.saved_instances())
             except OSError as error:
                 raise QuorumError(
                     f"{files.path} cannot be written: {error}. The change is in effect until this "

@@ -114,7 +114,7 @@ class NodeWriter:
         if isinstance(denial, TokenNotFound):
             tokens.append(AGENT)
         known = self._local.registrations.get(key)
-        for token in () if known and known.token and not known.accepted else tokens:
+        for token in () if known and known.token and not known.source.accepted else tokens:
             with suppress(Denied):
                 return await self._write_as(token, key)
         if self._is_critical_or_terminating(key):

@@ -53,8 +53,7 @@ async def test_only_the_listed_requests_are_not_idempotent(offers, autojump_cloc
         "AgentControl.leave",
         "Operator.remove_peer",
         "Operator.transfer_leadership",
-        "Providers.hold",  # its caller must learn of a lost connection
-        "Registrar.hold",  # likewise
+        "Registrar.hold",  # its caller must learn of a lost connection
     } == {name for name, offer in offers.items() if not offer.repeatable}
 
 

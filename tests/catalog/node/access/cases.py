@@ -27,7 +27,6 @@ from catalog._node.access.server import AccessServer
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
-from catalog._node.providers import Providers
 from catalog._node.route import HomeRoute
 from catalog._node.servers.options import ReadOptions
 from catalog._node.subscribers import Subscribers
@@ -37,8 +36,10 @@ from catalog._registry.access.values import AccessRole, AccessRows, Enforcement,
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
+from catalog._registry.instance_rules import Claim
 from catalog._registry.kept import Holder, Holders
-from catalog._registry.kept_services import KeptServices, Report
+from catalog._registry.kept_instance import Report
+from catalog._registry.kept_services import KeptServices
 from catalog._registry.keys.part import Keys
 from catalog._registry.listing import TableListing
 from catalog._registry.services.part import Services
@@ -188,8 +189,7 @@ CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
            case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose),
            case(Tokens.enforcement), case(AccessServer.replication),
-           case(AgentStatus.library_versions), case(Tokens.gossip_services),
-           case(Providers.hold, Holder(ID))],
+           case(AgentStatus.library_versions), case(Tokens.gossip_services)],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
@@ -212,18 +212,22 @@ CALLS: dict[str, list[Case]] = {
         case(Holders.find, ID), case(TableListing.tables), case(TableListing.rows, "workers"),
         case(Transactions.denials, (ReadKey("ka"),)),
         case(Transactions.read, (ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"))),
-        case(Holders.exists, ID), case(KeptServices.find, "three")],
+        case(Holders.exists, ID), case(KeptServices.find, "three"),
+        case(KeptServices.list_overrides), case(Registrar.list_overrides)],
     "key:read:ka": [case(Keys.get, "ka")],
     "key:write:ka": [case(Keys.is_delayed, "ka")],
     "key:read:ka*": [case(Keys.tree, "ka")],
     "service:read:sv-local": [case(Registrar.service, "mine"), case(Registrar.health, "sv-local")],
     "service:write:sv-local": [
-        case(Registrar.register, LOCAL), case(Registrar.drain, "mine"),
+        case(Registrar.register, LOCAL), case(Registrar.claim, Claim(LOCAL)),
+        case(Registrar.drain, "mine"),
         case(Registrar.heartbeat, "mine"), case(Registrar.report, "ttl"),
         case(Registrar.maintain, "mine"), case(Registrar.hold, "mine", "1"),
         case(Registrar.register_check, TtlCheck(600, id="more"), "mine"),
         case(Registrar.deregister_check, "ttl")],
-    "service:write:sv-local service:write:new": [case(Registrar.register, Service("new", "mine"))],
+    "service:write:sv-local service:write:new": [
+        case(Registrar.register, Service("new", "mine")),
+        case(Registrar.claim, Claim(Service("new", "mine")))],
     "service:write:sv-kept": [
         case(KeptServices.register, KEPT, "dc1", Holder(OTHER), None),
         case(KeptServices.heartbeat, KEPT_KEY, Report()), case(KeptServices.deregister, KEPT_KEY),
@@ -266,7 +270,8 @@ CALLS: dict[str, list[Case]] = {
         case(Tokens.set_role, AccessRole(ID, "new")), case(Tokens.delete_role, ID),
         case(Tokens.set_enforcement, Enforcement()), case(Tokens.accept_primary),
         case(Holders.renew, ID), case(Holders.release, ID),  # there is no such hold
-        case(BaseRegistry.check_operator), case(Services.read_node, "node-x"),
+        case(KeptServices.count_leases), case(BaseRegistry.check_operator),
+        case(Services.read_node, "node-x"),
         case(Services.read_instance, "node-x", "one"), case(Services.read_check, "node-x", "own")],
 }  # fmt: skip
 
@@ -280,7 +285,7 @@ FOR_SERVERS = [
 """Calls that need no token, but the certificate of a server."""
 
 DISRUPTIVE = (
-    "AgentControl.leave(", "Registrar.hold(", "Providers.hold(", "Services.read_",
+    "AgentControl.leave(", "Registrar.hold(", "Services.read_",
     "Tokens.set_enforcement(",
 )  # fmt: skip
 """Calls that are only made when they must be denied: they end something, wait, or do not filter."""

@@ -10,17 +10,14 @@ import enum
 import inspect
 from collections.abc import Iterator, Mapping
 from functools import reduce
-from math import inf
 from operator import attrgetter
 from types import NoneType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
-import trio
 
 import quorum
 from catalog import KeptTable, connect
-from catalog._node.providers import Providers
 from catalog._registry.services.part import Services
 from catalog._registry.standard import Registry
 from catalog._registry.transactions import Transactions
@@ -96,9 +93,7 @@ async def test_the_anonymous_token_reads_no_hidden_value_and_writes_nothing(agen
     problems, logged = [], []
 
     async def attempt(call: Case, way: Any) -> None:
-        denied, text = False, ""
-        with trio.move_on_after(1 if call.method is Providers.hold else inf):  # it never returns
-            denied, text = await outcome_of(call, way)
+        denied, text = await outcome_of(call, way)
         if denied == (call in permitted) and "certificate" not in text:
             problems.append(f"{call}: {text[:200]}")
         needs = " ".join(needs for other, needs in World.CASES if other is call)

@@ -1,0 +1,329 @@
+"""What each call does to an instance, and what consumers then see.
+
+These are the only rules for instances. An agent applies them to its own services
+(`catalog._node.local.registrations`), and the servers to those of providers without an agent
+(`catalog._registry.kept_services`). Each side adds only its evidence of life, storage and tokens.
+
+    record = InstanceRecord().define(Claim(web, owner="worker 1"))
+    record = record.maintain("wrong prices").release("worker 1")
+    assert record.service is None and record.overrides.maintenance == "wrong prices"
+
+Each `registered` block has a *claim* on its instance, and all calls of `register` share one more,
+the *plain* claim. The newest claim defines the instance. If there are blocks, the instance lives
+exactly as long as one of them. An instance whose provider seems dead is *down*: consumers do not
+use it, but calls still reach it, and a sign of life brings it back.
+
+On the servers these rules are replicated behaviour, so any change needs a new library version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from operator import attrgetter
+from typing import Final
+
+from attrs import evolve, frozen
+
+from catalog._cluster.unchecked import evolve_unchecked
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.values import Service
+from catalog.errors import NotRegistered
+
+PLAIN: Final = ""
+"""The owner of the claim that all calls of `register` share."""
+BLOCK_TTL_SECONDS: Final = 10.0
+"""The TTL of a block whose service has no TTL check, if there is no agent."""
+RENEW_SECONDS: Final = BLOCK_TTL_SECONDS / 3
+"""Such a block shows this often that it lives."""
+REVOKED_MAX: Final = 256
+"""How many deregistered claims an instance remembers; the oldest is evicted."""
+
+
+@frozen
+class Claim:
+    """A definition of an instance: that of one block, or of the last `register`."""
+
+    service: Service
+    owner: str = PLAIN
+    """Identifies the block."""
+    rank: int = 0
+    """The claim with the highest rank is the newest. A block proposes the time of its definition,
+    in nanoseconds, so that it keeps its place even if the registry forgets the claim."""
+    process: str = ""
+    """Identifies the process that made the claim; empty if that is unknown."""
+
+    @property
+    def is_block(self) -> bool:
+        """False for the plain claim."""
+        return self.owner != PLAIN
+
+    @property
+    def has_ttl_check(self) -> bool:
+        """True if the program sends heartbeats. Otherwise a block shows by itself that it lives."""
+        return any(isinstance(check, TtlCheck) for check in self.service.checks)
+
+
+@frozen
+class Overrides:
+    """An operator's decisions about an instance. They outlast its providers."""
+
+    service_name: str = ""
+    """The service that they concern. Empty if release 0.11 stored them without it."""
+    maintenance: str | None = None
+    """The reason, or `None` if the instance is not in maintenance."""
+    is_draining: bool = False
+
+    def __bool__(self) -> bool:
+        return self.is_draining or self.maintenance is not None
+
+    def applied_to(self, service: Service) -> Overrides:
+        """Return what a service inherits. Another service with the same ID inherits nothing."""
+        if self and self.service_name.lower() in ("", service.name.lower()):
+            return evolve(self, service_name=service.name)
+        return Overrides()
+
+
+@frozen
+class Receipt:
+    """The answer to a claim."""
+
+    index: int
+    """The index at which the catalog has the instance."""
+    overrides: Overrides = Overrides()
+    """The maintenance and draining that the instance has, which its provider may not expect."""
+
+
+@frozen
+class InstanceRecord:
+    """All that is known of one instance. Each call returns the next record, or raises."""
+
+    claims: tuple[Claim, ...] = ()
+    """From the oldest to the newest."""
+    down_reason: str = ""
+    """Why the instance is down; empty if it is running, or has no claims."""
+    overrides: Overrides = Overrides()
+    revoked: tuple[str, ...] = ()
+    """The owners whose claims have ended without their knowledge. They must not repeat them."""
+    generation: int = 0
+    """Counts the providers that have replaced each other. Checks start afresh when it changes."""
+
+    # What consumers see.
+
+    @property
+    def is_running(self) -> bool:
+        """True if consumers may use the instance, as far as its checks and overrides allow."""
+        return bool(self.claims) and not self.down_reason
+
+    @property
+    def service(self) -> Service | None:
+        """The definition, or `None` if the instance is *absent*: nobody has a claim on it."""
+        if not self.claims:
+            return None
+        service = self.claims[-1].service
+        if self.overrides.is_draining:
+            return evolve_unchecked(service, terminating=True)
+        return service
+
+    @property
+    def service_name(self) -> str:
+        """The name of the instance's service, which decides who may change it."""
+        return self.claims[-1].service.name if self.claims else self.overrides.service_name
+
+    @property
+    def is_known(self) -> bool:
+        """True if an operator's calls reach the instance."""
+        return bool(self.claims or self.overrides)
+
+    @property
+    def blocks(self) -> list[Claim]:
+        """The claims of blocks."""
+        return [claim for claim in self.claims if claim.is_block]
+
+    @property
+    def takes_heartbeats(self) -> bool:
+        """True if any claim has a TTL check, so that a rollout does not fail the older workers."""
+        return any(claim.has_ttl_check for claim in self.claims)
+
+    def claim_of(self, owner: str) -> Claim | None:
+        """Return an owner's claim, if it has one."""
+        return next((claim for claim in self.claims if claim.owner == owner), None)
+
+    # What providers do.
+
+    def define(self, claim: Claim) -> InstanceRecord:
+        """Add or update a claim, and make it the newest. Only this undoes a deregistration."""
+        highest_rank = self.claims[-1].rank if self.claims else 0
+        newest = evolve(claim, rank=max(claim.rank, highest_rank + 1))
+        return self._without_revocation(claim.owner)._with_claim(newest)
+
+    def repeat(self, claim: Claim) -> InstanceRecord:
+        """Restore a claim that the registry may have lost. It keeps its place among the others.
+
+        Raises:
+            NotRegistered: the claim was deregistered.
+
+        """
+        if claim.owner in self.revoked:
+            raise NotRegistered(f"service {claim.service.id!r} was deregistered: register it again")
+        if known := self.claim_of(claim.owner):
+            # An operator may have ended the draining that the definition asks for.
+            repeated = evolve_unchecked(claim.service, terminating=known.service.terminating)
+            is_unchanged = repeated == known.service
+            claim = known if is_unchanged else evolve(claim, rank=max(claim.rank, known.rank))
+        return self._with_claim(claim)
+
+    def release(self, owner: str) -> InstanceRecord:
+        """End a block. The last one removes the instance, whoever has called `register` for it."""
+        record = self._without_revocation(owner)
+        if record.claim_of(owner) is None:
+            return record
+        if len(record.blocks) > 1:
+            return record._with_claims(claim for claim in record.claims if claim.owner != owner)
+        return record._without_claims(revoking=[PLAIN] if record.claim_of(PLAIN) else [])
+
+    # Evidence of life.
+
+    def lose(self, owner: str, reason: str) -> InstanceRecord:
+        """Note that an owner seems dead. The last one leaves the instance down, for this reason."""
+        lost = self.claim_of(owner)
+        if lost is None:
+            return self
+        if lost.is_block and len(self.blocks) > 1:
+            return self._with_claims(claim for claim in self.claims if claim is not lost)
+        return evolve(self, down_reason=reason)
+
+    def revive(self, owners: Collection[str]) -> InstanceRecord:
+        """Note that these owners live. If the instance was down, its other blocks count as dead."""
+        if not self.down_reason:
+            return self
+        living = [claim for claim in self.claims if claim.owner in owners or not claim.is_block]
+        if self.blocks and not any(claim.is_block for claim in living):
+            return self
+        return evolve(self, down_reason="")._with_claims(living)
+
+    def displace(self, newcomer: Claim) -> InstanceRecord:
+        """Note that a block has started at the same address and port; see `takes_address`.
+
+        An instance of another service cannot be listening there any more, unless the same process
+        serves both. If it shares the port through a proxy, its next sign of life brings it back.
+        """
+        name = newcomer.service.name
+        is_same_service = self.service_name.lower() == name.lower()
+        is_same_process = any(claim.process == newcomer.process for claim in self.claims)
+        if is_same_service or is_same_process or not self.is_running:
+            return self
+        return evolve(self, down_reason=f"service {name!r} has taken its address and port")
+
+    # What operators do. The instance must be known.
+
+    def maintain(self, reason: str | None) -> InstanceRecord:
+        """Start maintenance, or end it with `None`."""
+        return self._with_overrides(evolve(self.overrides, maintenance=reason))
+
+    def drain(self, *, terminating: bool) -> InstanceRecord:
+        """Start draining, or end it, even if a definition has asked for it."""
+        record = self._with_overrides(evolve(self.overrides, is_draining=terminating))
+        if terminating:
+            return record
+        return record._with_claims(
+            evolve(claim, service=evolve_unchecked(claim.service, terminating=False))
+            for claim in record.claims
+        )
+
+    def deregister(self) -> InstanceRecord:
+        """Remove the instance. Its overrides stay only if a block runs, and so may register it."""
+        record = self._without_claims(revoking=[claim.owner for claim in self.claims])
+        may_return = self.is_running and bool(self.blocks)
+        return record if may_return else evolve(record, overrides=Overrides())
+
+    # What only an agent does.
+
+    def amend(self, service: Service) -> InstanceRecord:
+        """Change the newest claim's definition in place, as the removal of one check does."""
+        *older, newest = self.claims
+        return self._with_claims([*older, evolve(newest, service=service)])
+
+    def abandon(self) -> InstanceRecord:
+        """Remove an instance that has been critical for too long. Its provider may return."""
+        return self._without_claims(revoking=[])
+
+    # Details.
+
+    def _with_claim(self, claim: Claim) -> InstanceRecord:
+        if self._is_replaced_by(claim):
+            ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
+            emptied = self._without_claims(revoking=[PLAIN] if ends_plain_claim else [])
+            return evolve(emptied, generation=self.generation + 1)._with_claims([claim])
+        record = self.revive([claim.owner])
+        others = [other for other in record.claims if other.owner != claim.owner]
+        return record._with_claims([*others, claim])
+
+    def _is_replaced_by(self, claim: Claim) -> bool:
+        """Return whether a claim comes from a new provider, and not from a worker or an update."""
+        known = self.claim_of(claim.owner)
+        if self.blocks:
+            is_returning_block = claim.is_block and known is not None
+            return not (self.is_running or is_returning_block)
+        if known is None:  # a block that returns may be older than the last `register`
+            return not self.claims or claim.rank > self.claims[-1].rank
+        return not self.is_running and known.service.name != claim.service.name
+
+    def _with_claims(self, claims: Iterable[Claim]) -> InstanceRecord:
+        ordered = tuple(sorted(claims, key=attrgetter("rank")))
+        overrides = self.overrides.applied_to(ordered[-1].service) if ordered else self.overrides
+        return evolve(self, claims=ordered, overrides=overrides)
+
+    def _without_claims(self, *, revoking: list[str]) -> InstanceRecord:
+        revoked = (*self.revoked, *revoking)[-REVOKED_MAX:]
+        return evolve(self, claims=(), down_reason="", revoked=revoked)
+
+    def _without_revocation(self, owner: str) -> InstanceRecord:
+        return evolve(self, revoked=tuple(other for other in self.revoked if other != owner))
+
+    def _with_overrides(self, overrides: Overrides) -> InstanceRecord:
+        named = evolve(overrides, service_name=self.service_name) if overrides else Overrides()
+        return evolve(self, overrides=named)
+
+
+def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -> bool:
+    """Return whether a claim has started its instance at a port, and so displaces others there.
+
+    A further worker does not, or two services behind one proxy would displace each other for ever.
+    """
+    if not (claim.is_block and claim.process and claim.service.port):
+        return False
+    if before.service is None or before.generation != after.generation:
+        return True
+    return place_of(before.service) != place_of(claim.service)
+
+
+def place_of(service: Service, node_address: str = "") -> tuple[str, int]:
+    """Return the address and the port at which a service listens."""
+    return (service.address or node_address).lower(), service.port
+
+
+def resets_tags(before: InstanceRecord, after: InstanceRecord) -> bool:
+    """Return whether a change discards the tags that others have written to the catalog.
+
+    With `enable_tag_override` they last until the provider changes its own, or `register` is called
+    outside a block. So they outlast new workers and restarts.
+    """
+    if not (before.claims and after.claims):
+        return True
+    old, new = before.claims[-1], after.claims[-1]
+    is_registered_again = not new.is_block and new.rank > old.rank
+    return is_registered_again or old.service.tags != new.service.tags
+
+
+def is_news(status: Status, output: str, *, former_status: Status, former_output: str) -> bool:
+    """Return whether consumers must learn of a check's result at once.
+
+    Outputs change often and matter little, except the first one that explains a failure.
+    """
+    explains_failure = status is not Status.PASSING and bool(output) and not former_output
+    return status is not former_status or explains_failure
+
+
+def process_of(owner: str) -> str:
+    """Return the process of a block's ID, `TIME-SECRET-PROCESS`; empty if it has another form."""
+    return owner.rpartition("-")[2] if "-" in owner else ""

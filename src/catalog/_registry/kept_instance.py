@@ -1,0 +1,269 @@
+"""One instance that the servers keep: its name, its TTLs, and how it is written to `Services`.
+
+`catalog._registry.kept_services` has the commands that change it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+from uuid import UUID, uuid5
+
+from attrs import Factory, evolve, field, frozen
+
+from catalog._cluster.unchecked import evolve_unchecked
+from catalog._registry.calls import registry
+from catalog._registry.instance_rules import (
+    BLOCK_TTL_SECONDS,
+    Claim,
+    InstanceRecord,
+    is_news,
+    place_of,
+    resets_tags,
+)
+from catalog._registry.kept import PartRow
+from catalog._registry.services.checks import Status, TtlCheck
+from catalog._registry.services.part import UNKNOWN_SERVICE, Services
+from catalog._registry.services.tables import InstanceRow
+from catalog._registry.services.values import RAFT, CheckState, Node, Service, maintenance_check
+from catalog.errors import Refusal, Refused
+
+# These are part of the replicated behaviour, so they must not change.
+DOWN_SECONDS: Final = 3600.0
+"""How long an instance is remembered after it has expired or was deregistered."""
+OVERRIDES_SECONDS: Final = 7 * 86400.0
+"""Replaces `DOWN_SECONDS` for an instance that is in maintenance or draining."""
+NODE_NAMESPACE: Final = UUID("5d1f0c0e-6f0b-4b53-9a57-0c3b1f6f7a11")
+"""The ID of an instance's node is derived from this, its data centre and its name."""
+BLOCK_CHECK: Final = TtlCheck(
+    BLOCK_TTL_SECONDS, status=Status.PASSING, notes="The provider's `registered` block renews this."
+)
+"""Shows the TTL of a block without checks. Some of Consul's clients watch only the checks."""
+
+LEASE: Final = "lease"
+STATUS: Final = "status"
+"""The two kinds of TTL. Of two that end together, the lease ends first, as its name sorts first."""
+
+
+@frozen
+class Report:
+    """The content of a heartbeat."""
+
+    status: Status = Status.PASSING
+    output: str = ""
+
+
+EXPIRED: Final = Report(Status.CRITICAL, "TTL expired")
+
+
+@frozen
+class Block(PartRow):
+    """Leads from a block to its instance."""
+
+    owner: str
+    """See `Claim.owner`. It is derived from the block's secret."""
+    key: str
+    written_at: int
+    """The index at which the block last wrote its claim."""
+
+
+@frozen
+class KeptInstance:
+    """An instance's record, with what an agent would keep beside it."""
+
+    key: str
+    """See `key_of`."""
+    record: InstanceRecord = Factory(InstanceRecord)
+    datacenter: str = ""
+    reports: Mapping[str, Report] = field(factory=dict, hash=False)
+    """The result of each check of the definition, by check ID."""
+    tags: tuple[str, ...] | None = None
+    """The tags that somebody has written to the catalog, if they replace the provider's."""
+
+    @property
+    def node(self) -> str:
+        """The name of the instance's node."""
+        return self.key.partition("/")[0]
+
+    @property
+    def service_id(self) -> str:
+        """The index key for finding an instance without its node."""
+        return self.key.partition("/")[2]
+
+    @property
+    def places(self) -> set[tuple[str, int]]:
+        """The index keys for finding the instances at an address and a port."""
+        service = self.record.service
+        return {place_of(service)} if service and self.record.is_running else set()
+
+    def with_record(self, record: InstanceRecord) -> KeptInstance:
+        """Return the instance after a call. A check keeps its result until the provider changes."""
+        known = self.reports if record.generation == self.record.generation else {}
+        checks = record.service.named_checks() if record.service else {}
+        reports = {name: known.get(name) or Report(check.status) for name, check in checks.items()}
+        tags = None if resets_tags(self.record, record) else self.tags
+        return evolve(self, record=record, reports=reports, tags=tags)
+
+    def with_report(self, report: Report) -> KeptInstance:
+        """Return the instance after a heartbeat; the same object if that says nothing new."""
+        news = {
+            check_id: report
+            for check_id, old in self.reports.items()
+            if is_news(
+                report.status, report.output, former_status=old.status, former_output=old.output
+            )
+        }
+        return evolve(self, reports={**self.reports, **news}) if news else self
+
+    def with_tags_of(self, row: InstanceRow) -> KeptInstance:
+        """Return the instance with the catalog's tags, if its provider lets others set them."""
+        service = self.record.service
+        is_overridden = service and service.enable_tag_override and service.tags != row.service.tags
+        return evolve(self, tags=row.service.tags if is_overridden else None)
+
+    def with_results_of(self, row: InstanceRow) -> KeptInstance:
+        """Return the instance with all that only the catalog knew under the rules of 0.11."""
+        stored = {state.id: Report(state.status, state.output) for state in row.checks}
+        reports = {name: stored.get(name, report) for name, report in self.reports.items()}
+        datacenter = services_part().read_node(row.node).node.datacenter
+        return evolve(self.with_tags_of(row), reports=reports, datacenter=datacenter)
+
+    # Evidence of life.
+
+    def ttls(self) -> dict[str, float]:
+        """Return the seconds of each TTL that is running, by its name; see `ttl_name`.
+
+        A claim's *lease* shows that its process lives. A check's *status* has a TTL of its own,
+        which only a heartbeat restarts, so that new processes cannot keep an old status alive.
+        """
+        record = self.record
+        if not record.claims:
+            return {}
+        ttls = {
+            ttl_name(self.key, STATUS, check_id): check.ttl
+            for check_id, check in record.claims[-1].service.named_checks().items()
+            if isinstance(check, TtlCheck) and self.reports[check_id].status is not Status.CRITICAL
+        }
+        for claim in (record.blocks or record.claims) if record.is_running else ():
+            if claim.is_block or claim.has_ttl_check:
+                ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
+        return ttls
+
+    def _lease_seconds(self, claim: Claim) -> float:
+        """A tool may have registered a longer TTL than the provider's, which then counts."""
+        newest = self.record.claims[-1]
+        if claim.has_ttl_check and newest.has_ttl_check:
+            return max(ttl_of(claim.service), ttl_of(newest.service))
+        return ttl_of(claim.service)
+
+    # The catalog.
+
+    def listing(self) -> tuple[Service, tuple[CheckState, ...]] | None:
+        """Return the service and the checks that consumers see; `None` unless it is running."""
+        record = self.record
+        service = record.service
+        if service is None or not record.is_running:
+            return None
+        states = []
+        for check_id, check in service.named_checks().items():
+            report = self.reports[check_id]
+            state = CheckState.begin(check_id, check, service.name)
+            states.append(evolve_unchecked(state, status=report.status, output=report.output))
+        if record.blocks and not service.checks:
+            states.append(CheckState.begin(f"service:{service.id}", BLOCK_CHECK, service.name))
+        if record.overrides.maintenance is not None:
+            states.append(maintenance_check(service.id, record.overrides.maintenance))
+        if self.tags is not None and service.enable_tag_override:
+            service = evolve_unchecked(service, tags=self.tags)
+        return service, tuple(states)
+
+    def is_listed_as(self, row: InstanceRow) -> bool:
+        """Return whether the catalog shows exactly this instance's `listing`."""
+        if (listing := self.listing()) is None:
+            return False
+        service, states = listing
+        return service == row.service and {it.id: it.clipped() for it in states} == row.states
+
+    def publish(self) -> None:
+        """Write the instance's `listing` to the catalog, or remove it there."""
+        if (listing := self.listing()) is None:
+            if (self.node, self.service_id) in services_part().instance_rows:
+                services_part().deregister_service(self.node, self.service_id)
+            remove_node_if_empty(self.node)
+            return
+        service, states = listing
+        node_id = uuid5(NODE_NAMESPACE, f"{self.datacenter}/{self.node}")
+        add_node(service, self.datacenter, node_id=str(node_id))
+        services_part().sync(self.node, service, states)
+
+
+def ttl_name(key: str, kind: str, subject: str) -> str:
+    """Return the name of a TTL. Its subject is an owner or a check ID. No part has a line break."""
+    return f"{key}\n{kind}\n{subject}"
+
+
+def why_agent_is_needed(service: Service) -> str:
+    """Return why the servers cannot keep a service and what to change; empty if they can."""
+    if not service.address:
+        return "it has no address, so it gets its agent's: give it an `address`"
+    if not all(isinstance(check, TtlCheck) for check in service.checks):
+        return "only an agent runs its checks: give it a `TtlCheck` instead, and send heartbeats"
+    if service.replication != RAFT:
+        return "only an agent can publish it by gossip: leave out `replication`"
+    return ""
+
+
+def key_of(service: Service) -> str:
+    """Return `NODE/ID`, which identifies a kept instance whichever server its provider uses."""
+    return f"{node_name_of(service)}/{service.id}"
+
+
+def node_name_of(service: Service) -> str:
+    """Return the name of a kept instance's node, such as `at-10.0.0.7`.
+
+    An ID is unique only on its node. If it is the default, the node's name also has the port, so
+    that two providers on one host do not replace each other.
+    """
+    port = f"-{service.port}" if service.id == service.name and service.port else ""
+    return f"at-{service.address.lower().replace(':', '-')}{port}"
+
+
+def ttl_of(service: Service) -> float:
+    """Return the seconds for which a heartbeat keeps a service."""
+    ttls = (check.ttl for check in service.checks if isinstance(check, TtlCheck))
+    return min(ttls, default=BLOCK_TTL_SECONDS)
+
+
+def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
+    """Add the node of a kept instance; refuse a service that cannot be there."""
+    if reason := why_agent_is_needed(service):
+        raise Refused(f"the servers cannot keep service {service.id!r}, because {reason}")
+    services = services_part()
+    name = node_name_of(service)
+    node = Node(name, service.address, datacenter=datacenter, id=node_id)
+    services.register_node(node, update=False)
+    stored = services.read_node(name)
+    if stored.health is not None:
+        raise Refused(f"an agent has the name {name!r}: rename that agent", Refusal.ID_TAKEN)
+    if node_id and not stored.node.id:
+        services.register_node(evolve_unchecked(stored.node, id=node_id))
+    old = services.instance_rows.get((name, service.id))
+    for check_id in service.named_checks():
+        services._require_free(name, check_id, old)  # noqa: SLF001 - hidden from clients
+
+
+def remove_node_if_empty(node: str) -> None:
+    """Remove the node of a kept instance after its last instance."""
+    if not services_part().instance_rows.where("node", node, limit=1):
+        services_part().deregister_node(node)
+
+
+def services_part() -> Services:
+    """Return the part `services` of the registry whose command is running."""
+    services: Services = registry().services
+    return services
+
+
+def not_registered(key: str) -> Refused:
+    """Return the refusal of a call for an instance that nobody has a claim on."""
+    return Refused(f"instance {key!r} is not registered: register it first", UNKNOWN_SERVICE)

@@ -1,0 +1,282 @@
+"""The rules of release 0.11 for instances without an agent. The release after 0.12 can delete this.
+
+They apply until all servers are upgraded, and to the log entries from before, so they must not
+change. `KeptServices` then converts the rows of this file, and never writes them again.
+
+Each registration was a row of `claims` with its own TTL. The newest one defined the instance, and
+the instance was removed with the last one.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from operator import attrgetter
+
+from attrs import Factory, define, evolve, frozen
+
+import quorum
+from catalog._cluster.unchecked import evolve_unchecked
+from catalog._registry.calls import now
+from catalog._registry.instance_rules import (
+    BLOCK_TTL_SECONDS,
+    PLAIN,
+    Claim,
+    InstanceRecord,
+    Overrides,
+)
+from catalog._registry.kept import Holder, KeptTable, PartRow
+from catalog._registry.kept_instance import (
+    OVERRIDES_SECONDS,
+    Block,
+    KeptInstance,
+    Report,
+    add_node,
+    key_of,
+    node_name_of,
+    not_registered,
+    remove_node_if_empty,
+    services_part,
+    ttl_of,
+)
+from catalog._registry.services.checks import TtlCheck
+from catalog._registry.services.tables import InstanceRow
+from catalog._registry.services.values import CheckState, Service, maintenance_check
+
+
+@frozen
+class OldClaim(PartRow):
+    """One registration of an instance: by a `registered` block, or by the last `register`."""
+
+    service: Service
+    is_block: bool
+    registered_at: int
+    """The index of the first write. Of several claims, the latest defines the instance."""
+    written_at: int
+    """The index of the last write."""
+    is_revoked: bool = False
+    """True if somebody has deregistered the instance. The row stays to tell the provider."""
+
+    @property
+    def key(self) -> str:
+        """See `key_of`."""
+        return key_of(self.service)
+
+    @property
+    def service_id(self) -> str:
+        """The index key for finding an instance without its node."""
+        return self.service.id
+
+
+@frozen
+class OldOverrides(PartRow):
+    """An instance's maintenance and draining, which outlast its claims."""
+
+    maintenance: str | None = None
+    terminating: bool = False
+
+
+@define
+class OldKeptServices:
+    """The fields of `KeptServices` that 0.11 has, and what its commands did to them."""
+
+    claims: KeptTable[OldClaim] = Factory(KeptTable)
+    overrides: KeptTable[OldOverrides] = Factory(KeptTable)
+    extended_until: float = 0.0
+    """The cluster time before which no TTL expires. The new rules use it too."""
+
+    @quorum.command
+    def suspect(self, holders: tuple[Holder, ...], seconds: float) -> None:
+        """Let claims expire in `seconds` at the latest. Only a server of 0.11 sends this."""
+        for holder in holders:
+            if self._is_current(holder) and self.claims.timers.seconds_left(holder.id) > seconds:
+                self._start_old_lease(holder.id, seconds)
+
+    # The former bodies of the commands.
+
+    def _old_register(
+        self, service: Service, datacenter: str, holder: Holder | None, report: Report | None
+    ) -> int:
+        name = key_of(service) if holder is None else quorum.caller_of(holder.id)
+        index = now().index
+        if name in self.claims and self.claims[name].key != key_of(service):
+            self.claims.pop(name)  # a block has changed its address
+        add_node(service, datacenter, node_id="")
+        old = None if holder is None or holder.begins else self.claims.get(name)
+        if old is not None and old.is_revoked:
+            raise not_registered(old.key)
+        claim = OldClaim(service, holder is not None, old.registered_at if old else index, index)
+        if holder is None:
+            self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
+        else:
+            self.claims.hold(name, claim, evolve(holder, begins=True), ttl=ttl_of(service))
+        self._renew_old_claim(name)
+        self._write_old_instance(claim.key, report, retag=old is None)
+        return index
+
+    def _old_heartbeat(self, key: str, report: Report, claim: str, written_at: int) -> bool:
+        claims = self.claims.where("key", key)
+        if claim:
+            if claim not in claims or written_at not in (0, claims[claim].written_at):
+                return False
+            if claims[claim].is_revoked:
+                raise not_registered(key)
+        if (row := self._old_instance(key)) is None:
+            return False
+        for name in [claim] if claim else claims:
+            self._renew_old_claim(name)
+        if {state.status for state in row.checks if state.kind == TtlCheck.KIND} - {report.status}:
+            self._write_old_instance(key, report)
+        return True
+
+    def _old_maintain(self, key: str, reason: str | None) -> int:
+        return self._override(key, evolve(self._overrides_of(key), maintenance=reason))
+
+    def _old_drain(self, key: str, *, terminating: bool) -> int:
+        return self._override(key, evolve(self._overrides_of(key), terminating=terminating))
+
+    def _old_deregister(self, key: str) -> int:
+        if (row := self._old_instance(key)) is None:
+            raise not_registered(key)
+        services_part().deregister_service(row.node, row.service.id)
+        remove_node_if_empty(row.node)
+        return now().index
+
+    def _old_extend(self, seconds: float) -> None:
+        for holder, hold in self.claims.holds.scan().items():
+            self._start_old_lease(holder, max(hold.ttl, BLOCK_TTL_SECONDS) + seconds)
+        if self.claims:
+            self.extended_until = max(self.extended_until, now().time + seconds)
+
+    def _old_names(self, service_id: str) -> dict[str, str]:
+        """Return the service's name by `NODE/ID` for each instance that `find` may return."""
+        claims = self.claims.where("key", service_id) or self.claims.where("service_id", service_id)
+        return {claim.key: claim.service.name for claim in claims.values() if not claim.is_revoked}
+
+    # The former reactions.
+
+    def _old_claim_removed(self, row: OldClaim) -> None:
+        """Let the next claim define the instance, or remove the instance with its last claim."""
+        if others := self._live_claims(row.key):
+            if row.is_block and not row.is_revoked and not any(it.is_block for it in others):
+                self.claims.pop(row.key)  # the provider has stopped, whoever called `register`
+            else:
+                self._write_old_instance(row.key, retag=True)
+            return
+        self._keep_overrides(row.key, OVERRIDES_SECONDS)
+        if not self.claims:
+            self.extended_until = 0.0
+        if not row.is_revoked:
+            services_part().deregister_service(node_name_of(row.service), row.service.id)
+        remove_node_if_empty(node_name_of(row.service))
+
+    def _old_instance_removed(self, old: InstanceRow) -> None:
+        """Revoke the claims on an instance that was deregistered, here or through `Services`."""
+        key = f"{old.node}/{old.service.id}"
+        claims = self.claims.where("key", key)
+        for name, claim in claims.items():
+            self.claims.put(name, evolve(claim, is_revoked=True))
+        if key in claims:  # that of `register`, which may have no TTL
+            self.claims.put(key, self.claims[key], ttl=ttl_of(old.service))
+        if claims.keys() == {key}:
+            self.overrides.pop(key)
+
+    # The conversion.
+
+    @property
+    def _has_old_rows(self) -> bool:
+        return bool(self.claims or self.overrides)
+
+    def _take_old_rows(self) -> tuple[list[KeptInstance], list[tuple[Holder, Block]]]:
+        """Remove all rows without any reaction, and return what they mean under the new rules."""
+        keys = sorted({claim.key for claim in self.claims.values()} | self.overrides.keys())
+        instances = [self._converted(key) for key in keys]
+        blocks = [
+            (hold.holder, Block(hold.key, claim.key, claim.written_at))
+            for hold in self.claims.holds.scan().values()
+            if (claim := self.claims[hold.key]).is_block
+        ]
+        for table in (self.claims, self.overrides):
+            for holder in table.holds.scan():
+                table.holds.pop(holder)
+                table.timers.stop(holder)
+            for name in table.rows.scan():
+                table.rows.pop(name)
+        return instances, blocks
+
+    def _converted(self, key: str) -> KeptInstance:
+        claims, revoked = [], []
+        for name, old in self.claims.where("key", key).items():
+            owner = name if old.is_block else PLAIN
+            if old.is_revoked:
+                revoked.append(owner)
+            else:
+                claims.append(Claim(old.service, owner, old.registered_at))
+        claims.sort(key=attrgetter("rank"))
+        old_overrides = self._overrides_of(key)
+        overrides = Overrides("", old_overrides.maintenance, old_overrides.terminating)
+        if claims:
+            overrides = overrides.applied_to(claims[-1].service)
+        record = InstanceRecord(tuple(claims), overrides=overrides, revoked=tuple(revoked))
+        instance = KeptInstance(key).with_record(record)
+        row = self._old_instance(key)
+        return instance if row is None else instance.with_results_of(row)
+
+    # Details.
+
+    def _renew_old_claim(self, claim: str) -> None:
+        for holder, hold in self.claims.holds.where("key", claim).items():
+            self._start_old_lease(holder, hold.ttl)
+
+    def _start_old_lease(self, holder: str, seconds: float) -> None:
+        self.claims.timers.start_lease(holder, max(seconds, self.extended_until - now().time))
+
+    def _is_current(self, holder: Holder) -> bool:
+        """Return whether a block has a claim, and has not written it again since this attempt."""
+        hold = self.claims.holds.get(holder.id)
+        is_block = hold is not None and hold.key == quorum.caller_of(holder.id)
+        return is_block and self.claims.holds[holder.id].holder.attempt <= holder.attempt
+
+    def _live_claims(self, key: str) -> list[OldClaim]:
+        return [claim for claim in self.claims.where("key", key).values() if not claim.is_revoked]
+
+    def _old_instance(self, key: str) -> InstanceRow | None:
+        for claim in self._live_claims(key):
+            return services_part().instance_rows.get(
+                (node_name_of(claim.service), claim.service.id)
+            )
+        return None
+
+    def _overrides_of(self, key: str) -> OldOverrides:
+        return self.overrides.get(key) or OldOverrides()
+
+    def _override(self, key: str, overrides: OldOverrides) -> int:
+        if self._old_instance(key) is None:
+            raise not_registered(key)
+        self.overrides.put(key, overrides, ttl=inf)
+        self._write_old_instance(key)
+        return now().index
+
+    def _write_old_instance(
+        self, key: str, report: Report | None = None, *, retag: bool = False
+    ) -> None:
+        """Write the newest claim's definition to `Services`. Known checks keep their status."""
+        service = max(self._live_claims(key), key=lambda claim: claim.registered_at).service
+        old, overrides = self._old_instance(key), self._overrides_of(key)
+        states = []
+        for check_id, check in service.named_checks().items():
+            state = CheckState.begin(check_id, check, service.name)
+            if last := report or (old and old.states.get(check_id)):
+                state = evolve_unchecked(state, status=last.status, output=last.output)
+            states.append(state)
+        if overrides.maintenance is not None:
+            states.append(maintenance_check(service.id, overrides.maintenance))
+        if overrides.terminating:
+            service = evolve_unchecked(service, terminating=True)
+        services_part().sync(node_name_of(service), service, tuple(states), retag=retag)
+        self._keep_overrides(key, inf)
+
+    def _keep_overrides(self, key: str, seconds: float) -> None:
+        if (overrides := self._overrides_of(key)) == OldOverrides():
+            self.overrides.pop(key)
+        else:
+            self.overrides.put(key, overrides, ttl=seconds)
