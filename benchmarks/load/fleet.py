@@ -87,7 +87,7 @@ class Fleet:
                 )
                 opening = catalog.open_catalog(config, ShopRegistry())
             else:
-                opening = quorum.connect(self.addresses, Shop)
+                opening = quorum.connect(self.addresses, Shop, secret=self.secret)
             async with opening as client:
                 task_status.started(client)
                 await trio.sleep_forever()
@@ -105,7 +105,9 @@ class Fleet:
     async def leader(self) -> tuple[str, int]:
         """Wait for a leader, and return its name and its term."""
         if not self.is_registry:
-            async with quorum.connect(self.addresses, timeout=READY_SECONDS_MAX) as client:
+            async with quorum.connect(
+                self.addresses, timeout=READY_SECONDS_MAX, secret=self.secret
+            ) as client:
                 status = await client.status()
                 return str(status.leader), status.term
         async with catalog.connect(
@@ -122,7 +124,7 @@ class Fleet:
 
 @asynccontextmanager
 async def open_fleet(*, is_registry: bool, **settings: Any) -> AsyncIterator[Fleet]:
-    """Start the servers, and wait for their leader. `settings` are a registry's `AgentConfig`."""
+    """Start the servers, and wait for their leader. `settings` go into their settings file."""
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     members = ",".join(f"s{number}={address}" for number, address in enumerate(addresses))
     with tempfile.TemporaryDirectory(prefix="quorum-bench-") as directory:
@@ -134,10 +136,10 @@ async def open_fleet(*, is_registry: bool, **settings: Any) -> AsyncIterator[Fle
                 if is_registry:
                     argv = ["catalog", "serve", f"{__name__}:ShopRegistry", f"--bind={address}"]
                     argv += ["--bootstrap-expect=3", f"--join={addresses[number - 1]}"]
-                    argv += [f"--config={config}"]
                 else:
                     argv = ["quorum", "serve", f"{__name__}:Shop", f"--members={members}"]
                 argv += [f"--name=s{number}", f"--data-dir={directory}/{number}"]
+                argv += [f"--config={config}"]
                 process = await processes.start(run_node, [sys.executable, "-m", *argv])
                 fleet.servers[f"s{number}"] = Node(process, argv, [process.pid])
             await fleet.leader()

@@ -449,6 +449,8 @@ def allow_open_files(wanted: int) -> int:
 
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     files, allowed = (wanted if it == resource.RLIM_INFINITY else min(it, wanted) for it in limits)
+    if sys.platform == "darwin":
+        allowed = min(allowed, 10_240)  # OPEN_MAX; it may refuse more, whatever the hard limit is
     if files < allowed:
         with suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, limits[1]))

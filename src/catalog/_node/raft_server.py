@@ -21,9 +21,8 @@ from catalog._node.servers.copies import QueryCache
 from catalog._node.servers.route import Handle, Route
 from catalog._node.servers.servers import Servers, nothing
 from catalog.errors import NoLeader, QuorumError, Unavailable
+from quorumkit._net.shared_listener import clients_max
 
-CLIENTS_MAX: Final = 2048
-"""The maximum number of agent and program connections to the replica, as limited by `quorum`."""
 FAULT_SECONDS: Final = 5.0
 """The pause after an unexpected error in an application's work for the leader."""
 LAG_CHECK_SECONDS: Final = 0.5
@@ -56,8 +55,8 @@ class RunningServer:
             lambda _: route, QueryCache(nursery.start_soon), registry_type, None
         )
         """Calls this replica with the server's own authority, which needs no token."""
-        full = f"server {self.raft.name} has {CLIENTS_MAX} clients already"
-        self.client_slots: Slots = Slots(CLIENTS_MAX, full)
+        full = f"server {self.raft.name} has {clients_max()} clients already"
+        self.client_slots: Slots = Slots(clients_max(), full)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving: bool = False
         """With access control, false until the replica enforces the cluster's mode."""

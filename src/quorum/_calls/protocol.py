@@ -34,7 +34,7 @@ With it, both ends offer their versions (`quorumkit._net.versions`). Later relea
 A repeated `hello` adds the numbers of writes and of reads that the client has refused meanwhile.
 
 The leader is None if the server is behind. A client moves to the leader only if the leader has
-spare capacity, meaning that it uses at most half of `CLIENTS_MAX`.
+spare capacity; see `LEADER_CLIENTS_MAX`.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ MAGIC = b"QRM1"
 """The first bytes of every connection, so that one port can serve several protocols."""
 PREFIX = b"C"
 """A client sends this before `MAGIC`; see `quorum.net._client_port`."""
+CLIENT_MAGIC = (PREFIX + MAGIC)[: len(MAGIC)]
+"""The first bytes of a client's connection, by which a shared listener recognizes it."""
 
 FRAME_BYTES_MAX = 80 << 20
 """The largest frame body in bytes. No setting lowers it: a server must accept every entry that

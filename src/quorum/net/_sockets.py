@@ -8,6 +8,7 @@ from quorum.errors import ProtocolError
 from quorum.net._framing import MAGIC
 
 CLOSED_EARLY = "the connection was closed too early: the other end's log may say why"
+UNKNOWN_PROTOCOL = "the caller does not speak our protocol"
 
 
 async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
@@ -18,7 +19,7 @@ async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
             raise ConnectionError(CLOSED_EARLY)
         start += data
         if not start.startswith(MAGIC[: len(start)]):
-            raise ProtocolError("the caller does not speak our protocol")
+            raise ProtocolError(UNKNOWN_PROTOCOL)
     return start[len(MAGIC) :]
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from logging import DEBUG, INFO, WARNING
+from logging import DEBUG, ERROR, INFO, WARNING
 from pathlib import Path
 from random import Random
 from time import monotonic
@@ -46,10 +46,11 @@ from quorum.net._connection import (
     accept_handshake,
     initiate_handshake,
 )
-from quorum.net._framing import FRAME_BYTES_MAX, MAGIC, FrameReader
+from quorum.net._framing import CLIENT_MAGIC, FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net._identities import OwnIdentity, Sender
 from quorum.net._link import FindsCluster, Receiver
 from quorum.net._peer import Peer, PeerProcess, frames_by_peer
+from quorum.net._sockets import UNKNOWN_PROTOCOL
 from quorum.net._tls import BaseTls, Tls, check_own_role, choose_tls, watch_certificates
 from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
@@ -61,7 +62,9 @@ from quorumkit._net.addresses import (
     format_address,
     parse_address,
 )
+from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import open_tcp_listeners, peer_host
+from quorumkit._net.shared_listener import ProtocolListener, SharedListener
 from quorumkit._net.streams import TlsStream
 from quorumkit._tasks.outage import Outage
 from quorumkit._tls.certificates import CertificateExpiry, certificate_names, uses_secret
@@ -92,6 +95,7 @@ CRASH_PROBE_SECONDS = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
 _NO_ADDRESS = "its address is not known yet; if this lasts, check the addresses of the members"
+_NO_HELLO = f"it never said hello within {HANDSHAKE_TIMEOUT:g} s"
 
 
 class TcpLinks(FindsCluster):
@@ -159,6 +163,7 @@ class TcpLinks(FindsCluster):
             watch_certificates(name, tls) if isinstance(tls, Tls) else None
         )
         self._bind, self._listener = bind, listener
+        self._handshakes = Handshakes()
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
@@ -247,9 +252,9 @@ class TcpLinks(FindsCluster):
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self._check_connections)
-                task_status.started()
                 if listeners:
-                    await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
+                    self._start_accepting(listeners, nursery)
+                task_status.started()
         finally:
             self._nursery = self._receiver = self._address = None
             self._resume_cache.clear()
@@ -354,13 +359,35 @@ class TcpLinks(FindsCluster):
         self.announcer.has_fixed_port = self._bind[1] != 0
         return listeners
 
+    def _start_accepting(self, listeners: list[Any], nursery: trio.Nursery) -> None:
+        """Give servers and clients a queue each, so that a server never waits behind clients."""
+        if isinstance(self._listener, ProtocolListener):  # a registry's port has both already
+            shared = self._listener.shared
+        else:
+            shared = SharedListener(
+                listeners,
+                (MAGIC, CLIENT_MAGIC),
+                on_refused=self._log_refused,
+                on_accept_failed=self._log_accept_failed,
+            )
+            nursery.start_soon(shared.run)
+        for magic, serve in ((MAGIC, self._serve), (CLIENT_MAGIC, self.clients.serve_stream)):
+            protocol = shared.protocol(magic)
+            protocol.ready.set()
+            nursery.start_soon(trio.serve_listeners, serve, [protocol])
+
+    def _log_refused(self, host: str, first_bytes: bytes) -> None:
+        self._log_closed(None, host, UNKNOWN_PROTOCOL if first_bytes else _NO_HELLO)
+
+    def _log_accept_failed(self, error: OSError) -> None:
+        text = "%(server)s cannot accept connections: %(error)s"
+        log_event(ERROR, "accept_failed", text, server=self.name, error=str(error))
+
     async def _serve(self, raw: trio.SocketStream) -> None:
-        """Serve one accepted connection until it ends. Never raises."""
+        """Serve another server's connection until it ends. Never raises."""
         caller, host = None, peer_host(raw, "an unknown address")
         try:
-            if await self.clients.take(raw):
-                return
-            with self.clients.handshakes.limited(host, HANDSHAKE_TIMEOUT):
+            with self._handshakes.limited(host, HANDSHAKE_TIMEOUT):
                 stream, hello, reader = await self._accept_handshake(raw)
             caller = hello.sender
             if not self._connection_limiter.available_tokens:
@@ -369,7 +396,7 @@ class TcpLinks(FindsCluster):
             async with self._connection_limiter:
                 await self._serve_peer(stream, reader, hello)
         except trio.TooSlowError:
-            self._log_closed(caller, host, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
+            self._log_closed(caller, host, _NO_HELLO)
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
             if caller or isinstance(error, QuorumError):  # else its dial was merely abandoned
                 self._log_closed(caller, host, str(error) or "it closed the connection")

@@ -202,11 +202,11 @@ with blocking.serve(batteries.Counter(), data_dir=sys.argv[1], bind=sys.argv[2])
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("hard_limit", "expected"), [(1024, 512), (4096, 2048)])
+@pytest.mark.parametrize(("hard_limit", "expected"), [(1024, 512), (4096, 2048), (16_384, 8192)])
 def test_the_client_limit_follows_the_file_descriptor_limit(tmp_path, hard_limit, expected):
     """It raises the usual soft limit by itself, and still serves when it is full."""
     pytest.importorskip("resource")
-    if allow_open_files(4096) < 4096:
+    if allow_open_files(hard_limit) < hard_limit:
         pytest.skip("this process may not open so many files")
     address = f"127.0.0.1:{free_ports(1)[0]}"
     line = [sys.executable, "-c", SERVER_WITH_FEW_FILES, tmp_path, address, str(hard_limit)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
+from contextlib import ExitStack
 from hashlib import sha256
 from random import Random
 
@@ -32,10 +33,10 @@ from quorum.net import _peer as peer
 from quorum.net import _snapshot_transfer as transfer
 from quorum.net import _tcp as links
 from quorum.net._connection import Connection, accept_handshake, initiate_handshake
-from quorum.net._framing import MAGIC, FrameReader, frame
+from quorum.net._framing import KEEPALIVE, MAGIC, PREFIX, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
 from quorum.storage._memory_storage import MemorySnapshot
-from quorumkit._net.addresses import format_address
+from quorumkit._net.addresses import format_address, parse_address
 from tests.quorum.net.helpers import Mailbox, call, open_links, wait_until
 
 MARK = SnapshotMark(7, 3, 0, Members(voters=("ann", "bob")))
@@ -317,7 +318,7 @@ async def test_a_foreign_peer_that_keeps_connecting_is_logged_once_with_its_addr
 
 async def test_a_silent_caller_is_disconnected(nursery, monkeypatch, caplog):
     """A connection without a Hello does not keep its place."""
-    monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
+    monkeypatch.setattr("quorumkit._net.shared_listener.PEEK_SECONDS_MAX", 0.05)
     bob, _ = await open_links(nursery, "bob")
     async with await call(bob) as stream:
         assert b"" == await stream.receive_some()
@@ -868,3 +869,22 @@ async def test_a_peer_that_has_connected_is_not_logged_as_unreachable(nursery, c
             await wait_until(lambda: mailbox.events)
     await wait_until(lambda: not ann._peers["bob"].is_dialing)
     assert "cannot reach" not in caplog.text
+
+
+async def test_a_server_does_not_wait_behind_clients(nursery):
+    """Clients that dialed again and again kept the servers of a class from electing a leader."""
+    bob, _ = await open_links(nursery, "bob")
+    served = []
+
+    async def serve(connection, _refusal):
+        served.append(connection)
+
+    bob.clients.serve = serve
+    with ExitStack() as stack:
+        for _ in range(100):
+            client = stack.enter_context(socket.create_connection(parse_address(bob.address)))
+            client.sendall(PREFIX + MAGIC + KEEPALIVE)
+        async with await call(bob) as stream:
+            await initiate_handshake(stream, Hello("test", "ann"), limit=LIMIT)
+        assert len(served) < 50
+        await wait_until(lambda: len(served) == 100)

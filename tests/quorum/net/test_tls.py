@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import re
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -256,10 +257,12 @@ async def test_a_caller_that_falls_silent_is_disconnected(
 ):
     """The timeout applies at every stage of the handshake."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
+    monkeypatch.setattr("quorumkit._net.shared_listener.PEEK_SECONDS_MAX", 0.05)
     bob, _ = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     async with await call(bob) as stream:
         await stream.send_all(start)
-        assert b"" == await stream.receive_some()
+        with suppress(trio.BrokenResourceError):  # half a magic is unread, which causes a reset
+            assert b"" == await stream.receive_some()
     assert "never said hello" in caplog.text
 
 

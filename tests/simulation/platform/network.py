@@ -88,8 +88,7 @@ class Network(tcp.Network):
         with (
             patch("trio.open_tcp_stream", self._connect),
             patch("trio.socket.getaddrinfo", self._look_up),
-            patch("catalog._cluster.rpc.listener._listen", self._listen),
-            patch("catalog._cluster.rpc.listener._accept_waiting", lambda _listener: ()),
+            patch("catalog._cluster.sockets._listen", self._listen),
             patch("rumor.open_agent", partial(rumor.open_agent, open_port=self._open_port)),
         ):
             yield

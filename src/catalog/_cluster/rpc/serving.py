@@ -40,12 +40,13 @@ from catalog.errors import Overloaded, ProtocolError, QuorumError
 from quorumkit._errors import first_error
 from quorumkit._net.handshakes import Handshakes
 from quorumkit._net.listeners import peer_host
+from quorumkit._net.shared_listener import clients_max
 from quorumkit._system import keep_alive
 from quorumkit._tasks.outage import Outage
 
 CONNECTIONS_MAX: Final = 2048
-"""Connections for each purpose. Programs and agents are counted separately, here and per host, so
-that programs cannot use up the connections that agents need."""
+"""The connections of agents for each purpose. Programs have the listener's `clients_max` for all
+purposes together, and their own count per host, so they cannot lock agents out."""
 PER_HOST_MAX: Final = 100
 """The maximum number of RPC connections from one host, as in Consul."""
 CALLS_MAX: Final = 16_384
@@ -138,9 +139,11 @@ class Serving:
     @contextmanager
     def _count_connection(self, hello: Hello, host: str) -> Iterator[None]:
         is_limited = bool(host) and hello.purpose == RPC_PURPOSE
-        purpose, source = (hello.purpose, hello.for_program), (host, hello.for_program)
-        if self._by_purpose[purpose] >= CONNECTIONS_MAX:
-            raise ProtocolError(f"this agent has {CONNECTIONS_MAX} connections already")
+        purpose = ("any" if hello.for_program else hello.purpose, hello.for_program)
+        source = (host, hello.for_program)
+        limit = clients_max() if hello.for_program else CONNECTIONS_MAX
+        if self._by_purpose[purpose] >= limit:
+            raise ProtocolError(f"this agent has {limit} connections already")
         if is_limited and self._by_host[source] >= self._per_host_max:
             raise ProtocolError(
                 f"{self._per_host_max} connections are from {host} (`connections_per_host_max`)"

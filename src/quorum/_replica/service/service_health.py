@@ -21,11 +21,11 @@ from quorum._replica.service.polls import Polls
 from quorum._server.server import Server
 from quorum.errors import QuorumError, Unavailable
 from quorum.health import check
-from quorum.net import _client_port as client_port
 from quorum.net._link import Link
 from quorum.net._tcp import TcpLinks
 from quorumkit._behaviours import NEWEST_LIBRARY_VERSION
 from quorumkit._library_status import shown_release
+from quorumkit._net.shared_listener import clients_max
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
 BEHIND_CHECK_SECONDS: Final = 1.0
@@ -36,6 +36,9 @@ LATE_CHECKS_MAX: Final = 2
 
 BARRIER_SECONDS_MAX: Final = 15.0
 """Waiting watches go elsewhere if a read barrier takes longer, as a read does by default."""
+
+LEADER_CLIENTS_MAX: Final = 1024
+"""Clients stop moving to a leader that has this many, because all of them reconnect if it fails."""
 
 HELLO_CACHE_CLIENTS_MIN: Final = 100
 HELLO_CACHE_SECONDS: Final = 0.1
@@ -124,7 +127,7 @@ class ServiceHealth:
     def _build_hello_reply(self, statistics: Statistics) -> list[Any]:
         server = self._server
         leader = None if self._lag_reason() else server.leader
-        has_capacity = self.client_count <= client_port.CLIENTS_MAX // 2
+        has_capacity = self.client_count <= min(LEADER_CLIENTS_MAX, clients_max() // 2)
         snapshot_error = self._authorizer.redact(statistics.why_not_saved)
         status = (
             self._release,

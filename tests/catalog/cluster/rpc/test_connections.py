@@ -250,7 +250,7 @@ async def test_invalid_requests_get_an_error_response(raw_peer):
 async def test_calls_and_connections_are_bounded(nursery, api, address, raw_peer, monkeypatch):
     """One too many is refused, with an error that says so, and the others go on."""
     monkeypatch.setattr(serving, "CALLS_MAX", 2)
-    monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(serving, "clients_max", lambda: 1)
     await send_hello(raw_peer)
     await raw_peer.stream.send_all(b"".join(get(number, "held") for number in range(3)))
     busy = await raw_peer.receive()

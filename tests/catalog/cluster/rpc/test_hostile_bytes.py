@@ -6,9 +6,9 @@ from random import Random
 
 import trio
 
-from catalog._cluster.rpc import listener as shared_listener
 from catalog._cluster.rpc.handshake import MAGIC, Hello
 from quorum.net._tcp import MAGIC as QUORUM_MAGIC
+from quorumkit._net import shared_listener
 from rumor.wire._codec import MAGIC as RUMOR_MAGIC
 
 ATTACKS = 150

@@ -23,9 +23,8 @@ LIMIT = 4
 @pytest.fixture
 def small_servers(monkeypatch):
     """Each server accepts `LIMIT` clients."""
-    assert raft_server.CLIENTS_MAX == _client_port.CLIENTS_MAX
     for module in (raft_server, _client_port):
-        monkeypatch.setattr(module, "CLIENTS_MAX", LIMIT)
+        monkeypatch.setattr(module, "clients_max", lambda: LIMIT)
 
 
 async def follow(watch):
@@ -68,9 +67,10 @@ async def test_idle_clients_release_their_connections(autojump_clock):
 async def test_programs_and_agents_have_separate_limits_at_the_port(autojump_clock, monkeypatch):
     """An agent needs a connection for calls too, for example to join."""
     monkeypatch.setattr(serving, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(serving, "clients_max", lambda: 2)  # for calls, and for the replica
     async with open_cluster(servers=1, clients=0) as cluster, cluster.connect("s1") as program:
         await program.get("key")
-        with pytest.raises(NoServers, match="1 connections already"):
+        with pytest.raises(NoServers, match="2 connections already"):
             async with cluster.connect("s1"):
                 pass
 
