@@ -20,6 +20,7 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog._client.relay import RelayClient
 from catalog._client.renewal import (
     PAUSE_SECONDS,
     PAUSED_REASON,
@@ -60,8 +61,15 @@ ENDED_REASON: Final = "its block or its connection has ended"
 class KeptRow(Generic[Row]):
     """An ephemeral row held by this program, as yielded by `keep`."""
 
-    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+    def __init__(
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        relay: RelayClient | None = None,
+    ) -> None:
         self.key: str = ""
+        self._relay = relay
         self._name = f"a row of {command.__qualname__}"
         self._servers, self._command, self._row = servers, command, row
         self._holder = Holder(uuid4().hex)
@@ -130,11 +138,19 @@ class KeptRow(Generic[Row]):
                 await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
     def _start_lease(self, ttl: float, sent_at: float) -> None:
-        renew = partial(self._change_hold, Holders.renew)
         self._renewal = new_lease_holder(
-            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
+            self._name, self._renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
         )
+        if self._relay is not None:
+            self._renewal.sleep_until_due = self._relay.sleep_until_due
         self._ttl, self._loss_reason = ttl, ""
+
+    async def _renew(self) -> object:
+        """Renew the hold in a fold, or else with the ordinary command."""
+        token = self._servers().token or ""
+        if self._relay and await self._relay.renew_hold(token, self._holder.id, self._ttl):
+            return True
+        return await self._change_hold(Holders.renew)
 
     def _mark_lost(self, reason: str) -> None:
         if self.seconds_left() or not self._holder.exclusive:  # a final loss keeps its first reason
@@ -252,7 +268,13 @@ class KeptRow(Generic[Row]):
 class ExclusiveRow(Leased, KeptRow[Row]):
     """A row with one holder. Its loss is final, and cancels the block."""
 
-    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+    def __init__(
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        relay: RelayClient | None = None,
+    ) -> None:
         Leased.__init__(self, inf)
-        KeptRow.__init__(self, servers, command, row)
+        KeptRow.__init__(self, servers, command, row, relay)
         self._holder = evolve(self._holder, exclusive=True)

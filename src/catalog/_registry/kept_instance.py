@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID, uuid5
 
 from attrs import Factory, evolve, field, frozen
@@ -54,6 +54,17 @@ class Report:
 
 
 EXPIRED: Final = Report(Status.CRITICAL, "TTL expired")
+
+
+class Renewal(NamedTuple):
+    """A heartbeat that its provider expects to change nothing; see `KeptServices.renew_all`."""
+
+    key: str
+    owner: str
+    written_at: int
+    status: Status
+    output: str
+    """Empty while the status is passing, because it could not be news; see `is_news`."""
 
 
 @frozen

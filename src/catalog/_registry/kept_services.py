@@ -26,6 +26,7 @@ from catalog._registry.instance_rules import (
     Claim,
     InstanceRecord,
     Overrides,
+    Receipt,
     place_of,
     process_of,
     takes_address,
@@ -39,6 +40,7 @@ from catalog._registry.kept_instance import (
     STATUS,
     Block,
     KeptInstance,
+    Renewal,
     Report,
     key_of,
     node_name_of,
@@ -61,6 +63,8 @@ REPAIR_SECONDS: Final = 1.0
 """The time after which a foreign write to a kept instance is undone, as anti-entropy would."""
 REMEMBERED_MAX: Final = 20_000
 """How many instances that do not run are remembered; the next one to be forgotten is evicted."""
+SUPERSEDED_SECONDS: Final = 600.0
+"""How long after a block's `register` its delayed `begin` is ignored, even if it has ended."""
 
 
 @define
@@ -79,6 +83,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     """The cluster time at which each TTL was first extended since its renewal; see `extend`."""
     reviews: Timers = Factory(Timers)
     """When each instance is forgotten or, if it is running, written to the catalog again."""
+    superseded: Timers = Factory(Timers)
+    """The owners whose first write was `register`, and not `begin`; see `SUPERSEDED_SECONDS`."""
 
     # Queries.
 
@@ -132,6 +138,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         row = self._old_instance(key)
         return ANY_WRITE if row is None else need_to_change(row.node, row.service.name)
 
+    def _permissions_to_renew_all(self, renewals: list[Renewal]) -> Iterable[Need]:
+        needed = dict.fromkeys(self._permissions_to_change(renewal.key) for renewal in renewals)
+        return needed or [ANY_WRITE]
+
     # What providers call.
 
     @needs(_permissions_to_register)
@@ -161,6 +171,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if holder is not None:
             owner = quorum.caller_of(holder.id)
             claim = Claim(service, owner, holder.attempt, process_of(holder.id))
+            if owner not in self.blocks:
+                self.superseded.start(owner, SUPERSEDED_SECONDS)
             self._put_block(holder, Block(owner, key_of(service), now().index))
         before = self._instance(key_of(service))
         is_repetition = holder is not None and not holder.begins
@@ -210,10 +222,55 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     ) -> bool:
         if owner in instance.record.revoked:
             raise not_registered(instance.key)
-        claim = instance.record.claim_of(owner)
-        if claim is None or written_at not in (0, self.blocks[owner].written_at):
+        if (claim := self._current_claim(instance, owner, written_at)) is None:
             return False
         self._renew(instance, [owner], report if claim.has_ttl_check else None)
+        return True
+
+    def _current_claim(self, instance: KeptInstance, owner: str, written_at: int) -> Claim | None:
+        """Return a block's claim, unless it is gone or is not the one that the block last wrote."""
+        claim = instance.record.claim_of(owner)
+        return claim if claim and written_at in (0, self.blocks[owner].written_at) else None
+
+    # What a server writes for providers; see `catalog._node.relay`. No session orders these
+    # commands among the provider's own, so each must be harmless if it arrives late.
+
+    @needs(_permissions_to_register)
+    @quorum.command
+    def begin(self, service: Service, datacenter: str, holder: Holder) -> Receipt | None:
+        """Write a block's first claim, as `register` does. Return `None` if nothing was done."""
+        owner = quorum.caller_of(holder.id)
+        if self._follows_old_rules() or owner in self.blocks or owner in self.superseded.by_name:
+            return None
+        index = self.register(service, datacenter, holder, None)
+        self.superseded.stop(owner)
+        return Receipt(index, self.instances[key_of(service)].record.overrides)
+
+    @needs(_permissions_to_renew_all)
+    @quorum.command
+    @urgent
+    def renew_all(self, renewals: list[Renewal]) -> list[bool]:
+        """Take each heartbeat that only restarts TTLs. Return false for those that would do more.
+
+        Under the rules of 0.11, and until its rows are converted, it finds no instance to renew.
+        """
+        return [self._renew_if_unchanged(renewal) for renewal in renewals]
+
+    def _renew_if_unchanged(self, renewal: Renewal) -> bool:
+        instance = self.instances.get(renewal.key)
+        if instance is None or not instance.record.is_running:
+            return False
+        if renewal.owner == PLAIN:
+            claims = [claim for claim in instance.record.claims if claim.has_ttl_check]
+        else:
+            claim = self._current_claim(instance, renewal.owner, renewal.written_at)
+            claims = [claim] if claim else []
+        if not claims:
+            return False
+        report = Report(renewal.status, renewal.output) if claims[0].has_ttl_check else None
+        if report is not None and instance.with_report(report) is not instance:
+            return False
+        self._renew(instance, [claim.owner for claim in claims], report)
         return True
 
     # What operators call.
@@ -289,13 +346,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def next_expiry(self) -> float | None:
         """See `quorum.lowlevel.Expiring.next_expiry`."""
-        deadlines = self.ttls.earliest(), self.reviews.earliest()
+        deadlines = self.ttls.earliest(), self.reviews.earliest(), self.superseded.earliest()
         return min((due for due in deadlines if due is not None), default=None)
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
         describe = lambda name: f"instance {name.splitlines()[0]!r}"
         expire_due_timers(self.ttls, self.end_ttl, describe)
         expire_due_timers(self.reviews, self.review, describe)
+        self.superseded.take_due()
 
     # Reactions.
 
@@ -416,7 +474,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def _restart_ttl(self, name: str, ttl: float) -> None:
         self.ttls.start_lease(name, max(ttl, self.extended_until - now().time))
-        self.extended_at.pop(name)
+        if name in self.extended_at:
+            self.extended_at.pop(name)
 
     # The upgrade from 0.11.
 

@@ -43,7 +43,8 @@ class Timers:
 
     def start(self, name: str, seconds: float, then: float = 0.0) -> None:
         """Set a deadline `seconds` from now, replacing any with the same name."""
-        self.stop(name)
+        if (old := self.by_name.get(name)) is not None:
+            self.by_time.pop((old.due, name))
         due = now().time + seconds
         self.by_name.put(name, Timer(due, then))
         self.by_time.put((due, name), name)

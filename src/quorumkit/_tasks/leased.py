@@ -70,6 +70,10 @@ class LeaseHolder:
     _validity_seconds: float
     _retry_after: float
     _retry_on: tuple[type[Exception], ...]
+    sleep_until_due: Callable[[float], Awaitable[None]] = field(
+        default=trio.sleep_until, init=False
+    )
+    """Waits for the time of the next renewal. A replacement may return earlier."""
     problem: str = field(default="", init=False)
     """Why the current renewal has not succeeded; empty until it begins."""
     _renewal_scope: trio.CancelScope = field(factory=trio.CancelScope, init=False)
@@ -103,7 +107,7 @@ class LeaseHolder:
         """Renew until the servers end the lease, or `scope` is cancelled (default: by `lose`)."""
         with scope or self._renewal_scope:
             while True:
-                await trio.sleep_until(self._renewal_due_at)
+                await self.sleep_until_due(self._renewal_due_at)
                 if not await self.renew():
                     return
 

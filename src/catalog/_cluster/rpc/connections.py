@@ -32,7 +32,7 @@ from catalog._cluster.rpc.channel import (
     Frame,
     FrameStream,
 )
-from catalog._cluster.rpc.errors import ConnectionLost, Unreachable, error_of
+from catalog._cluster.rpc.errors import AgentSilent, ConnectionLost, Unreachable, error_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
@@ -62,6 +62,8 @@ PINGS_MAX: Final = 3
 """A connection is closed after this many pings without any data. A paused process sends none."""
 SILENCE_SECONDS_MAX: Final = (PINGS_MAX + 2) * PING_SECONDS + 1.0
 """A call to a silent agent fails within this time, which includes a second for network latency."""
+PATIENCE_ROUNDS: Final = 3
+"""A caller's `patience` has this many rounds. A ping follows the first silent one."""
 LATE_SECONDS: Final = 0.5
 """If a caller gives up after a silence of this length, the next call gets a new connection."""
 NO_SERVER: Final = (
@@ -114,7 +116,7 @@ class Connection:
         """When the agent last sent anything; `inf` if no call waits for it."""
         return self._channel.last_contact if self._pending else inf
 
-    async def call(self, name: str, body: bytes) -> object:
+    async def call(self, name: str, body: bytes, patience: float = inf) -> object:
         """Send an encoded call, and return its result: encoded, unless it came as a delta."""
         await trio.lowlevel.checkpoint_if_cancelled()
         await self._channel.wait_writable()
@@ -124,7 +126,10 @@ class Connection:
         self._pending[number] = pending
         self._channel.put(Frame(CALL, number, name, body))
         try:
-            await pending.ended.wait()
+            if patience < inf:
+                await self._wait_while_responsive(pending, patience)
+            else:
+                await pending.ended.wait()
         finally:
             del self._pending[number]
             if not pending.ended.is_set():
@@ -142,6 +147,20 @@ class Connection:
         if pending.answer.kind == FAILURE:
             raise error_of(pending.answer)
         return pending.answer.body
+
+    async def _wait_while_responsive(self, pending: _PendingCall, patience: float) -> None:
+        """Wait for an answer. Rounds are counted, because this process may have been paused."""
+        silent_rounds = 0
+        while silent_rounds < PATIENCE_ROUNDS:
+            if silent_rounds == 1:
+                self._channel.put(Frame(PING))
+            last_contact = self._channel.last_contact
+            with trio.move_on_after(patience / PATIENCE_ROUNDS):
+                await pending.ended.wait()
+            if pending.ended.is_set():
+                return
+            silent_rounds = silent_rounds + 1 if self._channel.last_contact == last_contact else 0
+        raise AgentSilent(f"the agent at {self._address} has been silent for {patience:.1f} s")
 
     def retire(self) -> None:
         """Take no further calls, and close once the pending ones have ended."""
@@ -238,11 +257,14 @@ class Connections:
         result: T = await self.send(address, call_of(method, args, kwargs))
         return result
 
-    async def send(self, address: Address, call: AgentCall) -> Any:
-        """Send a call to one agent, and return its result."""
+    async def send(self, address: Address, call: AgentCall, *, patience: float = inf) -> Any:
+        """Send a call to one agent, and return its result.
+
+        Raise `AgentSilent` if the agent does not even answer a ping for `patience` seconds.
+        """
         body = codec.encode_call(call)
         connection = self._open_connections[await self.reach([address])]
-        result = await connection.call(call.offer.name, body)
+        result = await connection.call(call.offer.name, body, patience)
         return codec.decode_result(call.offer, result) if isinstance(result, bytes) else result
 
     async def send_to_any(

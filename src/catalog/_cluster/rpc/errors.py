@@ -22,6 +22,10 @@ class ConnectionLost(errors.Indeterminate):
     """When the agent last sent anything, on trio's clock."""
 
 
+class AgentSilent(ConnectionLost):
+    """A call was given up, because its agent answered no ping within the caller's patience."""
+
+
 CODES: Final[dict[str, type[Exception]]] = {
     "no-leader": errors.NoLeader,
     "no-servers": errors.NoServers,

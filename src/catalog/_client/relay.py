@@ -1,0 +1,250 @@
+"""A program's renewals and first registration, over the connection that `connect` has opened.
+
+A server writes them for the program; see `catalog._node.relay`. If it answers that it has done
+nothing, the caller sends the ordinary command, for which `quorum` opens a second connection.
+
+Slowness is never a reason for that. A renewal waits as long as its server answers pings and has a
+leader. Otherwise it moves to another server, and closes the connection to the first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from copy import copy
+from math import inf
+from random import Random
+from typing import Any, Final
+
+import trio
+from attrs import Factory, define
+
+from catalog._cluster.rpc.connections import Connections
+from catalog._cluster.rpc.errors import AgentSilent, Unreachable
+from catalog._cluster.rpc.offers import AgentCall, call_of
+from catalog._node.relay import RENEWALS_MAX, TICK_SECONDS, Relay
+from catalog._registry.instance_rules import BLOCK_TTL_SECONDS, Receipt
+from catalog._registry.kept import Holder
+from catalog._registry.kept_instance import Renewal, Report
+from catalog._registry.services.values import Service
+from catalog.errors import (
+    Indeterminate,
+    NoLeader,
+    NoServers,
+    Overloaded,
+    ProtocolError,
+    QuorumError,
+    Unavailable,
+)
+from quorumkit._dialer.policy import BACKOFF_MAX, BACKOFF_MIN
+from quorumkit._net.addresses import Address
+from quorumkit._tasks.backoff import pauses
+
+GATHER_SECONDS: Final = 0.002
+"""How long a request waits for this program's other renewals."""
+DELAY_TTL_FRACTION: Final = 1 / 20
+"""A renewal waits for a fold for at most this fraction of its TTL."""
+DELAY_IDLE_FRACTION: Final = 1 / 4
+"""Nor does it wait longer than this fraction of the time since the previous answer. So a loop that
+sends one heartbeat after the other does not wait a tick for each."""
+SILENCE_TTL_FRACTION: Final = 1 / 3
+SILENCE_SECONDS: Final = (1.0, BLOCK_TTL_SECONDS * SILENCE_TTL_FRACTION)
+"""A renewal leaves a server that is silent for that fraction of its TTL, within these bounds."""
+STAY_SECONDS: Final = (2.0, 30.0)
+"""The first and the longest time between two moves without a success in between. If all servers
+are overloaded or leaderless, further handshakes would only delay their recovery."""
+AVOID_SECONDS: Final = 60.0
+"""How long a server that was left is tried last."""
+
+
+@define
+class _Request:
+    """The renewals of one token that are sent together."""
+
+    token: str
+    ttl: float
+    """The shortest of their TTLs."""
+    claims: list[Renewal] = Factory(list)
+    holders: list[str] = Factory(list)
+    renewed_claims: list[bool] = Factory(list)
+    renewed_holders: list[bool] = Factory(list)
+    error: QuorumError | None = None
+    ended: trio.Event = Factory(trio.Event)
+
+
+class RelayClient:
+    """Sends the calls of `Relay` for one connection.
+
+    Args:
+        connections: those of `connect`.
+        addresses: returns the agents in the order of preference.
+        demote: tells the connection's other calls that an agent is of no use.
+        nursery: runs the requests.
+        timeout: how long a renewal is retried, in seconds.
+        random: the source of the pauses between attempts.
+
+    """
+
+    def __init__(
+        self,
+        connections: Connections,
+        addresses: Callable[[], list[Address]],
+        demote: Callable[[Address], None],
+        nursery: trio.Nursery,
+        *,
+        timeout: float,
+        random: Random,
+    ) -> None:
+        self._connections, self._addresses, self._demote = connections, addresses, demote
+        self._nursery, self._timeout, self._random = nursery, timeout, random
+        self.answered_at = -inf
+        """When a server last answered a renewal."""
+        self._open_requests: dict[str, _Request] = {}
+        self._nearly_due = trio.lowlevel.ParkingLot()
+        """The tasks in `sleep_until_due` that would rather renew now than alone."""
+        self._avoided_until: dict[Address, float] = {}
+        self._stay_until = -inf
+        self._stay_seconds = STAY_SECONDS[0]
+
+    async def begin(
+        self, token: str, service: Service, datacenter: str, holder: Holder
+    ) -> Receipt | None:
+        """Write a block's first claim. After `None`, `KeptServices.register` must follow."""
+        call = call_of(Relay.begin, (service, datacenter, holder), {}, token)
+        with suppress(QuorumError):
+            receipt: Receipt | None = await self._send_once(call, BLOCK_TTL_SECONDS)
+            return receipt
+        return None
+
+    async def report(self, token: str, renewal: Renewal, report: Report, ttl: float) -> bool:
+        """Write a block's new status; return false if nothing was done.
+
+        After an error, it may still be applied until the block has written its claim again.
+        """
+        arguments = renewal.key, report, renewal.owner, renewal.written_at
+        with suppress(ProtocolError):  # a server of 0.11
+            return bool(await self._send_once(call_of(Relay.report, arguments, {}, token), ttl))
+        return False
+
+    async def renew_claim(self, token: str, renewal: Renewal, ttl: float) -> bool:
+        """Return true once a fold has renewed a claim, or false if it needs `heartbeat`."""
+        request = self._request_for(token, ttl)
+        position = len(request.claims)
+        request.claims.append(renewal)
+        await _wait_for_answer(request)
+        return request.renewed_claims[position]
+
+    async def renew_hold(self, token: str, holder_id: str, ttl: float) -> bool:
+        """Return true once a fold has renewed a hold, or false if it needs `Holders.renew`."""
+        request = self._request_for(token, ttl)
+        position = len(request.holders)
+        request.holders.append(holder_id)
+        await _wait_for_answer(request)
+        return request.renewed_holders[position]
+
+    async def sleep_until_due(self, due_at: float) -> None:
+        """Wait until a periodic renewal is due. In the second half of the wait, join any other.
+
+        So a program's renewals fall into step, whenever their blocks began.
+        """
+        await trio.sleep_until((trio.current_time() + due_at) / 2)
+        with trio.move_on_at(due_at):
+            await self._nearly_due.park()
+
+    # Requests.
+
+    def _request_for(self, token: str, ttl: float) -> _Request:
+        if self._nursery.cancel_scope.cancel_called:
+            raise NoServers("this client is closed")
+        request = self._open_requests.get(token)
+        if request is None or len(request.claims) + len(request.holders) >= RENEWALS_MAX:
+            request = self._open_requests[token] = _Request(token, ttl)
+            self._nursery.start_soon(self._perform, request)
+            self._nearly_due.unpark_all()
+        request.ttl = min(request.ttl, ttl)
+        return request
+
+    async def _perform(self, request: _Request) -> None:
+        request.error = Indeterminate("this client was closed before a server answered")
+        try:
+            await trio.sleep(GATHER_SECONDS)
+            if self._open_requests.get(request.token) is request:
+                del self._open_requests[request.token]
+            request.renewed_claims, request.renewed_holders = await self._renew(request)
+            request.error = None
+        except QuorumError as error:
+            request.error = error
+        finally:
+            request.ended.set()
+
+    async def _renew(self, request: _Request) -> tuple[list[bool], list[bool]]:
+        idle_seconds = trio.current_time() - self.answered_at
+        max_delay = min(
+            TICK_SECONDS, DELAY_TTL_FRACTION * request.ttl, DELAY_IDLE_FRACTION * idle_seconds
+        )
+        call = call_of(Relay.renew, (request.claims, request.holders, max_delay), {}, request.token)
+        try:
+            renewed: tuple[list[bool], list[bool]] = await self._send_until_timeout(
+                call, request.ttl
+            )
+        except ProtocolError:  # a client agent, or a server of 0.11
+            return [False] * len(request.claims), [False] * len(request.holders)
+        self.answered_at = trio.current_time()
+        self._stay_until = -inf
+        self._stay_seconds = STAY_SECONDS[0]
+        return renewed
+
+    # Choosing a server.
+
+    async def _send_until_timeout(self, call: AgentCall, ttl: float) -> Any:
+        failure: QuorumError = Indeterminate(
+            f"no server has confirmed the renewal within {self._timeout:g} s: send the next one"
+        )
+        with trio.move_on_after(self._timeout):
+            for pause in pauses(BACKOFF_MIN, BACKOFF_MAX, self._random):
+                try:
+                    return await self._send_once(call, ttl)
+                except Overloaded:
+                    raise
+                except Unreachable as error:
+                    failure = NoServers(error.reason)
+                except Unavailable as error:
+                    failure = error
+                except Indeterminate as error:
+                    failure = Indeterminate(error.reason)
+                await trio.sleep(pause)
+        raise failure
+
+    async def _send_once(self, call: AgentCall, ttl: float) -> Any:
+        shortest, longest = SILENCE_SECONDS
+        patience = min(max(shortest, SILENCE_TTL_FRACTION * ttl), longest)
+        patience = max(patience, self._stay_until - trio.current_time())
+        address = await self._connections.reach(self._preferred_addresses())
+        try:
+            return await self._connections.send(address, call, patience=patience)
+        except AgentSilent:
+            self._leave(address)
+            raise
+        except NoLeader:
+            if trio.current_time() >= self._stay_until:
+                self._leave(address)
+            raise
+
+    def _preferred_addresses(self) -> list[Address]:
+        now = trio.current_time()
+        self._avoided_until = {it: end for it, end in self._avoided_until.items() if end > now}
+        return sorted(self._addresses(), key=lambda it: self._avoided_until.get(it, now))
+
+    def _leave(self, address: Address) -> None:
+        now = trio.current_time()
+        self._avoided_until[address] = now + AVOID_SECONDS
+        self._stay_until = now + self._stay_seconds
+        self._stay_seconds = min(2 * self._stay_seconds, STAY_SECONDS[1])
+        self._connections.avoid(address)
+        self._demote(address)
+
+
+async def _wait_for_answer(request: _Request) -> None:
+    await request.ended.wait()
+    if request.error is not None:
+        raise copy(request.error)  # each caller gets its own traceback
