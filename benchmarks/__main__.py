@@ -30,7 +30,7 @@ BENCHMARKS = {
     "gossip_services": "serverless agents: convergence time and traffic",
     "registry": "the registry: discovery, blocking queries, size, cache and key-value throughput",
     "eviction": "the time to evict a killed worker: gossip compared with a `KeptTable`",
-    "providers": "the CPU cost of 1,000 providers without agents, compared with etcd's leases",
+    "providers": "the cost of 1,000 or more providers without agents, compared with etcd's leases",
     "consul": "the registry compared with Consul, through its HTTP API and DNS",
     "subscribers": "update latency and traffic of a large service, compared with Consul",
     "balancer": "the load balancer: overhead, and latency and failures compared with round robin",

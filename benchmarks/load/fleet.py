@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import json
 import logging
 import sys
 import tempfile
@@ -75,6 +76,8 @@ class Fleet:
     servers: dict[str, Node]
     nursery: trio.Nursery
     secret: str | None = None
+    token: str = ""
+    """A registry's management token, if it has access control."""
 
     async def add_client(self, number: int) -> Any:
         """Return a new client with default settings, which stays open as long as the fleet."""
@@ -111,7 +114,11 @@ class Fleet:
                 status = await client.status()
                 return str(status.leader), status.term
         async with catalog.connect(
-            self.addresses, timeout=READY_SECONDS_MAX, secret=self.secret, wait=True
+            self.addresses,
+            timeout=READY_SECONDS_MAX,
+            secret=self.secret,
+            token=self.token,
+            wait=True,
         ) as registry:
             await registry.get("any")
             info = await registry.info()
@@ -129,9 +136,11 @@ async def open_fleet(*, is_registry: bool, **settings: Any) -> AsyncIterator[Fle
     members = ",".join(f"s{number}={address}" for number, address in enumerate(addresses))
     with tempfile.TemporaryDirectory(prefix="quorum-bench-") as directory:
         config = trio.Path(directory, "server.toml")
-        await config.write_text("".join(f"{key} = {value!r}\n" for key, value in settings.items()))
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
+        await config.write_text("".join(lines))
         async with background_tasks() as processes, background_tasks() as clients:
             fleet = Fleet(is_registry, addresses, {}, clients, settings.get("secret"))
+            fleet.token = settings.get("acl.initial_management", "")
             for number, address in enumerate(addresses):
                 if is_registry:
                     argv = ["catalog", "serve", f"{__name__}:ShopRegistry", f"--bind={address}"]

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import tempfile
+import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -30,10 +32,10 @@ OWN_CONNECTION = {"grpc.use_local_subchannel_pool": 1}
 class Leases:
     """The servers and their providers."""
 
-    def __init__(self, count: int, ttl: int) -> None:
-        self._count, self._ttl = count, ttl
+    def __init__(self, count: int, ttl: int, ports: list[int], nursery: trio.Nursery) -> None:
+        self._count, self._ttl, self._ports, self._nursery = count, ttl, ports, nursery
         self.servers: dict[str, Node] = {}
-        self.leader = ""
+        self._leader = ""
         self._renewals = self.removed = 0
         self.started, self.stopping = trio.Event(), trio.Event()
 
@@ -41,9 +43,19 @@ class Leases:
         """Return the number of acknowledged renewals."""
         return self._renewals
 
-    async def run(self, ports: list[int]) -> None:
-        """Run all providers until `stopping` is set, and count the expired keys."""
-        await trio.to_thread.run_sync(lambda: asyncio.run(self._provide(ports)))
+    async def leader(self) -> str:
+        """Return the name of the server that led when the providers had started."""
+        return self._leader
+
+    async def syncs(self) -> float:
+        """Return how often the servers have synced their logs."""
+        return sum([await trio.to_thread.run_sync(_syncs_of, port) for port in self._ports])
+
+    async def start(self) -> None:
+        """Start all providers. They run until `stopping` is set, and count the expired keys."""
+        provide = lambda: asyncio.run(self._provide(self._ports))
+        self._nursery.start_soon(trio.to_thread.run_sync, provide)
+        await self.started.wait()
 
     async def _provide(self, ports: list[int]) -> None:
         async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
@@ -54,7 +66,7 @@ class Leases:
                 lease = await client.lease(self._ttl)
                 await client.put(b"web/%d" % number, b"10.0.0.1:8080", lease=lease.id)
                 renewals.append(tasks.create_task(self._renew(client, lease.id)))
-            self.leader = (await client.status()).leader.name
+            self._leader = (await client.status()).leader.name
             trio.from_thread.run_sync(self.started.set)
             while not self.stopping.is_set():  # noqa: ASYNC110 - the event belongs to trio
                 await asyncio.sleep(0.1)
@@ -72,23 +84,30 @@ class Leases:
             await asyncio.sleep(self._ttl / 3)
 
 
+def _syncs_of(port: int) -> float:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+        metrics = response.read().decode()
+    return float(re.findall(r"etcd_disk_wal_fsync_duration_seconds_count (\S+)", metrics)[0])
+
+
 @asynccontextmanager
 async def open_leases(count: int, ttl: int) -> AsyncIterator[Leases]:
-    """Start the servers and `count` providers. `removed` is valid after the block."""
-    leases, ports = Leases(count, ttl), free_ports(6)
+    """Start the servers for `count` providers. `removed` is valid after the block."""
+    ports = free_ports(6)
+    servers = {}
     members = {f"s{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports[3:])}
     with tempfile.TemporaryDirectory(prefix="quorum-bench-") as directory:
         async with background_tasks() as processes:
             for name, port in zip(members, ports[:3], strict=True):
                 argv = etcd_command(name, members, Path(directory, name), f"127.0.0.1:{port}")
                 process = await processes.start(run_node, argv)
-                leases.servers[name] = Node(process, argv, [process.pid])
+                servers[name] = Node(process, argv, [process.pid])
             for port in ports[:3]:
                 await trio.to_thread.run_sync(wait_healthy, port, abandon_on_cancel=True)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(leases.run, ports[:3])
+                leases = Leases(count, ttl, ports[:3], nursery)
+                leases.servers = servers
                 try:
-                    await leases.started.wait()
                     yield leases
                 finally:
                     leases.stopping.set()

@@ -2,7 +2,7 @@
 
 It reads JSON lines, as `benchmarks/node.py` does. {"cmd": "start", ...} has the arguments of
 `Providers.start`. {"cmd": "count", "since": T} returns the number of acknowledged heartbeats, and
-of the providers that have had one since the time T of `time.monotonic`.
+of the providers with an acknowledged write that they sent after the time T of `time.monotonic`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from quorumkit._system import allow_open_files
 
 TTL_SECONDS: Final = 10
 HEARTBEAT_SECONDS: Final = TTL_SECONDS / 3
-STARTING_MAX: Final = 8
+STARTING_MAX: Final = 4
 """The number of providers that start at the same time."""
 FILES_MAX: Final = 65_536
 
@@ -45,29 +45,31 @@ class Providers:
                 heard = sum(time >= command["since"] for time in self._heard_at.values())
                 say(ev="count", heartbeats=self._heartbeats, heard=heard)
 
-    def start(self, servers: list[str], secret: str, numbers: list[int]) -> None:
-        """Start a provider for each number, which determines its address."""
-        for number in numbers:
-            self._nursery.start_soon(self._provide, servers, secret, number)
+    def start(self, servers: list[str], secret: str, providers: list[tuple[int, str]]) -> None:
+        """Start providers. Each has a number, which determines its address, and a token."""
+        for number, token in providers:
+            self._nursery.start_soon(self._provide, servers, secret, number, token)
 
-    async def _provide(self, servers: list[str], secret: str, number: int) -> None:
+    async def _provide(self, servers: list[str], secret: str, number: int, token: str) -> None:
         check = catalog.TtlCheck(TTL_SECONDS, status=catalog.Status.PASSING)
         address = f"10.0.{number // 256}.{number % 256}"
         service = catalog.Service("web", address=address, port=8080, checks=[check])
         async with AsyncExitStack() as stack:
             async with self._starting:
-                connection = catalog.connect(servers, secret=secret, wait=True)
+                connection = catalog.connect(servers, secret=secret, token=token, wait=True)
                 client, listing = await stack.enter_async_context(connection), None
                 while listing is None:
                     with suppress(catalog.Unavailable, catalog.Indeterminate):
                         listing = await stack.enter_async_context(client.registered(service))
+            self._heard_at[number] = monotonic()
             await trio.sleep(random.uniform(0, HEARTBEAT_SECONDS))
             while True:
+                sent_at = monotonic()
                 with suppress(catalog.Unavailable, catalog.Indeterminate):
                     await client.heartbeat(service.id)
                     self._heartbeats += 1
-                    self._heard_at[number] = monotonic()
-                await trio.sleep(HEARTBEAT_SECONDS)
+                    self._heard_at[number] = sent_at
+                await trio.sleep(max(0.0, sent_at + HEARTBEAT_SECONDS - monotonic()))
 
 
 async def main() -> None:
@@ -79,5 +81,5 @@ async def main() -> None:
 if __name__ == "__main__":
     allow_open_files(FILES_MAX)
     logging.disable(logging.WARNING)
-    gc.set_threshold(100_000)  # this process stands for many, which would not pause together
+    gc.disable()  # this process stands for many, which would not pause together
     trio.run(main)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from itertools import cycle
@@ -10,7 +11,7 @@ from random import Random
 import trio
 import trio.testing
 
-from catalog import Client, QuorumError, Registry, Service
+from catalog import Client, QuorumError, Service
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
@@ -31,6 +32,10 @@ class Programs:
         self._addresses = [cluster.nodes[name].address for name in SERVERS]
         self._backends, self._random = cycle(self._addresses), Random(0)
         self._relay_scopes: list[trio.CancelScope] = []
+        self.handshakes = 0
+        """The connections that the programs have opened."""
+        self.connections = Counter[str]()
+        """The programs' open connections, by the name of their server."""
         self.dial_seconds = 0.0
         """The time that the servers need for each new connection, one after the other."""
         self._dials, self._refuses_until = trio.Lock(), 0.0
@@ -49,7 +54,7 @@ class Programs:
                 connections,
                 [parse_address(address) for address in given],
                 nursery,
-                Registry,
+                type(self._cluster._registry()),
                 timeout=TIMEOUT_SECONDS,
                 token=token,
                 random=random,
@@ -102,10 +107,14 @@ class Programs:
         upstream = await self._cluster._network._connect("programs", target)
         program_end, relay_end = trio.testing.memory_stream_pair()
         self._relay_scopes.append(scope := trio.CancelScope())
+        server = self._cluster._network.name_at(parse_address(target))
+        self.handshakes += 1
 
         async def relay() -> None:
+            self.connections[server] += 1
             with scope:
                 await join_streams(relay_end, upstream)
+            self.connections[server] -= 1
 
         self._nursery.start_soon(relay)
         return program_end

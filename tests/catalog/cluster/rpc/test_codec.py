@@ -54,6 +54,8 @@ async def test_only_the_listed_requests_are_not_idempotent(offers, autojump_cloc
         "Operator.remove_peer",
         "Operator.transfer_leadership",
         "Registrar.hold",  # its caller must learn of a lost connection
+        "Relay.begin",  # its caller must make a late duplicate void
+        "Relay.report",  # likewise
     } == {name for name, offer in offers.items() if not offer.repeatable}
 
 
