@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from catalog._cluster.callers import UNRESTRICTED, needs_of
 from catalog._cluster.rpc import handshake
 from catalog._node.access import buckets, server
@@ -173,7 +175,8 @@ def decided_before_the_log_is_applied(patch):
 )
 def agent_lends_its_token(patch):
     """An agent writes with its own token what only a revoked token has asked for."""
-    patch.setattr(Registration, "accepted", property(lambda _: True, lambda *_: None))
+    source = Registration.source.fget
+    patch.setattr(Registration, "source", property(lambda it: evolve(source(it), accepted=True)))
 
 
 @caught_by(NamedTest(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from catalog._client.kept_services import OwnClaim
+from attrs import evolve
+
 from catalog._client.remote import RemoteAgent
 from catalog._node import providers
+from catalog._node.local import registrations
 from catalog._node.local.owners import Owners
 from catalog._node.local.registrations import LocalState
 from catalog._registry import kept_services
+from catalog._registry.instance_rules import InstanceRecord, Overrides
+from catalog._registry.kept_instance import KeptInstance
 from catalog._registry.kept_services import KeptServices
 from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.registry_runs import AgentlessRuns
 
 DIRECT = "tests/catalog/client/test_without_agents.py::test_"
+ROUTES = "tests/catalog/client/test_both_routes.py::test_"
+MACHINE = "tests/catalog/client/test_equal_routes.py::test_both_routes_agree"
 OWNERS = "tests/catalog/node/local/test_owners.py::test_"
 
 
@@ -23,13 +29,14 @@ async def do_nothing(*_):
 @caught_by(NamedTest(f"{OWNERS}a_service_is_critical_when_another_takes_its_address[port]"))
 def taken_port_stays_healthy(patch):
     """Requests go to another service that has taken the port."""
-    patch.setattr(Owners, "displace_others", lambda *_: set())
+    patch.setattr(Owners, "displace_others", lambda *_: [])
 
 
 @caught_by(NamedTest(f"{OWNERS}only_the_operator_ends_draining_and_maintenance[drain]"))
 def registration_ends_draining(patch):
     """A new worker brings an instance back that the operator has drained."""
-    patch.setattr(LocalState, "as_registered", lambda _, service: service)
+    applied_to = Overrides.applied_to
+    patch.setattr(Overrides, "applied_to", lambda *it: evolve(applied_to(*it), is_draining=False))
 
 
 @caught_by(
@@ -45,26 +52,62 @@ def provider_moves_to_another_machine(patch):
 
 @caught_by(
     AgentlessRuns("Lingers"),
-    NamedTest(f"{DIRECT}a_killed_provider_is_removed_within_three_seconds[no checks-list]"),
+    NamedTest(f"{DIRECT}a_killed_provider_is_removed_after_its_ttl[no checks-list]"),
 )
-def closed_connection_goes_unnoticed(patch):
-    """A killed provider gets requests until its TTL expires."""
-    patch.setattr(providers, "CLOSED_MAX", 0)
+def lease_never_ends(patch):
+    """A killed provider gets requests for ever."""
+    patch.setattr(InstanceRecord, "lose", lambda record, *_: record)
 
 
-@caught_by(
-    AgentlessRuns("Hidden|Definition"),
-    NamedTest(f"{DIRECT}a_provider_whose_connections_are_cut_stays_listed[list]"),
-)
-def cut_connection_counts_as_death(patch):
-    """A proxy's restart removes living providers."""
-    patch.setattr(OwnClaim, "_write_if_alive", do_nothing)
+@caught_by(NamedTest(f"{DIRECT}repeated_faults_of_servers_extend_a_ttl_only_once[leader changes]"))
+def each_fault_extends_the_ttl(patch):
+    """A server in a crash loop stops all expiry."""
+    follows_old_rules = KeptServices._follows_old_rules
+
+    def forget_extensions(self):
+        for name in self.extended_at.scan():
+            self.extended_at.pop(name)
+        return follows_old_rules(self)
+
+    patch.setattr(KeptServices, "_follows_old_rules", forget_extensions)
 
 
-@caught_by(NamedTest(f"{DIRECT}a_late_report_of_an_abandoned_connection_is_ignored"))
-def old_connection_counts(patch):
-    """A server that resumes removes the providers that have moved to another one."""
-    patch.setattr(KeptServices, "_is_current", lambda it, holder: holder.id in it.claims.holds)
+@caught_by(NamedTest(f"{DIRECT}a_provider_in_a_crash_loop_does_not_stay_healthy"))
+def registration_restarts_the_ttl(patch):
+    """A provider that crashes during its start stays healthy without a heartbeat."""
+    renew = KeptServices._renew
+
+    def renew_with_last_report(self, instance, owners, report):
+        renew(self, instance, owners, report or next(iter(instance.reports.values()), None))
+
+    patch.setattr(KeptServices, "_renew", renew_with_last_report)
+
+
+@caught_by(NamedTest(f"{ROUTES}a_new_service_takes_the_address_of_a_dead_one[servers]"))
+def servers_leave_a_taken_port_healthy(patch):
+    """After a restart of a whole site, requests go to the service that has the address now."""
+    patch.setattr(KeptServices, "_displace_others", lambda *_: None)
+
+
+@caught_by(NamedTest(MACHINE))
+def only_the_agent_forgets_absent_instances(patch):
+    """Maintenance ends with its provider on one route."""
+    patch.setattr(LocalState, "_remember_absent", lambda *_: None)
+
+
+@caught_by(NamedTest(MACHINE))
+def only_the_agent_always_resets_tags(patch):
+    """Any call undoes an operator's tags on one route."""
+    patch.setattr(registrations, "resets_tags", lambda *_: True)
+
+
+@caught_by(NamedTest(MACHINE))
+def only_the_servers_reset_checks_with_each_call(patch):
+    """A new worker makes its instance critical on one route."""
+    with_record = KeptInstance.with_record
+    patch.setattr(
+        KeptInstance, "with_record", lambda it, record: with_record(evolve(it, reports={}), record)
+    )
 
 
 @caught_by(NamedTest(f"{DIRECT}an_outage_expires_nobody_who_reconnects_slowly"))
@@ -77,10 +120,11 @@ def outage_leaves_no_time_to_reconnect(patch):
 def first_heartbeat_ends_the_extension(patch):
     """A provider expires while the servers are still busy with the others' connections."""
 
-    def start_lease(self, holder, seconds):
-        self.claims.timers.start_lease(holder, seconds)
+    def restart_ttl(self, name, ttl):
+        self.ttls.start_lease(name, ttl)
+        self.extended_at.pop(name)
 
-    patch.setattr(kept_services.KeptServices, "_start_lease", start_lease)
+    patch.setattr(KeptServices, "_restart_ttl", restart_ttl)
 
 
 @caught_by(

@@ -109,7 +109,8 @@ class KeptInstance:
         news = {
             check_id: report
             for check_id, old in self.reports.items()
-            if is_news(
+            if old == EXPIRED
+            or is_news(
                 report.status, report.output, former_status=old.status, former_output=old.output
             )
         }

@@ -37,7 +37,7 @@ class Programs:
         cluster._network.add("programs")
 
     @asynccontextmanager
-    async def connect(self, token: str = "") -> AsyncIterator[Client]:
+    async def connect(self, token: str = "", *, wait: bool = True) -> AsyncIterator[Client]:
         given = [BALANCER] if self._is_balanced else self._addresses
         random = Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
@@ -54,7 +54,7 @@ class Programs:
                 token=token,
                 random=random,
             )
-            await remote.start(wait=True)
+            await remote.start(wait=wait)
             yield Client(remote)
 
     async def provide(self, service: Service, token: str = "") -> Client:
@@ -99,7 +99,12 @@ class Programs:
         async with self._dials:
             await trio.sleep(self.dial_seconds)
         target = next(self._backends) if self._is_balanced else address
-        upstream = await self._cluster._network._connect("programs", target)
+        try:
+            upstream = await self._cluster._network._connect("programs", target)
+        except ConnectionRefusedError:
+            if self._is_balanced:  # it has accepted the connection already
+                raise ConnectionResetError from None
+            raise
         program_end, relay_end = trio.testing.memory_stream_pair()
         self._relay_scopes.append(scope := trio.CancelScope())
 

@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
 from unittest.mock import patch
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pytest
 import trio
@@ -32,6 +32,7 @@ from catalog import (
     TtlCheck,
 )
 from catalog._node import providers
+from catalog._registry import kept_services
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Services, Token, Tokens
 from catalog.testing import open_cluster
@@ -41,6 +42,7 @@ from tests.catalog.client.programs import SERVERS, Programs
 from tests.quorum.calls.load import burst, compute, flood
 
 WEB = Service("web", address="10.0.0.7", port=80)
+KEY = "at-10.0.0.7-80/web"
 CHECKED = evolve(WEB, checks=[TtlCheck(10, status=Status.PASSING)])
 PATIENT = evolve(WEB, checks=[TtlCheck(600, status=Status.PASSING)])
 both_routes = pytest.mark.parametrize("balanced", [False, True], ids=["list", "balancer"])
@@ -243,17 +245,16 @@ async def test_a_subscriber_behind_a_balancer_leaves_an_isolated_server(autojump
 
 @both_routes
 @pytest.mark.parametrize("service", [WEB, CHECKED], ids=["no checks", "TTL check"])
-async def test_a_killed_provider_is_removed_within_three_seconds(autojump_clock, balanced, service):
-    """That also holds after it has had to reconnect. Its node goes with it."""
+async def test_a_killed_provider_is_removed_after_its_ttl(autojump_clock, balanced, service):
+    """Its node goes with it."""
     async with open_site(balanced=balanced) as (cluster, programs):
         victim = await programs.provide(service)
         await programs.provide(pod(0, service))
         await trio.sleep(1)
-        programs.cut_connections()
-        await trio.sleep(5)
         programs.kill(victim)
-        await trio.sleep(3)
         server = cluster.nodes["s1"]
+        await assert_unchanged(server, partial(trio.sleep, 8))
+        await trio.sleep(2)
         assert [pod(0).address] == [instance.address for instance in await listed(server)]
         assert len(SERVERS) + 1 == len(await server.nodes())
 
@@ -267,34 +268,51 @@ async def test_a_provider_whose_connections_are_cut_stays_listed(autojump_clock,
             for pause in (0.1, 0.3, 1, 1, 2, 5):
                 programs.cut_connections()
                 await trio.sleep(pause)
-            for seconds in (0.3, 1, 1.4):
+            for seconds in (0.3, 1.4, 5, 30):  # a balancer restarts
                 programs.cut_connections(seconds)
-                await trio.sleep(5)
+                await trio.sleep(seconds + 5)
 
         async with client.registered(PATIENT):
             await trio.sleep(1)
             await assert_unchanged(cluster.nodes["s1"], cut_often)
 
 
-@pytest.mark.long
-async def test_a_late_report_of_an_abandoned_connection_is_ignored(autojump_clock):
-    """A server that was unreachable notices the end of its connections only when it is back."""
+@pytest.mark.parametrize("fault", ["follower restarts", "leader changes"])
+async def test_repeated_faults_of_servers_extend_a_ttl_only_once(autojump_clock, fault):
+    """The provider hangs. Each fault comes before the extension of the last one has ended."""
+    hung = evolve(WEB, checks=[TtlCheck(20, status=Status.PASSING)])
     async with (
         open_site() as (cluster, programs),
         programs.connect() as client,
-        client.registered(PATIENT),
+        client.registered(hung),
     ):
-        await trio.sleep(1)
-        (old,) = [claim.holder for claim in client._router.claims_on("web")]
-        programs.cut_connections()
-        await trio.sleep(1)
+        for _ in range(4):
+            leader = (await cluster.leader()).name
+            victim = leader if fault == "leader changes" else max({*SERVERS} - {leader})
+            await cluster.crash(victim)
+            await trio.sleep(8)
+            await cluster.start(victim)
+            await trio.sleep(4)
+        assert () == await listed(await cluster.leader())
 
-        async def report_late():
-            with trio.move_on_after(1):
-                await client.call(Providers.hold, old)
-            await trio.sleep(5)
 
-        await assert_unchanged(cluster.nodes["s1"], report_late)
+async def test_a_provider_in_a_crash_loop_does_not_stay_healthy(autojump_clock):
+    """Its processes overlap as workers would, because the servers cannot see them die."""
+    warming_up = evolve(WEB, checks=[TtlCheck(10)])
+
+    async def run_until_killed(*, gets_ready):
+        with trio.move_on_after(3):
+            async with programs.connect() as client, client.registered(warming_up):
+                if gets_ready:
+                    await client.heartbeat("web")
+                await trio.sleep_forever()
+
+    async with open_site() as (cluster, programs):
+        await run_until_killed(gets_ready=True)
+        for number in range(8):
+            await run_until_killed(gets_ready=False)
+            (instance,) = await listed(cluster.nodes["s1"])
+            assert (number < 2) == instance.healthy
 
 
 async def test_a_provider_without_heartbeats_expires_and_returns_with_the_next(autojump_clock):
@@ -345,13 +363,14 @@ async def test_the_newest_open_block_defines_an_instance(autojump_clock):
             await trio.sleep(15)
             assert ["3"] == await current()
             programs.kill(new)
-            await trio.sleep(3)
+            await trio.sleep(11)
             assert ["2"] == await current()
         assert [] == await current()
 
 
-async def test_a_registration_without_a_block_outlives_its_connection(autojump_clock):
-    """Any program may send its heartbeats. One without checks needs none."""
+async def test_a_registration_without_a_block_outlives_its_connection(autojump_clock, monkeypatch):
+    """Any program may send its heartbeats, until it is forgotten. One without checks needs none."""
+    monkeypatch.setattr(kept_services, "DOWN_SECONDS", 20.0)
     async with open_site() as (_, programs), programs.connect() as client:
         async with programs.connect() as script:
             await script.register(evolve(CHECKED, id="web-1"))
@@ -362,10 +381,13 @@ async def test_a_registration_without_a_block_outlives_its_connection(autojump_c
         assert [WEB.address] == await healthy(client)
         await trio.sleep(11)
         assert () == await listed(client)
+        await client.heartbeat("web-1")
+        assert [WEB.address] == await healthy(client)
+        await trio.sleep(31)
         with pytest.raises(NotRegistered):
             await client.heartbeat("web-1")
         assert (await client.lookup("db")).instances
-        await client.deregister("db")
+        await client.deregister("at-db.example.org/db")
         assert len(SERVERS) == len(await client.nodes())
 
 
@@ -405,7 +427,7 @@ async def test_a_failed_registration_does_not_undo_a_later_removal(autojump_cloc
         async with programs.connect() as operator:
             with failing_writes(Indeterminate):
                 await client.register(WEB)
-            await operator.deregister("web")
+            await operator.deregister(KEY)
         await trio.sleep(3)
         assert not await listed(client)
 
@@ -422,13 +444,30 @@ async def test_a_late_call_does_not_reach_another_provider_with_the_same_id(auto
         assert [pod(0).address] == await healthy(client)
 
 
-async def test_a_stop_script_at_an_agent_does_not_remove_a_provider_elsewhere(autojump_clock):
-    """Its own machine's instance is gone already."""
-    async with open_site(clients=1) as (cluster, programs):
-        await programs.provide(WEB)
+@pytest.mark.parametrize("route", [["c1"], SERVERS], ids=["agent", "servers"])
+async def test_a_default_id_does_not_reach_another_programs_instance(autojump_clock, route):
+    """A stop script means its own machine's instance, which is gone already."""
+    async with open_site(clients=1) as (cluster, programs), cluster.connect(*route) as script:
+        await programs.provide(CHECKED)
+        for call in (script.deregister, script.drain, script.maintain):
+            with pytest.raises(NotRegistered, match=KEY):
+                await call("web")
         with pytest.raises(NotRegistered):
-            await cluster.nodes["c1"].deregister("web")
-        assert [WEB.address] == await healthy(cluster.nodes["c1"])
+            await script.heartbeat("web", Status.CRITICAL)
+        assert [WEB.address] == await healthy(script)
+
+
+@pytest.mark.parametrize("provides", [False, True])
+async def test_a_program_without_an_agent_has_no_node_to_maintain(autojump_clock, provides):
+    """The call would otherwise reach the first server."""
+    async with (
+        open_site() as (_, programs),
+        programs.connect() as client,
+        client.registered(WEB) if provides else nullcontext(),
+    ):
+        with pytest.raises(NotRegistered, match="name the ID of a service"):
+            await client.maintain()
+        assert len(SERVERS) == len((await client.lookup("consul")).instances)
 
 
 @pytest.mark.parametrize("in_block", [False, True])
@@ -453,24 +492,23 @@ async def test_an_instance_ends_with_its_last_block_although_a_script_registered
         provider = await programs.provide(WEB)
         await script.register(evolve(WEB, tags=["canary"]))
         programs.kill(provider)
-        await trio.sleep(3)
+        await trio.sleep(11)
         assert () == await listed(script)
 
 
-@pytest.mark.parametrize("call", ["drain", "maintain", "maintain node", "deregister"])
+@pytest.mark.parametrize("call", ["drain", "maintain", "deregister"])
 async def test_a_provider_can_withdraw_an_instance_that_has_expired(autojump_clock, call):
-    """Its next heartbeat must not bring it back healthy, and no server goes into maintenance."""
+    """Its next heartbeat must not bring it back healthy."""
     async with (
         open_site() as (_, programs),
         programs.connect() as client,
         client.registered(CHECKED),
     ):
         await trio.sleep(11)
-        await (client.maintain() if call == "maintain node" else getattr(client, call)("web"))
+        await getattr(client, call)("web")
         with suppress(NotRegistered):
             await client.heartbeat("web")
         assert [] == await healthy(client)
-        assert len(SERVERS) == len((await client.lookup("consul")).instances)
 
 
 @define
@@ -522,17 +560,17 @@ async def test_maintenance_and_draining_outlast_a_restart_of_the_provider(autoju
             connection = programs.connect() if way == "servers" else cluster.connect("c1")
             operator = await stack.enter_async_context(connection)
         provider = await programs.provide(CHECKED)
-        await operator.maintain("web", reason="wrong prices")
-        await operator.drain("web")
+        await operator.maintain(KEY, reason="wrong prices")
+        await operator.drain(KEY)
         programs.kill(provider)
         await trio.sleep(30)
         await programs.provide(CHECKED)
 
         (instance,) = await listed(operator)
         assert (True, "wrong prices") == (instance.service.terminating, instance.checks[-1].notes)
-        await operator.maintain("web", enable=False)
+        await operator.maintain(KEY, enable=False)
         assert [] == await healthy(operator)
-        await operator.drain("web", terminating=False)
+        await operator.drain(KEY, terminating=False)
         assert [WEB.address] == await healthy(operator)
 
 
@@ -586,7 +624,7 @@ async def test_a_provider_needs_only_write_access_to_its_service(autojump_clock)
             await web.heartbeat("web")
             for call in (api.maintain, api.drain, api.deregister, api.heartbeat):
                 with pytest.raises(Denied):
-                    await call("web")
+                    await call(KEY)
             async with programs.connect("api") as rival:
                 await web.register(evolve(CHECKED, id="shared"))
                 with pytest.raises(Denied):
@@ -610,6 +648,48 @@ async def test_a_token_that_names_the_servers_still_gets_locks(autojump_clock, c
             async with client.lock("a") as held:
                 assert held.session.session.node.startswith(node)
         assert (node == "s") == caplog.text.count("fails with that server")
+
+
+async def test_a_token_neither_displaces_nor_clears_another_service(autojump_clock, monkeypatch):
+    """The maintenance of an absent instance still belongs to its service."""
+    async with open_site(acl=ACL) as (cluster, programs), programs.connect("api") as api:
+        rules = 'service "api" { policy = "write" } service "web" { policy = "read" }'
+        await create_token(cluster, "api", rules)
+        root = cluster.nodes["s1"].with_token("root")
+        async with programs.connect("root") as web, web.registered(WEB):
+            monkeypatch.setattr("os.getpid", lambda: 1)
+            async with api.registered(Service("api", address=WEB.address, port=WEB.port)):
+                assert [WEB.address] == await healthy(root)
+            await web.maintain("web")
+        for call in (api.deregister, partial(api.maintain, enable=False)):
+            with pytest.raises(Denied):
+                await call(KEY)
+
+
+# Consul's clients.
+
+
+async def test_a_kept_instance_has_a_node_id_and_a_check(autojump_clock):
+    """Traefik files each status under the node's ID, and watches only the checks."""
+    async with open_site() as (cluster, programs):
+        for number in range(2):
+            await programs.provide(pod(number, WEB))
+        instances = await listed(cluster.nodes["s1"])
+        assert 2 == len({UUID(instance.node.id) for instance in instances})
+        for instance in instances:
+            assert () == instance.service.checks
+            assert [("ttl", Status.PASSING)] == [(it.kind, it.status) for it in instance.checks]
+
+
+@pytest.mark.parametrize("fault", ["killed", "lost"])
+async def test_programs_start_through_a_balancer_while_one_server_is_down(autojump_clock, fault):
+    """The balancer has not noticed, and passes every third connection to that server."""
+    async with open_site(balanced=True) as (cluster, programs):
+        await cluster.crash("s2") if fault == "killed" else programs.lose_machine("s2")
+        await trio.sleep(5)
+        for _ in range(6):
+            async with programs.connect(wait=False) as client, client.registered(WEB):
+                assert [WEB.address] == await healthy(client)
 
 
 # What needs an agent.

@@ -14,9 +14,9 @@ majority. Instances may then expire and locks may be lost, but all other invaria
 
 Besides the final checks of `chaos`, a run checks:
 
-``Lingers``   While no server has a fault, a stopped or killed provider is removed within 3 s.
+``Lingers``   While no server has a fault, a stopped or killed provider is removed within its TTL.
 ``Hidden``    After the faults, each running provider is listed again.
-``Leftover``  After the end of the last provider, the catalog has no claim and no `at-` node.
+``Leftover``  After the end of the last provider, the catalog has no running TTL and no `at-` node.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from random import Random
 from typing import Final
 from unittest.mock import patch
@@ -31,6 +32,7 @@ from unittest.mock import patch
 from attrs import evolve
 
 from catalog import AgentConfig
+from catalog._client import registered
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.loops import deterministic
@@ -53,13 +55,20 @@ FAULT_SECONDS_MAX: Final = 35.0
 """It exceeds the TTL of a claim, and the time after which the servers end a session."""
 RECOVERY_SECONDS: Final = 8.0
 """The time after a server's fault, in which it catches up and its programs reconnect."""
-REMOVAL_SECONDS: Final = 3.0
+REMOVAL_SECONDS: Final = 12.0
+"""The TTL, and the time for a last heartbeat that was under way."""
 
 
 def run(seed: int, *, seconds: float = 120.0) -> chaos.Report:
     """Run a seed with at least `seconds` of tolerable faults, and report any violation."""
     # The IDs of sessions and holders are random, and decide the order of the tables' rows.
-    with deterministic(seed), chaos.quiet(), patch.object(os, "urandom", Random(seed).randbytes):
+    with (
+        deterministic(seed),
+        chaos.quiet(),
+        patch.object(os, "urandom", Random(seed).randbytes),
+        patch.object(registered, "this_process", lambda: "simulated"),
+        patch.object(registered, "time_ns", count(1 << 60, 1 << 20).__next__),
+    ):
         observer = ProgramInvariants(lambda: world.now)
         world = World(Random(seed), config=_config_of, watchers={LAN: observer})
         return chaos.report_of(seed, world, [observer], partial(Run(world, observer).play, seconds))
@@ -185,7 +194,6 @@ class Run:
             self._end(program)
         self._world.run(chaos.CALM_SECONDS)
         truth = self._observer.truth
-        claims = truth.kept_services.claims
         nodes = [name for name in truth.services.node_rows if name.startswith("at-")]
-        if left := [*nodes, *claims, *claims.holds, *claims.timers.by_name]:
+        if left := [*nodes, *truth.kept_services.ttls.by_name]:
             raise Violation("Leftover", f"no provider runs, but the catalog has {left}")

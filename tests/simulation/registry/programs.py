@@ -82,6 +82,8 @@ class ProgramInvariants(Invariants):
     """The key of each session whose program is inside its `lock` block."""
     _overrides: dict[tuple[str, str], bool] = field(factory=dict)
     """The last setting of maintenance and of draining, by instance ID and command name."""
+    _was_known: dict[str, bool] = field(factory=dict)
+    """Whether an operator's call could reach each instance ID after the last command."""
     _claimed: set[int] = field(factory=set)
 
     def look(self, call: quorum.Call) -> None:
@@ -89,9 +91,11 @@ class ProgramInvariants(Invariants):
         super().look(call)
         if call.method in (KeptServices.maintain, KeptServices.drain):
             service_id = call.arguments["key"].partition("/")[2]
-            if service_id in self.listed():  # otherwise it was refused
+            if self._was_known.get(service_id):  # otherwise it was refused
                 is_on = call.arguments.get("terminating") or call.arguments.get("reason")
                 self._overrides[service_id, call.method.__name__] = bool(is_on)
+        instances = self.truth.kept_services.instances.values()
+        self._was_known = {instance.service_id: instance.record.is_known for instance in instances}
         self._check_overrides()
         self._check_ended_blocks()
         if self.is_tolerable:
@@ -129,7 +133,9 @@ class ProgramInvariants(Invariants):
                     raise Violation("Maintenance", f"{name} of {service_id} has become {is_on}")
 
     def _check_ended_blocks(self) -> None:
-        rows = *self.truth.kept_services.claims.values(), *self.listed().values()
+        records = (instance.record for instance in self.truth.kept_services.instances.values())
+        claims = (claim for record in records if record.is_running for claim in record.claims)
+        rows = *claims, *self.listed().values()
         before, self._claimed = self._claimed, {block_of(row.service) for row in rows}
         for block in self.blocks:
             if block.is_removed and self.has_claim(block):
@@ -293,6 +299,6 @@ async def operate(observer: ProgramInvariants, agent: Agent) -> None:
             else:
                 index = await agent.maintain(service_id, enable=is_on, reason="repairs")
             found = [it for it in observer.instances("web", index) if it.service.id == service_id]
-            if [overrides_of(instance)[name] for instance in found] != [is_on]:
+            if any(overrides_of(instance)[name] != is_on for instance in found):  # it may be down
                 raise Violation("Maintenance", f"{name} of {service_id} at {index}: {found}")
             observer.counts["changes by operators"] += 1

@@ -97,8 +97,9 @@ class Owners:
 
     async def release(self, service_id: str, owner: str) -> None:
         """End a block. After the agent's restart, the service's other blocks may first return."""
+        is_awaited = any(awaited == service_id for awaited, _ in self._awaited)
         self.note_call(service_id, owner)
-        if any(awaited == service_id for awaited, _ in self._awaited):
+        if is_awaited:
             with trio.CancelScope(shield=True):  # the caller may not wait
                 await trio.sleep_until(self._started_at + RECONNECT_SECONDS)
             if self._local.record(service_id).claim_of(owner):

@@ -186,22 +186,25 @@ class RegistrationFiles:
         self._claims = directory / CLAIMS
         self._saved_claims: Claims | None = None
 
-    def save(self, saved: SavedRegistrations, instances: Mapping[str, SavedInstance]) -> None:
+    def save(self, saved: SavedRegistrations) -> None:
         """Replace the registrations; return when they are on the disk.
 
         Raises:
             OSError: the file is unchanged.
 
         """
-        if (claims := Claims(instances)) != self._saved_claims:
-            _replace_without_sync(self._claims, claims)
-            self._saved_claims = claims
         if saved == self.saved:
             return
         body = _add_checksum(_encode(saved))
         self.path.parent.mkdir(parents=True, exist_ok=True)
         write_durably(self.path, body, mode=0o600)
         self.saved = saved
+
+    def save_instances(self, instances: Mapping[str, SavedInstance]) -> None:
+        """Replace the records that complete the registrations; raise `OSError` if that fails."""
+        if (claims := Claims(instances)) != self._saved_claims:
+            _replace_without_sync(self._claims, claims)
+            self._saved_claims = claims
 
     def load_instances(self) -> Mapping[str, SavedInstance]:
         """Return the saved records; none if the file is missing or corrupt."""

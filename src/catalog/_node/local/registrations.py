@@ -416,7 +416,7 @@ class LocalState:
         instances = {key: SavedInstance(record) for key, record in self._absent.items()}
         for key, entry in self.registrations.items():
             record = entry.record
-            if key != NODE and (record.overrides or any(claim.process for claim in record.claims)):
+            if any(claim.is_block or claim.process for claim in record.claims) or record.revoked:
                 instances[key] = SavedInstance.of(record, entry.sources)
         return instances
 

@@ -40,8 +40,14 @@ class Saver:
             if self._saved_version >= wanted:
                 return
             version, saved = self._version, self.local.saved()
+            instances = self.local.saved_instances()
+
+            def write() -> None:
+                files.save_instances(instances)
+                files.save(saved)
+
             try:
-                await trio.to_thread.run_sync(files.save, saved, self.local.saved_instances())
+                await trio.to_thread.run_sync(write)
             except OSError as error:
                 raise QuorumError(
                     f"{files.path} cannot be written: {error}. The change is in effect until this "

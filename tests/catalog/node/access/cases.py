@@ -36,7 +36,6 @@ from catalog._registry.access.values import AccessRole, AccessRows, Enforcement,
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
-from catalog._registry.instance_rules import Claim
 from catalog._registry.kept import Holder, Holders
 from catalog._registry.kept_instance import Report
 from catalog._registry.kept_services import KeptServices
@@ -219,7 +218,7 @@ CALLS: dict[str, list[Case]] = {
     "key:read:ka*": [case(Keys.tree, "ka")],
     "service:read:sv-local": [case(Registrar.service, "mine"), case(Registrar.health, "sv-local")],
     "service:write:sv-local": [
-        case(Registrar.register, LOCAL), case(Registrar.claim, Claim(LOCAL)),
+        case(Registrar.register, LOCAL), case(Registrar.claim, LOCAL),
         case(Registrar.drain, "mine"),
         case(Registrar.heartbeat, "mine"), case(Registrar.report, "ttl"),
         case(Registrar.maintain, "mine"), case(Registrar.hold, "mine", "1"),
@@ -227,7 +226,7 @@ CALLS: dict[str, list[Case]] = {
         case(Registrar.deregister_check, "ttl")],
     "service:write:sv-local service:write:new": [
         case(Registrar.register, Service("new", "mine")),
-        case(Registrar.claim, Claim(Service("new", "mine")))],
+        case(Registrar.claim, Service("new", "mine"))],
     "service:write:sv-kept": [
         case(KeptServices.register, KEPT, "dc1", Holder(OTHER), None),
         case(KeptServices.heartbeat, KEPT_KEY, Report()), case(KeptServices.deregister, KEPT_KEY),

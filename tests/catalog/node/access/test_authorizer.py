@@ -305,7 +305,7 @@ async def test_report_only_mode_logs_what_it_would_deny(agent, caplog):
     assert "Keys.put would be denied" in caplog.text
     assert "Keys.names would be denied" in caplog.text
     assert "Keys.get would be denied: its token does not exist" in caplog.text
-    assert "register would be denied: its token does not exist" in caplog.text
+    assert "claim would be denied: its token does not exist" in caplog.text
     with pytest.raises(Denied):
         await agent.read(Tokens.tokens)
 

@@ -147,11 +147,12 @@ async def test_an_owner_that_ends_just_after_a_restart_leaves_the_service_to_the
             assert left == await ports(agent)
 
 
-async def test_a_registration_without_an_owner_outlasts_the_owners(agent):
-    """Nobody has asked to remove it."""
+async def test_a_registration_without_an_owner_ends_with_the_last_owner(agent):
+    """A tool has changed the definition, and the provider then stops."""
     async with agent.registered(OLD):
-        await agent.register(NEW)
-    assert [NEW.port] == await ports(agent)
+        await agent.call(Registrar.register, NEW)
+        assert [NEW.port] == await ports(agent)
+    assert [] == await ports(agent)
 
 
 async def test_an_owner_that_registers_again_does_not_end_the_draining(agent):
@@ -168,7 +169,7 @@ async def test_a_service_is_critical_when_its_last_owner_has_died(agent, eventua
         await nursery.start(own_until_killed, agent.address, OLD, owner) for owner in "12"
     ]
     first.cancel()
-    await trio.sleep(2 * owners.ORPHAN_SECONDS)
+    await trio.sleep(2 * owners.DISCONNECT_SECONDS)
     assert [OLD.port] == await ports(agent)
 
     last.cancel()
@@ -208,17 +209,15 @@ async def test_a_service_that_returns_to_its_address_displaces_the_one_that_had_
     assert (await agent.lookup("shop")).instances
 
 
-@pytest.mark.parametrize(("owner", "left"), [("1-here", [1]), ("", [])])
-async def test_a_displaced_service_returns_with_a_heartbeat_while_it_has_an_owner(
-    agent, owner, left
-):
+@pytest.mark.parametrize("owner", ["1-here", ""])
+async def test_a_displaced_service_returns_with_a_heartbeat(agent, owner):
     """Two running applications share a port if a proxy stands before them."""
     web = Service("web", port=1, checks=[TtlCheck(60, status=Status.PASSING)])
     await agent.call(Registrar.register, web, owner=owner)
     await agent.call(Registrar.register, Service("shop", port=1), owner="2-there")
     await agent.heartbeat("web")
     await trio.sleep(1)
-    assert left == await ports(agent)
+    assert [1] == await ports(agent)
     assert (await agent.lookup("shop")).instances
 
 
