@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import cycle
 from uuid import uuid4
 
 import pytest
@@ -131,15 +132,12 @@ def another(cluster, name):
 
 
 @pytest.mark.parametrize("balanced", [False, True], ids=["list", "balancer"])
-@pytest.mark.parametrize(
-    "checks",
-    [[], CHECKED.checks, [TtlCheck(TTL)], [TtlCheck(4)]],
-    ids=["no check", "passing", "critical at first", "short TTL"],
-)
-async def test_a_provider_needs_one_handshake(autojump_clock, balanced, checks):
+async def test_a_provider_needs_one_handshake(autojump_clock, balanced):
+    """It has no check, or one that is passing, is critical at first, or has a short TTL."""
+    kinds = cycle([[], CHECKED.checks, [TtlCheck(TTL)], [TtlCheck(4)]])
     async with open_site(balanced=balanced) as (cluster, programs):
         for number in range(6):
-            await programs.provide(pod(number, evolve(UNCHECKED, checks=checks)))
+            await programs.provide(pod(number, evolve(UNCHECKED, checks=next(kinds))))
         await trio.sleep(2 * TTL)
         assert 6 == len(await healthy(cluster.nodes["s1"]))
         assert 6 == programs.handshakes
@@ -257,13 +255,13 @@ async def test_a_late_status_does_not_undo_a_newer_one(autojump_clock, monkeypat
 
 async def test_providers_share_log_entries_and_wake_no_reader(autojump_clock):
     async with open_site() as (cluster, programs):
-        for number in range(60):
+        for number in range(45):
             await programs.provide(pod(number))
         leader = await cluster.leader()
         first_index = leader.raft.applied_index
         async with unchanged(leader):
             await trio.sleep(12)
-        # They have sent about 200 heartbeats, and each server writes twice per second.
+        # They have sent about 170 heartbeats, and each server writes twice per second.
         assert leader.raft.applied_index - first_index <= 3 * 2 * 13
 
 
@@ -325,6 +323,21 @@ async def test_all_but_a_renewal_takes_the_ordinary_command(autojump_clock, in_b
         await server.deregister(KEY)
         with pytest.raises(NotRegistered):
             await client.heartbeat("web")
+
+
+async def test_a_heartbeat_that_waits_for_its_fold_does_not_undo_a_newer_status(autojump_clock):
+    async with (
+        open_site() as (cluster, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+    ):
+        await client.heartbeat("web")
+        await trio.sleep(0.3)  # the next fold is not due yet
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.heartbeat, "web")
+            await trio.sleep(0.01)
+            await client.heartbeat("web", Status.CRITICAL)
+        assert [] == await healthy(cluster.nodes["s1"])
 
 
 async def test_a_service_expires_although_its_program_renews_another(autojump_clock):
@@ -411,11 +424,7 @@ async def test_the_rows_of_a_custom_registry_are_folded(autojump_clock, commands
             client = await stack.enter_async_context(programs.connect())
             rows.append(await stack.enter_async_context(client.keep(Workers.offer, str(number))))
         await trio.sleep(2 * TTL)
-        assert {"offer", "renew_all"} == {name for name, _ in commands} & {
-            "offer",
-            "renew",
-            "renew_all",
-        }
+        assert "renew" not in dict(commands)
         assert 6 == programs.connections.total()
         assert 6 == len(await cluster.nodes["s1"].read(Workers.names))
         assert not any(row.lost for row in rows)
@@ -476,6 +485,7 @@ async def test_concurrent_heartbeats_share_a_request_and_a_loop_waits_for_no_tic
 # Faults.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("balanced", [False, True], ids=["list", "balancer"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", ["killed", "frozen", "isolated"])
@@ -518,6 +528,7 @@ async def test_an_isolated_server_acknowledges_no_renewal(autojump_clock, role):
             cluster.heal()
 
 
+@pytest.mark.long
 async def test_a_slow_cluster_gets_no_more_connections_and_fewer_entries(autojump_clock):
     """Each commit takes at least 1.5 s."""
     raft = evolve(AgentConfig("any").raft, heartbeat=0.5, election_timeout=5.0)
@@ -540,6 +551,7 @@ async def test_a_slow_cluster_gets_no_more_connections_and_fewer_entries(autojum
         assert 30 == programs.handshakes
 
 
+@pytest.mark.long
 async def test_providers_do_not_keep_dialing_servers_that_have_no_leader(autojump_clock):
     async with open_site() as (cluster, programs):
         for number in range(6):

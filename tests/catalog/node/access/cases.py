@@ -27,6 +27,7 @@ from catalog._node.access.server import AccessServer
 from catalog._node.control import AgentControl
 from catalog._node.local.registrar import Registrar
 from catalog._node.lookups import Lookups
+from catalog._node.relay import Relay
 from catalog._node.route import HomeRoute
 from catalog._node.servers.options import ReadOptions
 from catalog._node.subscribers import Subscribers
@@ -36,9 +37,8 @@ from catalog._registry.access.values import AccessRole, AccessRows, Enforcement,
 from catalog._registry.base import BaseRegistry
 from catalog._registry.coordinates import Coordinate, Coordinates
 from catalog._registry.indexes import Indexes
-from catalog._registry.instance_rules import Claim
 from catalog._registry.kept import Holder, Holders
-from catalog._registry.kept_instance import Report
+from catalog._registry.kept_instance import Renewal, Report
 from catalog._registry.kept_services import KeptServices
 from catalog._registry.keys.part import Keys
 from catalog._registry.listing import TableListing
@@ -130,6 +130,7 @@ SESSION = SessionRecord(ID, "node-x", "name-of-session", Behaviour.RELEASE, None
 LOCAL = Service("sv-local", "mine", checks=[TtlCheck(600, id="ttl", notes="note-of-ttl")])
 KEPT = Service("sv-kept", "three", "10.7.0.3", meta={"m": "instance-three"})
 KEPT_KEY = "at-10.7.0.3/three"
+RENEWAL = Renewal(KEPT_KEY, "", 0, Status.PASSING, "")
 DETACHED = SessionRecord(OTHER, "no-agent", ttl=600, node_checks=())
 DATA: list[Any] = [
     *(PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),
@@ -189,7 +190,11 @@ CALLS: dict[str, list[Case]] = {
     OPEN: [case(AgentStatus.info), case(AgentStatus.ready), case(Operator.peers),
            case(Wan.datacenters), case(AgentControl.servers), case(HomeRoute.diagnose),
            case(Tokens.enforcement), case(AccessServer.replication),
-           case(AgentStatus.library_versions), case(Tokens.gossip_services)],
+           case(AgentStatus.library_versions), case(Tokens.gossip_services),
+           # The replica checks these, and a denial is the answer "nothing was done".
+           case(Relay.begin, Service("relayed", address="10.7.0.4"), "dc1", Holder("relayed")),
+           case(Relay.report, KEPT_KEY, Report(), "owner", 1),
+           case(Relay.renew, [RENEWAL], [ID], 0.0)],
     NOBODY: [
         case(AccessServer.bootstrap), case(Tokens.mode), case(Tokens.export),
         case(Tokens.set_mode, None), case(Tokens.set_mode, Mode(Access.WRITE, "dc1")),
@@ -219,7 +224,7 @@ CALLS: dict[str, list[Case]] = {
     "key:read:ka*": [case(Keys.tree, "ka")],
     "service:read:sv-local": [case(Registrar.service, "mine"), case(Registrar.health, "sv-local")],
     "service:write:sv-local": [
-        case(Registrar.register, LOCAL), case(Registrar.claim, Claim(LOCAL)),
+        case(Registrar.register, LOCAL), case(Registrar.claim, LOCAL),
         case(Registrar.drain, "mine"),
         case(Registrar.heartbeat, "mine"), case(Registrar.report, "ttl"),
         case(Registrar.maintain, "mine"), case(Registrar.hold, "mine", "1"),
@@ -227,11 +232,12 @@ CALLS: dict[str, list[Case]] = {
         case(Registrar.deregister_check, "ttl")],
     "service:write:sv-local service:write:new": [
         case(Registrar.register, Service("new", "mine")),
-        case(Registrar.claim, Claim(Service("new", "mine")))],
+        case(Registrar.claim, Service("new", "mine"))],
     "service:write:sv-kept": [
         case(KeptServices.register, KEPT, "dc1", Holder(OTHER), None),
         case(KeptServices.heartbeat, KEPT_KEY, Report()), case(KeptServices.deregister, KEPT_KEY),
-        case(KeptServices.maintain, KEPT_KEY, None),
+        case(KeptServices.begin, KEPT, "dc1", Holder(OTHER)),
+        case(KeptServices.renew_all, [RENEWAL]), case(KeptServices.maintain, KEPT_KEY, None),
         case(KeptServices.drain, KEPT_KEY, terminating=False)],
     "service:write:sv-kept service:write:new": [
         case(KeptServices.register, evolve(KEPT, name="new"), "dc1", None, None)],
@@ -270,7 +276,8 @@ CALLS: dict[str, list[Case]] = {
         case(Tokens.set_role, AccessRole(ID, "new")), case(Tokens.delete_role, ID),
         case(Tokens.set_enforcement, Enforcement()), case(Tokens.accept_primary),
         case(Holders.renew, ID), case(Holders.release, ID),  # there is no such hold
-        case(KeptServices.count_leases), case(BaseRegistry.check_operator),
+        case(Holders.renew_all, [ID]), case(KeptServices.count_leases),
+        case(BaseRegistry.check_operator),
         case(Services.read_node, "node-x"),
         case(Services.read_instance, "node-x", "one"), case(Services.read_check, "node-x", "own")],
 }  # fmt: skip
