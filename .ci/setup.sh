@@ -83,6 +83,14 @@ install_actionlint() {
     fi
 }
 
+# Debian has no package for it. Without micromamba, its test is skipped.
+install_traefik() {
+    if ! command -v traefik >/dev/null && command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$scratch/traefik" --channel conda-forge traefik=3.7.1
+        ln -s "$scratch/traefik/bin/traefik" "$scratch/bin"
+    fi
+}
+
 require_go() {
     command -v go >/dev/null || fail "Install Go 1.26 for the benchmarks, and run this again."
 }

@@ -20,6 +20,7 @@ from catalog._registry.coordinates import Coordinates as Coordinates
 from catalog._registry.indexes import index_of as index_of
 from catalog._registry.indexes import note_change as note_change
 from catalog._registry.indexes import note_end as note_end
+from catalog._registry.instance_rules import Overrides as Overrides
 from catalog._registry.kept_services import KeptServices as KeptServices
 from catalog._registry.keys.part import LOCK_DELAYED as LOCK_DELAYED
 from catalog._registry.keys.part import LOCKED as LOCKED

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 import pytest
 import trio
 
-from catalog import Agent, AgentConfig, Client, Service, Unavailable
+from catalog import Agent, AgentConfig, Client, Service, Unavailable, connect
 from catalog_agent.cli import main
 from catalog_agent.features.events import UserEvents
 from catalog_agent.registry import open_agent
@@ -350,6 +350,32 @@ async def test_the_maintenance_of_one_service_is_shown_alone(run: Run, agent: Ag
     await agent.maintain()
     listed = json.loads((await run("maint", "--service", "api", "--json"))[1])
     assert {"", "api"} == {entry["service"] for entry in listed}
+
+
+async def test_the_overrides_of_absent_instances_are_listed_and_cleared(
+    run: Run, agent: Agent
+) -> None:
+    """One had this agent, and one had none."""
+    async with (
+        connect([agent.address, agent.address]) as provider,
+        provider.registered(Service("web", address="10.0.0.7", port=80)),
+        agent.registered(Service("api")),
+    ):
+        for client, service_id in ((provider, "web"), (agent, "api")):
+            await client.maintain(service_id, reason="repairs")
+            await client.drain(service_id)
+    names = ["api", "at-10.0.0.7-80/web"]
+    listed = json.loads((await run("maint", "--json"))[1])
+    assert [{"service": name, "reason": "repairs"} for name in names] == listed
+    for name in names:
+        assert 0 == (await run("maint", "--disable", "--service", name))[0]
+    assert (0, "nothing is in maintenance\n", "") == await run("maint")
+
+    listed = json.loads((await run("services", "drain", "--json"))[1])
+    assert [{"service": name} for name in names] == listed
+    for name in names:
+        assert 0 == (await run("services", "undrain", name))[0]
+    assert (0, "nothing is drained\n", "") == await run("services", "drain")
 
 
 async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) -> None:

@@ -290,7 +290,7 @@ def test_an_instance_without_an_agent_expires_in_a_younger_cluster(old, new):
     restore(new, old)
     new.do(KeptServices.heartbeat, "at-10.0.0.7/web", Report())
 
-    assert 5.0 == new.state.kept_services.claims.next_expiry()  # the first half of its ten seconds
+    assert 5.0 == new.state.kept_services.next_expiry()  # the first half of its ten seconds
 
 
 def test_a_secondary_index_follows_the_new_log_indexes():

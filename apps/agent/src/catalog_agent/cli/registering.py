@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import sys
+from contextlib import suppress
 from pathlib import Path
-from typing import Literal
+from typing import Final, Literal
 
+import trio
 from cyclopts import App
 
 import catalog
 from catalog import HttpCheck, Service, TcpCheck, TtlCheck
 from catalog.lowlevel import Registrar
-from catalog.parts import Check
+from catalog.parts import Check, KeptServices, Overrides
 from catalog_agent.cli.config_file import load_services
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Address, Index, Name, Names, Pairs, Seconds, at_most_one
 from catalog_agent.exit_status import USAGE, Failure, sentence
+
+SERVERS_SECONDS: Final = 3.0
+"""How long a list waits for the servers' part. The agent's own part must not depend on them."""
 
 services = App(name="services", help="List, register, deregister and drain services.")
 
@@ -104,10 +110,16 @@ async def deregister(id: str, /, *, via: Local = LOCAL) -> None:
 
 
 @services.command
-async def drain(id: str, /, *, via: Local = LOCAL) -> None:
-    """Stop sending new clients to a service."""
-    async with via.connect(one_agent=True) as client:
-        _show_change(via, id, "is draining", await client.drain(id))
+async def drain(id: Name = "", /, *, via: Local = LOCAL) -> None:
+    """Stop sending new clients to a service. Without an ID, list what operators have drained."""
+    async with via.connect(filtered=not id, one_agent=True) as client:
+        if id:
+            _show_change(via, id, "is draining", await client.drain(id))
+            return
+        found = await _overrides(client)
+    names = [name for name, overrides in found.items() if overrides.is_draining]
+    rows = [(name,) for name in names]
+    via.show([{"service": name} for name in names], Table(("service",), rows, "nothing is drained"))
 
 
 @services.command
@@ -150,18 +162,38 @@ async def maint(
 
 
 async def _list_maintenance(client: catalog.Catalog, service: str, via: Local) -> None:
-    found = [
-        (check.service.id if check.service else "", check.state.notes)
+    found = {
+        check.service.id if check.service else "": check.state.notes
         for check in await client.call(Registrar.checks)
         if check.state.kind == "maintenance"
         and (not service or check.service is None or check.service.id == service)
-    ]
-    rows = [(name or "(the node)", reason) for name, reason in found]
+    }
+    for name, overrides in (await _overrides(client, service)).items():
+        if overrides.maintenance is not None:
+            found.setdefault(name, overrides.maintenance)
+    rows = [(name or "(the node)", reason) for name, reason in found.items()]
     subject = f"no service with the ID {service}" if service else "nothing"
     via.show(
-        [{"service": name, "reason": reason} for name, reason in found],
+        [{"service": name, "reason": reason} for name, reason in found.items()],
         Table(("service", "reason"), rows, f"{subject} is in maintenance"),
     )
+
+
+async def _overrides(client: catalog.Catalog, service_id: str = "") -> dict[str, Overrides]:
+    """Return the overrides of the agent's services by ID, and of kept instances by NODE/ID.
+
+    Those of absent instances are included, because the next provider would inherit them.
+    """
+    found: dict[str, Overrides] = {}
+    with suppress(catalog.ProtocolError):  # an agent of 0.11 cannot list them
+        own = await client.call(Registrar.list_overrides)
+        found = {name: overrides for name, overrides in own.items() if service_id in ("", name)}
+    with trio.move_on_after(SERVERS_SECONDS), suppress(catalog.Unavailable):
+        with suppress(catalog.ProtocolError, catalog.ServersNeeded):  # they keep no instances
+            found |= await client.read(KeptServices.list_overrides, service_id)
+        return found
+    sys.stderr.write("catalog: no leader answers, so instances without an agent are not listed\n")
+    return found
 
 
 def _checks(ttl: float | None, http: str | None, tcp: str | None, interval: float) -> list[Check]:
