@@ -1,6 +1,6 @@
 """The rules for an instance, each with and without an agent.
 
-`test_equal_routes` compares the two routes in random histories. This file says which result is right.
+`test_equal_routes` compares the routes in random histories. This file says which result is right.
 """
 
 from __future__ import annotations
