@@ -12,6 +12,7 @@ MUST_HAPPEN = (
     "changes by operators",
     "connections cut",
     "crashes",
+    "folds",
     "isolations",
     "locks acquired",
     "lost machines",
