@@ -10,14 +10,18 @@ from __future__ import annotations
 import gc
 import logging
 import random
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from functools import partial
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
 import catalog
 from benchmarks.node import read_commands
+from benchmarks.registry.light_providers import LightProvider
+from catalog._cluster.config.tls import SecretTls
 from quorum._cli.bench_harness.load import say
 from quorumkit._system import allow_open_files
 
@@ -26,6 +30,8 @@ HEARTBEAT_SECONDS: Final = TTL_SECONDS / 3
 STARTING_MAX: Final = 4
 """The number of providers that start at the same time."""
 FILES_MAX: Final = 65_536
+
+Step: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class Providers:
@@ -45,31 +51,52 @@ class Providers:
                 heard = sum(time >= command["since"] for time in self._heard_at.values())
                 say(ev="count", heartbeats=self._heartbeats, heard=heard)
 
-    def start(self, servers: list[str], secret: str, providers: list[tuple[int, str]]) -> None:
+    def start(
+        self, servers: list[str], secret: str, providers: list[tuple[int, str]], *, light: bool
+    ) -> None:
         """Start providers. Each has a number, which determines its address, and a token."""
+        tls = SecretTls(secret)
         for number, token in providers:
-            self._nursery.start_soon(self._provide, servers, secret, number, token)
+            check = catalog.TtlCheck(TTL_SECONDS, status=catalog.Status.PASSING)
+            address = f"10.0.{number // 256}.{number % 256}"
+            service = catalog.Service("web", address=address, port=8080, checks=[check])
+            if light:
+                provider = LightProvider(service, random.sample(servers, len(servers)), tls, token)
+                self._nursery.start_soon(self._run, number, provider.register, provider.heartbeat)
+            else:
+                connect = partial(catalog.connect, servers, secret=secret, token=token, wait=True)
+                self._nursery.start_soon(self._run_client, number, connect, service)
 
-    async def _provide(self, servers: list[str], secret: str, number: int, token: str) -> None:
-        check = catalog.TtlCheck(TTL_SECONDS, status=catalog.Status.PASSING)
-        address = f"10.0.{number // 256}.{number % 256}"
-        service = catalog.Service("web", address=address, port=8080, checks=[check])
+    async def _run_client(
+        self,
+        number: int,
+        connect: Callable[[], AbstractAsyncContextManager[catalog.Client]],
+        service: catalog.Service,
+    ) -> None:
         async with AsyncExitStack() as stack:
-            async with self._starting:
-                connection = catalog.connect(servers, secret=secret, token=token, wait=True)
-                client, listing = await stack.enter_async_context(connection), None
-                while listing is None:
-                    with suppress(catalog.Unavailable, catalog.Indeterminate):
-                        listing = await stack.enter_async_context(client.registered(service))
-            self._heard_at[number] = monotonic()
-            await trio.sleep(random.uniform(0, HEARTBEAT_SECONDS))
-            while True:
-                sent_at = monotonic()
+            clients: list[catalog.Client] = []
+
+            async def register() -> None:
+                if not clients:
+                    clients.append(await stack.enter_async_context(connect()))
+                await stack.enter_async_context(clients[0].registered(service))
+
+            await self._run(number, register, lambda: clients[0].heartbeat(service.id))
+
+    async def _run(self, number: int, register: Step, heartbeat: Step) -> None:
+        async with self._starting:
+            while number not in self._heard_at:
                 with suppress(catalog.Unavailable, catalog.Indeterminate):
-                    await client.heartbeat(service.id)
-                    self._heartbeats += 1
-                    self._heard_at[number] = sent_at
-                await trio.sleep(max(0.0, sent_at + HEARTBEAT_SECONDS - monotonic()))
+                    await register()
+                    self._heard_at[number] = monotonic()
+        await trio.sleep(random.uniform(0, HEARTBEAT_SECONDS))
+        while True:
+            sent_at = monotonic()
+            with suppress(catalog.Unavailable, catalog.Indeterminate):
+                await heartbeat()
+                self._heartbeats += 1
+                self._heard_at[number] = sent_at
+            await trio.sleep(max(0.0, sent_at + HEARTBEAT_SECONDS - monotonic()))
 
 
 async def main() -> None:

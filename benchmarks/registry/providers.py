@@ -6,6 +6,10 @@ folds its heartbeats into two log entries per second. etcd runs without TLS and 
 control, and its leader renews a lease in memory. The figures at rest include the idle cluster.
 All providers run on this host, so `connections_per_host_max` is raised.
 
+Above 2,000 providers, real clients would need more CPU time than two cores leave them. The
+providers are then light ones, which send the same frames; see `light_providers`. --clients
+overrides that choice.
+
 With --failover, our leader is then killed. With --outage, all of our servers are killed and
 restarted. An instance counts as removed if it is missing afterwards, or has a new `create_index`.
 """
@@ -41,6 +45,7 @@ from quorumkit._tls.secret import new_secret
 
 PROCESSES_MAX: Final = 2
 """The providers are spread over this many processes, or else the servers would get little CPU."""
+REAL_CLIENTS_MAX: Final = 2000
 PATIENCE_SECONDS: Final = 300.0
 COLUMNS: Final = {
     "system": "system",
@@ -64,9 +69,9 @@ NOTE: Final = (
 class Hosts:
     """The processes that run the providers."""
 
-    def __init__(self, fleet: Fleet, tokens: list[str]) -> None:
+    def __init__(self, fleet: Fleet, tokens: list[str], *, light: bool) -> None:
         """`tokens` has the token of each provider."""
-        self._fleet, self._tokens = fleet, tokens
+        self._fleet, self._tokens, self._light = fleet, tokens, light
         self._nodes: list[Node] = []
 
     async def start(self) -> None:
@@ -77,7 +82,11 @@ class Hosts:
             self._nodes.append(node := Node(process, argv, [process.pid]))
             providers = list(enumerate(self._tokens))[first::PROCESSES_MAX]
             await node.tell(
-                cmd="start", servers=fleet.addresses, secret=fleet.secret, providers=providers
+                cmd="start",
+                servers=fleet.addresses,
+                secret=fleet.secret,
+                providers=providers,
+                light=self._light,
             )
         await self.wait_until_heard(since=0.0)
 
@@ -252,13 +261,15 @@ async def measure_ours(options: argparse.Namespace) -> dict[str, Any]:
             await hosts.start()
             before.update(await listed(fleet))
 
-        hosts = Hosts(fleet, await create_tokens(fleet, count, options.tokens))
+        tokens = await create_tokens(fleet, count, options.tokens)
+        hosts = Hosts(fleet, tokens, light=options.clients == "light")
         syncs = lambda: count_syncs(fleet)
         subject = Subject(fleet.servers, start, leader, hosts.cpu, hosts.heartbeats, syncs)
         row = await measure_costs(subject, options)
         row |= await inject_faults(fleet, hosts, options)
         removed = count - len(before & await listed(fleet))
-    return row | {"system": "catalog", "removed": removed}
+    system = "catalog, light clients" if options.clients == "light" else "catalog"
+    return row | {"system": system, "removed": removed}
 
 
 # etcd.
@@ -284,11 +295,14 @@ def main(argv: list[str] | None = None) -> None:
         default="none",
         help="use access control, with one token for all providers or one for each",
     )
+    parser.add_argument("--clients", choices=["real", "light"], help="by default, real ones if few")
     parser.add_argument("--failover", action="store_true", help="without etcd")
     parser.add_argument("--outage", type=float, default=0, metavar="SECONDS", help="without etcd")
     options = parser.parse_args(argv)
     if options.quick:
         options.providers, options.seconds, options.outage = 3, 1, min(options.outage, 1)
+    if options.clients is None:
+        options.clients = "real" if options.providers <= REAL_CLIENTS_MAX else "light"
     measures, note, columns = [measure_ours], NOTE, COLUMNS
     if options.failover or options.outage:
         columns = COLUMNS | FAULT_COLUMNS

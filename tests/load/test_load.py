@@ -40,7 +40,8 @@ def test_all_watches_work_again_after_the_leader_is_killed(options):
     assert (row["disconnected"], row["missed"]) == (0, 0)
 
 
-def test_a_few_providers_stay_listed_when_all_servers_are_restarted():
-    row = benchmark("providers --quick --outage=1")
+@pytest.mark.parametrize("options", ["--tokens=each", "--clients=light"])
+def test_a_few_providers_stay_listed_when_servers_are_killed(options):
+    row = benchmark(f"providers --quick --failover --outage=1 {options}")
 
     assert row["removed"] == 0

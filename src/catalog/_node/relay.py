@@ -21,8 +21,9 @@ import trio
 from attrs import Factory, define
 
 from catalog._cluster.callers import Caller
-from catalog._cluster.rpc.offers import offered
+from catalog._cluster.rpc.offers import CALLER_ADDRESS, offered
 from catalog._node.servers.servers import Servers
+from catalog._registry.access.audit import RELAYED_HOST
 from catalog._registry.instance_rules import Receipt
 from catalog._registry.kept import Holder, Holders
 from catalog._registry.kept_instance import Renewal, Report
@@ -78,10 +79,9 @@ class Relay:
         """Write a block's first claim; see `KeptServices.begin`. `None` means nothing was done."""
         if not self._has_standard("kept_services", KeptServices.register):
             return None
-        async with self._while_usable():
-            receipt: Receipt | None = await self._try_command(
-                caller.token, KeptServices.begin, service, datacenter, holder
-            )
+        receipt: Receipt | None = await self._write_now(
+            caller, KeptServices.begin, service, datacenter, holder
+        )
         return receipt
 
     @offered(to_anyone=True, repeatable=False)
@@ -91,11 +91,8 @@ class Relay:
         """Write a block's new status at once; return false if nothing was done."""
         if not self._has_standard("kept_services", KeptServices.heartbeat):
             return False
-        async with self._while_usable():
-            is_taken = await self._try_command(
-                caller.token, KeptServices.heartbeat, key, report, owner, written_at
-            )
-        return bool(is_taken)
+        arguments = key, report, owner, written_at
+        return bool(await self._write_now(caller, KeptServices.heartbeat, *arguments))
 
     @offered(to_anyone=True)
     async def renew(
@@ -188,6 +185,12 @@ class Relay:
         fold.ended.set()
 
     # Writing.
+
+    async def _write_now(self, caller: Caller, command: Callable[..., Any], *args: object) -> Any:
+        """Write one program's command without a fold; see `_try_command`."""
+        RELAYED_HOST.set(CALLER_ADDRESS.get())  # each call has its own task, and so its own context
+        async with self._while_usable():
+            return await self._try_command(caller.token, command, *args)
 
     async def _try_command(self, token: str, command: Callable[..., Any], *args: object) -> Any:
         """Return a command's result, or `None` if it was denied, refused or is too new."""

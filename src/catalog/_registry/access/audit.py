@@ -12,6 +12,7 @@ import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from io import TextIOWrapper
 from logging import ERROR, WARNING
@@ -37,6 +38,8 @@ NAMES: Final = (
     *("accessor", "policy", "role"),
 )
 """The arguments and fields that name the affected resource."""
+RELAYED_HOST: Final = ContextVar("relayed_host", default="")
+"""The host of the program for which this task of a server sends a command, if there is one."""
 
 
 @frozen
