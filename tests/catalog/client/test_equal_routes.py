@@ -332,7 +332,7 @@ def test_both_routes_agree():
     run_state_machine_as_test(
         BothRoutes,
         settings=settings(
-            max_examples=20,
+            max_examples=settings().max_examples * 2 // 5,  # a mutation test allows more
             stateful_step_count=25,
             deadline=None,
             phases=[Phase.generate],
