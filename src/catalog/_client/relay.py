@@ -22,7 +22,7 @@ from attrs import Factory, define
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.errors import AgentSilent, Unreachable
 from catalog._cluster.rpc.offers import AgentCall, call_of
-from catalog._node.relay import RENEWALS_MAX, TICK_SECONDS, Relay
+from catalog._node.relay import RENEWALS_MAX, Relay
 from catalog._registry.instance_rules import BLOCK_TTL_SECONDS, Receipt
 from catalog._registry.kept import Holder
 from catalog._registry.kept_instance import Renewal, Report
@@ -47,6 +47,8 @@ DELAY_TTL_FRACTION: Final = 1 / 20
 DELAY_IDLE_FRACTION: Final = 1 / 4
 """Nor does it wait longer than this fraction of the time since the previous answer. So a loop that
 sends one heartbeat after the other does not wait a tick for each."""
+DELAY_TIMEOUT_FRACTION: Final = 1 / 4
+"""Nor longer than this fraction of its timeout."""
 SILENCE_TTL_FRACTION: Final = 1 / 3
 SILENCE_SECONDS: Final = (1.0, BLOCK_TTL_SECONDS * SILENCE_TTL_FRACTION)
 """A renewal leaves a server that is silent for that fraction of its TTL, within these bounds."""
@@ -180,7 +182,9 @@ class RelayClient:
     async def _renew(self, request: _Request) -> tuple[list[bool], list[bool]]:
         idle_seconds = trio.current_time() - self.answered_at
         max_delay = min(
-            TICK_SECONDS, DELAY_TTL_FRACTION * request.ttl, DELAY_IDLE_FRACTION * idle_seconds
+            DELAY_TTL_FRACTION * request.ttl,
+            DELAY_IDLE_FRACTION * idle_seconds,
+            DELAY_TIMEOUT_FRACTION * self._timeout,
         )
         call = call_of(Relay.renew, (request.claims, request.holders, max_delay), {}, request.token)
         try:

@@ -198,7 +198,7 @@ class Relay:
             return await self._servers.with_token(token).do(command, *args)
         except (Unavailable, Indeterminate):
             raise
-        except (QuorumError, ValueError):
+        except (QuorumError, TypeError, ValueError):
             return None
 
     @asynccontextmanager
