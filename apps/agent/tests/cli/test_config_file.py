@@ -15,7 +15,13 @@ from catalog._registry.services.checks import HttpCheck, TtlCheck
 from catalog._registry.services.values import Service
 from catalog.errors import ConfigError
 from catalog_agent.addresses import DEFAULT_AGENT
-from catalog_agent.cli.config_file import JOIN_SECONDS, Settings, load_settings, parse_settings
+from catalog_agent.cli.config_file import (
+    JOIN_SECONDS,
+    Settings,
+    load_services,
+    load_settings,
+    parse_settings,
+)
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.registry import open_agent
 
@@ -113,6 +119,17 @@ def test_an_unreadable_config_file_is_named_in_the_error(tmp_path: Path):
             path.write_bytes(content)
         with pytest.raises(ConfigError, match=r"agent\.toml"):
             load_settings(path)
+
+
+@pytest.mark.parametrize("load", [load_settings, load_services])
+@pytest.mark.parametrize("text", ['{"service": {"name": "web"}}', 'service {\n  name = "web"\n}'])
+def test_a_file_of_consul_is_refused_with_the_expected_format(tmp_path: Path, load, text):
+    """The parser's own message names only the position."""
+    path = tmp_path / "web.json"
+    path.write_text(text)
+
+    with pytest.raises(ConfigError, match=r"not valid TOML: .*line 1.*JSON and HCL"):
+        load(path)
 
 
 def test_what_needs_a_restart_is_listed():

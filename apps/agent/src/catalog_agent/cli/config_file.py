@@ -165,7 +165,7 @@ def load_settings(path: Path, *, with_tls: bool = True) -> Settings:
         return parse_settings(read_text_file(path), with_tls=with_tls)
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
-    except ValueError as error:  # includes ConfigError, TOMLDecodeError and UnicodeDecodeError
+    except ValueError as error:  # includes ConfigError and UnicodeDecodeError
         raise ConfigError(f"{path}: {error}") from error
 
 
@@ -177,7 +177,7 @@ def load_services(path: Path) -> tuple[Service, ...]:
 
     """
     try:
-        table = tomllib.loads(read_text_file(path))
+        table = _parse_toml(read_text_file(path))
         services = tuple(
             _parse_service(entry) for entry in _tables(table.pop("service", []), "service")
         )
@@ -191,9 +191,18 @@ def load_services(path: Path) -> tuple[Service, ...]:
     return services
 
 
+def _parse_toml(text: str) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(
+            f"this is not valid TOML: {error}. Rewrite Consul's JSON and HCL files in TOML"
+        ) from error
+
+
 def parse_settings(text: str, *, with_tls: bool = True) -> Settings:
     """Read the text of a configuration file; raise `ValueError` if it is invalid."""
-    table = tomllib.loads(text)
+    table = _parse_toml(text)
     refuse_renamed(AgentConfig, table, FILE, error=ConfigError)
     if "tls" in table:
         files = _from_table(TlsTable, table["tls"], "[tls]")
