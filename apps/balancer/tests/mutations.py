@@ -63,6 +63,18 @@ def probe_waits_for_its_body(patch):
     patch.setattr(pool.Pool, "answered", lambda *_, **__: None)
 
 
+@caught_by(named("test_after_a_stalled_body_a_probe_counts_when_it_ends"))
+def head_ends_every_ejection(patch):
+    """An instance whose bodies stall returns after each probe."""
+    patch.setattr(outliers, "STALL_MARGIN", 0.0)
+
+
+@caught_by(named("test_requests_leave_a_zone_in_which_all_of_them_fail[abcde-None]"))
+def sick_zone_keeps_requests(patch):
+    """The instances of a zone are compared only with each other, so none is an outlier."""
+    patch.setattr(OutlierDetector, "_bypassed_tiers", lambda _: set())
+
+
 MUTATIONS = {
     mutation.name: mutation for mutation in list(vars().values()) if isinstance(mutation, Mutation)
 }

@@ -377,6 +377,53 @@ def test_a_probe_that_fails_in_its_head_or_its_body_doubles_the_ejection_once(he
     assert {"a", "b"} == set(send(pool, 10, now=3))
 
 
+def stream(pool, *, now):
+    """Begin a request to the only instance, which sends a good head at once."""
+    attempt = pool.start(now=now)
+    pool.answered(attempt, now=now)
+    return attempt
+
+
+def test_after_a_stalled_body_a_probe_counts_when_it_ends():
+    """An instance whose backend hangs still sends heads."""
+    pool = pool_of("a")
+    pool.finish(stream(pool, now=0), now=60, failure="timeout")
+
+    probe = stream(pool, now=61)
+    assert "a" == ejected(pool)
+    pool.finish(probe, now=71)
+    assert "" == ejected(pool)
+
+
+@pytest.mark.parametrize(
+    ("lasted", "is_probe", "probation"),
+    [(20, False, 25), (86400, False, 75), (400, True, 500), (86400, True, 750)],
+)
+def test_after_a_stalled_body_an_endless_probe_must_outlast_it(lasted, is_probe, probation):
+    """An old stream that breaks does not keep its instance ejected for just as long."""
+    pool = pool_of("a")
+    if is_probe:
+        send(pool, 1, failing="a")
+    pool.finish(stream(pool, now=1), now=1 + lasted, failure="timeout")
+    began = lasted + 10
+    stream(pool, now=began)
+
+    stream(pool, now=began + probation - 1)
+    assert "a" == ejected(pool)
+    stream(pool, now=began + probation)
+    assert "" == ejected(pool)
+
+
+def test_an_abandoned_probe_does_not_outlast_a_stalled_body():
+    pool = pool_of("a")
+    pool.finish(stream(pool, now=0), now=20, failure="timeout")
+    pool.finish(stream(pool, now=21), now=22, failure=None)
+
+    stream(pool, now=100)
+
+    assert "a" == ejected(pool)
+
+
 def test_ten_ejections_a_minute_are_logged_and_so_are_their_returns():
     """The others are logged later if they last."""
     names = "abcdefghijkl"
@@ -413,6 +460,70 @@ def test_nearer_data_centres_come_first():
         send(pool, 1, failing=[preferred.name])
 
     assert {"dc3"} == set(send(pool, 5))
+
+
+def zoned(nearby, *others, **settings):
+    """Return a pool that prefers the instances in `nearby`."""
+    zone = {"zone": "a", "region": "north"}
+    preferred = (endpoint(name, meta={**zone, "rack": name}) for name in nearby)
+    return pool_of(*preferred, *others, prefer_meta=zone, **settings)
+
+
+def test_preferred_instances_come_first_within_each_data_centre():
+    """An instance needs all of the preferred items."""
+    pool = zoned(
+        "a",
+        endpoint("b", meta={"region": "north"}),
+        endpoint("c", meta={"zone": "a", "region": "north"}, priority=1),
+        endpoint("d", priority=1),
+    )
+    for name in "abcd":
+        assert {name} == set(send(pool, 5))
+        send(pool, 1, failing=name)
+
+
+@pytest.mark.parametrize("key", [None, "tenant"])
+@pytest.mark.parametrize("nearby", ["a", "ab", "abcde"])
+def test_requests_leave_a_zone_in_which_all_of_them_fail(nearby, key):
+    """The zone may have most instances, and they all give the same error."""
+    pool = zoned(nearby, "z", ejection=600, ejection_max=600)
+
+    names = answer(pool, 200, dict.fromkeys(nearby, 1), key=key)
+
+    assert 200 - names["z"] <= 6 * len(nearby)
+    assert nearby == ejected(pool)
+
+
+def test_requests_leave_a_data_centre_in_which_all_of_them_fail():
+    pool = pool_of(*"abc", endpoint("z", priority=1), ejection=600, ejection_max=600)
+
+    assert answer(pool, 200, dict.fromkeys("abc", 1))["z"] > 180
+
+
+def test_requests_stay_in_their_zone_while_one_of_its_instances_works():
+    assert "z" not in answer(zoned("ab", "z"), 2000, {"a": 1})
+
+
+def test_an_error_of_all_zones_keeps_requests_in_theirs_until_another_recovers():
+    """The other zone is tried again from time to time, because nothing else shows its recovery."""
+    pool = zoned("abc", "z", ejection_max=2)
+    assert answer(pool, 150, dict.fromkeys("abcz", 1))["z"] == 5
+    assert "" == ejected(pool)
+
+    assert answer(pool, 1000, dict.fromkeys("abc", 1))["z"] > 700
+
+
+def test_the_last_attempt_of_a_request_leaves_the_preferred_zone():
+    """It stays in its data centre."""
+    for other, expected in [(endpoint("z"), "z"), (endpoint("z", priority=1), "abcd")]:
+        pool = zoned("abcd", other)
+        attempts = [pool.start(now=0)]
+        for _ in range(2):
+            assert attempts[-1].endpoint.name in "abcd"
+            pool.finish(attempts[-1], now=0, failure="status 503", kind=Failure.SERVER_ERROR)
+            attempts.append(pool.retry(attempts, now=0))
+
+        assert attempts[-1].endpoint.name in expected
 
 
 def test_an_error_says_why_each_instance_was_not_used():

@@ -327,8 +327,7 @@ class Pick:
             self._balancer._in_flight[attempt.endpoint.address] += 1
 
     def _answered(self, failure: str) -> None:
-        attempt = self._current_attempt
-        if attempt is not None and attempt.state.health.ejected:  # most responses need no lock
+        if (attempt := self._current_attempt) is not None:
             with self._balancer._locked() as pool:
                 pool.answered(attempt, now=time.monotonic(), failure=failure)
 

@@ -66,7 +66,7 @@ class Exchange(Pick):
         return self.retry(failure, safe=self.is_repeatable or not sent)
 
     def note_head(self, status: int) -> None:
-        """Record the head of a response, before any of its body is read. It decides a probe."""
+        """Record the head of a response, before any of its body is read. It may decide a probe."""
         self._answered("" if status < 500 else f"status {status}")
 
     def retry_status(self, status: int) -> bool:

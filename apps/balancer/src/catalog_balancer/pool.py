@@ -5,7 +5,8 @@ A request goes to an instance that passes three filters:
 1. The registry reports it as usable, and it has the wanted tags and metadata.
 2. It is not ejected (see `outliers`), or its probe is due. If all instances are ejected, the fault
    is probably ours or the request's, so all of them are used.
-3. No remaining instance is in a nearer data centre.
+3. No remaining instance is in a lower tier. Tiers are ordered by the distance of their data centre,
+   and within a data centre, the instances with the preferred metadata come first.
 
 The policy then chooses among these instances.
 """
@@ -27,7 +28,7 @@ from attrs import define, field, frozen
 from attrs.validators import ge, gt, in_, instance_of, optional
 
 from catalog import QuorumError
-from catalog_balancer.outliers import Failure, Health, OutlierDetector
+from catalog_balancer.outliers import Failure, Health, OutlierDetector, Tier
 from quorumkit import format_address
 
 LATENCY_WEIGHT: Final = 0.3
@@ -76,6 +77,9 @@ class BalancerConfig:
     """Only instances with all of these tags are used; as in DNS, their case is ignored."""
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     """Only instances with all of these items in their metadata are used."""
+    prefer_meta: Mapping[str, str] = field(factory=dict, hash=False)
+    """Instances with all of these items in their metadata are preferred, as in `{"zone": "a"}`. The
+    other instances of the data centre get requests only if the preferred ones fail or are gone."""
     other_datacenters: bool = True
     """Fail over to the nearest other data centre when no local instance is left."""
     wait: float | None = field(default=None, validator=optional(ge(0)))
@@ -162,6 +166,8 @@ class Attempt:
     epoch: int
     """The outcome counts only while the instance's `Health.epoch` has this value."""
     has_key: bool = False
+    has_good_head: bool = False
+    """True once the head of a response has arrived, unless it reported a server error."""
     is_charged: bool = False
     """True once a failure of this attempt has counted against the instance."""
 
@@ -206,8 +212,6 @@ class Pool:
         """The instances that pass filter 1."""
         self._rotation = _Rotation(())
         """The instances that pass all filters, until the time `_rotation_until`."""
-        self._has_fallbacks = False
-        """True if filter 3 has removed instances."""
         self._round_robin = random.getrandbits(32)
         """A random start, so that consumers that start together choose different instances."""
         self._shift = random.getrandbits(32)
@@ -228,6 +232,8 @@ class Pool:
             if state.endpoint.problem and not endpoint.problem:
                 self._outliers.restore(state.health)  # the registry has seen it recover
             state.endpoint = endpoint
+            is_preferred = self.config.prefer_meta.items() <= endpoint.meta.items()
+            state.health.tier = Tier(endpoint.priority, lacks_preferred_meta=not is_preferred)
         names = Counter(name for name, _, _ in self._states)
         for (name, _, _), other in self._states.items():
             other.hashed = f"{name}\0{other.endpoint.address if names[name] > 1 else ''}".encode()
@@ -262,9 +268,10 @@ class Pool:
         failed = {
             attempt.endpoint.address for attempt in earlier
         }  # several IDs may have one address
-        choices = self._filter(
-            [state for state in left if state.endpoint.address not in failed] or left, now
-        )
+        left = [state for state in left if state.endpoint.address not in failed] or left
+        choices = self._filter(left, now)
+        if len(earlier) + 1 == self.config.attempts_max:
+            choices = _fallbacks(left, tried, now) or choices
         self._refill_retry_budget(now, 0.0)
         if not choices or len(earlier) >= self.config.attempts_max:
             if all(attempt.is_charged for attempt in earlier):
@@ -278,15 +285,20 @@ class Pool:
         return self._begin_attempt(_Rotation(choices), self._random.getrandbits(32), key, now)
 
     def answered(self, attempt: Attempt, *, now: float, failure: str = "") -> None:
-        """Record the head of a response, which decides a probe: its body may stream for hours.
+        """Record the head of a response, which may decide a probe: its body can stream for hours.
 
         `failure` describes a server error. The attempt must still be passed to `finish`.
         """
         health = attempt.state.health
-        if health.ejected and attempt.epoch == health.epoch:
+        attempt.has_good_head = not failure
+        if not health.ejected or attempt.epoch != health.epoch:
+            return
+        self._rotation_until = -inf
+        if failure:
             self._judge(attempt, failure, Failure.SERVER_ERROR, now)
-            if not failure:
-                attempt.epoch = health.epoch  # a body that breaks ejects the instance again
+        elif self._outliers.head_ends_ejection(health, now=now):
+            self._outliers.succeeded(health, now=now)
+            attempt.epoch = health.epoch  # a body that breaks ejects the instance again
 
     def finish(
         self,
@@ -315,8 +327,9 @@ class Pool:
         if failure == "" or took > (UNMEASURED_SECONDS if is_first else state.latency):
             self._record_latency(state, took, now)
         if failure is None:
+            self._outliers.abandoned(health, is_probe=attempt.is_probe, now=now)
             if attempt.is_probe:
-                health.probe_at, self._rotation_until = now + health.duration, -inf
+                self._rotation_until = -inf
             return
         state.error_rate += ERROR_WEIGHT * (bool(failure) - state.error_rate)
         self._judge(attempt, failure, kind, now)
@@ -392,11 +405,13 @@ class Pool:
             self._outliers.succeeded(health, now=now)
             return
         attempt.state.failure, attempt.is_charged = failure, True
-        # With one key, the other instances get no requests either, and so they are a reserve.
-        fails_alone = attempt.has_key and self._outliers.fails_alone(health, now)
-        has_reserve = self._has_fallbacks or fails_alone
         self._outliers.failed(
-            health, kind, is_probe=attempt.is_probe, has_reserve=has_reserve, now=now
+            health,
+            kind,
+            is_probe=attempt.is_probe,
+            has_key=attempt.has_key,
+            body_seconds=now - attempt.started if attempt.has_good_head else 0.0,
+            now=now,
         )
 
     def _record_latency(self, state: _State, took: float, now: float) -> None:
@@ -410,14 +425,13 @@ class Pool:
             state.health.probe_at for state in self._usable if not _is_selectable(state.health, now)
         ]
         self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
-        self._has_fallbacks = len(choices) + len(waiting) < len(self._usable)
         self._rotation_epoch = self._outliers.epoch
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
         """Apply the filters 2 and 3."""
         left = [state for state in usable if _is_selectable(state.health, now)] or usable
-        priority = min((state.endpoint.priority for state in left), default=0)
-        return [state for state in left if state.endpoint.priority == priority]
+        tier = min((state.health.tier for state in left), default=Tier())
+        return [state for state in left if state.health.tier == tier]
 
     def _begin_attempt(
         self, rotation: _Rotation, turn: int, key: str | bytes | None, now: float
@@ -475,6 +489,20 @@ def _is_host(text: str) -> bool:
 def _is_selectable(health: Health, now: float) -> bool:
     """Return whether an instance is not ejected, or may get its probe."""
     return not health.ejected or health.probe_at <= now
+
+
+def _fallbacks(left: Iterable[_State], tried: Collection[_State], now: float) -> list[_State]:
+    """Return the other instances of the data centre, if a request has tried only preferred ones.
+
+    They get its last attempt, because the preferred instances may share the cause of the failure.
+    """
+    last_tier = max(state.health.tier for state in tried)
+    if last_tier.lacks_preferred_meta:
+        return []
+    tier = Tier(last_tier.priority, lacks_preferred_meta=True)
+    return [
+        state for state in left if state.health.tier == tier and _is_selectable(state.health, now)
+    ]
 
 
 def _pick_by_hash(choices: Sequence[_State], key: bytes) -> _State:
