@@ -265,6 +265,27 @@ def test_the_head_of_a_response_decides_a_probe(adapter, agent, provide, body, c
     assert all(":" not in getattr(record, "reason", "") for record in caplog.records)  # no URL
 
 
+@pytest.mark.long
+def test_an_instance_whose_body_has_stalled_does_not_return_with_a_head(adapter, agent, provide):
+    """It returns once a whole response has arrived."""
+    a = provide("a", "endless stream")
+    config = BalancerConfig(wait=TEST_TIMEOUT, ejection=0.001)
+    with Balancers(agent.address, config=config) as balancers:
+        with adapter(balancers, timeout=1.0) as send:
+            assert "error" == outcome(send, "POST", "http://web/")
+        with adapter(balancers) as send, ThreadPoolExecutor() as threads:
+            probe = threads.submit(outcome, send, "POST", "http://web/")
+            wait_until(lambda: len(a.seen) == 2)
+            time.sleep(0.1)  # for its head to arrive
+            while_streaming = ejected(balancers)
+            a.may_close.set()
+            assert ("a", "error") == (while_streaming, probe.result())
+
+            a.fault = None
+            assert 200 == outcome(send, "POST", "http://web/")
+            assert "" == ejected(balancers)
+
+
 def test_an_instance_that_answers_with_errors_is_ejected(adapter, balancers, provide):
     """It takes several errors, while the other instance has none."""
     provide("a", 500)
@@ -580,6 +601,19 @@ def test_httpx_closes_the_spare_connections_after_a_burst(balancers, provide, li
             response.read()
 
         wait_until(lambda: http.get("http://web/") and len({*a.opened[:5]} & {*a.closed}) >= closed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("adapter", ADAPTERS[:4], ids=lambda adapter: adapter.__name__)
+def test_httpx_drops_an_idle_connection_before_uvicorn_would(adapter, balancers, provide):
+    """That server closes it after 5 s, and a request that was sent at that moment would fail."""
+    a = provide("a")
+    with adapter(balancers, TEST_TIMEOUT) as send:
+        send("GET", "http://web/")
+        time.sleep(4.2)
+        send("GET", "http://web/")
+
+    assert 2 == len(a.opened)
 
 
 def test_httpx_closes_expired_connections_before_a_long_stream(balancers, provide):

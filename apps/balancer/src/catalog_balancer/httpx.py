@@ -17,7 +17,7 @@ class Transport(httpx_common.SyncTransport, httpx.BaseTransport):
         balancers: the source of the instances.
         settings: passed to `httpx.HTTPTransport`, such as `verify`, `proxy` and `limits`.
             `max_connections` limits active connections across all instances; each instance keeps
-            its own idle connections.
+            its own idle connections, by default for 4 s.
 
     """
 

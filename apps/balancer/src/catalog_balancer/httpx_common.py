@@ -26,6 +26,9 @@ IN_FLIGHT_MAX: Final = 100
 """The default of `Limits.max_connections` in both libraries."""
 _IDLE_MAX: Final = 20
 """The default of `Limits.max_keepalive_connections` in both libraries."""
+_IDLE_SECONDS: Final = 4.0
+"""Our default of `Limits.keepalive_expiry`. uvicorn closes an idle connection after 5 s, so a
+request that reused one at that moment would fail."""
 UNLIMITED: Final = 1 << 30
 
 
@@ -40,14 +43,16 @@ class _Transport:
         verify, cert = settings.pop("verify", True), settings.pop("cert", None)
         tls = self.library.create_ssl_context(verify, cert, trust_env)  # once, because it is slow
         self._balancers = balancers
-        self._make = partial(kind, **settings, verify=tls)
+        self._limits = settings.pop("limits", None) or self.library.Limits(
+            max_connections=IN_FLIGHT_MAX,
+            max_keepalive_connections=_IDLE_MAX,
+            keepalive_expiry=_IDLE_SECONDS,
+        )
+        self._make = partial(kind, **settings, limits=self._limits, verify=tls)
         self._direct = self._make()
         is_own_route = settings.get("proxy") or settings.get("uds")
         self._proxies = getproxies() if trust_env and not is_own_route else {}
         self._proxy_transports: dict[str, Any] = {}
-        self._limits = settings.get("limits") or self.library.Limits(
-            max_connections=IN_FLIGHT_MAX, max_keepalive_connections=_IDLE_MAX
-        )
         self._in_flight_max = self._limits.max_connections
         if self._in_flight_max is None or settings.get("http2"):  # its connections are shared
             self._in_flight_max = UNLIMITED
