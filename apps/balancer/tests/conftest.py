@@ -3,6 +3,8 @@
 import asyncio
 import os
 import ssl
+import subprocess
+import sys
 import threading
 import time
 from contextlib import contextmanager
@@ -30,6 +32,15 @@ ERRORS = (
     aiohttp.ClientError,
 )
 TEST_TIMEOUT = 60.0
+MORE_SERVERS = (
+    "granian==3.0.0",
+    "uvloop==0.24.0",
+    "fastapi-cli==0.0.35",
+    "rich-toolkit==0.20.6",
+    "shellingham==1.5.4",
+    "typer==0.36.0",
+)
+"""These stay out of the tests' environment, where uvloop would replace asyncio in every server."""
 
 
 def wait_until(holds):
@@ -158,6 +169,15 @@ def no_proxies(monkeypatch):
 @pytest.fixture(params=ADAPTERS, ids=lambda adapter: adapter.__name__)
 def adapter(request):
     return partial(request.param, timeout=TEST_TIMEOUT)
+
+
+@pytest.fixture(scope="session")
+def more_servers(tmp_path_factory):
+    """Install `MORE_SERVERS`, and return their directory for `PYTHONPATH`."""
+    directory = str(tmp_path_factory.mktemp("servers"))
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile"]
+    subprocess.run([*pip, "--target", directory, *MORE_SERVERS], check=True)
+    return directory
 
 
 @pytest.fixture

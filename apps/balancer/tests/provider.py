@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import time
 
 from catalog import Service, TtlCheck
@@ -18,6 +19,13 @@ async def answer(scope, receive, send):
     if scope["path"] == "/fork" and not os.fork():
         time.sleep(600)  # noqa: ASYNC251 - the child must not run the loop
         os._exit(0)
+    if scope["path"] == "/stream":
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"hello", "more_body": True})
+        await asyncio.Event().wait()
+    if scope["path"].startswith("/handle/"):
+        number = signal.Signals[scope["path"].removeprefix("/handle/")]
+        asyncio.get_running_loop().add_signal_handler(number, os._exit, 7)
     port = os.environ["PORT"].encode() if scope["path"] == "/" else b"%d" % os.getpid()
     headers = [(b"content-length", b"%d" % len(port))]
     await send({"type": "http.response.start", "status": 200, "headers": headers})

@@ -4,17 +4,22 @@ import asyncio
 import re
 import socket
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from itertools import count
 
 import pytest
+import trio
 from attrs import evolve
 
-from apps.balancer.tests.conftest import event_loop, wait_until
+from apps.balancer.tests.conftest import TEST_TIMEOUT, event_loop, wait_until
 from catalog import (
     AccessConfig,
     AgentConfig,
     Catalog,
     Service,
+    Status,
     TcpCheck,
     TtlCheck,
     blocking,
@@ -22,6 +27,7 @@ from catalog import (
 from catalog._node.local.persistence import REGISTRATIONS
 from catalog.lowlevel import Registrar
 from catalog_balancer import Registered, asgi
+from quorumkit import free_ports
 
 
 async def nothing(_scope, _receive, _send):
@@ -227,3 +233,223 @@ def test_a_service_without_an_address_is_not_listed_at_a_remote_server(
         wait_until(lambda: "give it an `address`" in caplog.text)
         assert not agent.lookup("web", healthy=False).instances
     assert 1 == caplog.text.count("give it an `address`")
+
+
+def test_a_server_in_another_thread_gets_one_warning_that_it_cannot_drain(agent, port, caplog):
+    with serving(Registered(nothing, Service("web", port=port), agent=agent.address)):
+        wait_until(lambda: agent.lookup("web").instances)
+
+    assert 1 == caplog.text.count("only the main thread can handle SIGTERM")
+
+
+def test_an_instance_is_listed_only_while_its_port_is_open(agent, monkeypatch):
+    """The server does not listen through asyncio, so only a connection can show that."""
+    monkeypatch.setattr(asgi, "PORT_CHECK_SECONDS", 0.05)
+    (port,) = free_ports(1)
+    with serving(Registered(nothing, Service("web", port=port), agent=agent.address)):
+        for _ in range(2):
+            with socket.create_server(("127.0.0.1", port)):
+                wait_until(lambda: agent.lookup("web").instances)
+            wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+
+
+def test_a_worker_leaves_when_it_closes_its_copy_of_a_shared_socket(agent, monkeypatch):
+    """The master's copy keeps the port open, but nobody accepts the connections."""
+    monkeypatch.setattr(asgi, "PORT_CHECK_SECONDS", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as shared:
+        service = Service("web", port=shared.getsockname()[1])
+        with serving(Registered(nothing, service, agent=agent.address)) as loop:
+            wait_until(lambda: agent.lookup("web").instances)
+            listening = loop.create_server(asyncio.Protocol, sock=shared.dup())
+            server = asyncio.run_coroutine_threadsafe(listening, loop).result()
+            loop.call_soon_threadsafe(server.close)
+
+            wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+
+
+# The argument `healthy`.
+
+
+def checked(agent, port, healthy, ttl=0.6):
+    """Return an application with a health check, whose heartbeats are frequent."""
+    service = Service("web", port=port, checks=[TtlCheck(ttl)])
+    return Registered(nothing, service, healthy=healthy, agent=agent.address)
+
+
+def wait_for_check(agent, status, output=""):
+    def reports():
+        instances = agent.lookup("web", healthy=False).instances
+        return [(check.status, check.output) for found in instances for check in found.checks]
+
+    wait_until(lambda: reports() == [(status, output)])
+
+
+@pytest.mark.parametrize("kind", ["def", "async def", "lambda that returns a coroutine"])
+def test_the_application_decides_whether_it_is_healthy(agent, port, caplog, kind):
+    """The reason is the check's output, and is logged once."""
+    answer: object = False
+    threads = set()
+
+    def healthy():
+        threads.add(threading.current_thread())
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    async def healthy_async():
+        return healthy()
+
+    functions = {"def": healthy, "async def": healthy_async}
+    function = functions.get(kind, lambda: healthy_async())  # noqa: PLW0108 - the case under test
+    with serving(checked(agent, port, function)) as loop:
+        wait_for_check(agent, Status.CRITICAL, "`healthy` returned False")
+        answer = True
+        wait_for_check(agent, Status.PASSING)
+        answer = OSError("no database")
+        wait_for_check(agent, Status.CRITICAL, "`healthy` raised OSError: no database")
+        loop_thread = asyncio.run_coroutine_threadsafe(current_thread(), loop).result()
+
+    assert (kind != "def") == (loop_thread in threads)
+    assert 1 == caplog.text.count("'web' is critical, because `healthy` returned False")
+    assert "'web' is healthy" in caplog.text
+
+
+async def current_thread():
+    return threading.current_thread()
+
+
+@pytest.mark.long
+def test_an_instance_that_was_unhealthy_for_long_returns(agent, port, monkeypatch):
+    """The agent has removed it meanwhile."""
+    monkeypatch.setattr(asgi, "TTL_SECONDS", 1.0)
+    monkeypatch.setattr(asgi, "REMOVE_SECONDS", 1.0)
+    is_ready = threading.Event()
+    service = Service("web", port=port)
+    with serving(Registered(nothing, service, healthy=is_ready.is_set, agent=agent.address)):
+        wait_until(lambda: agent.lookup("web", healthy=False).instances)
+        wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+        is_ready.set()
+
+        wait_until(lambda: agent.lookup("web").instances)
+
+
+def test_an_instance_is_not_healthy_before_the_application_says_so(agent, port, monkeypatch):
+    """Its model is still loading. Here the first heartbeat is lost."""
+
+    async def lost(*_):
+        pass
+
+    monkeypatch.setattr(Catalog, "heartbeat", lost)
+    app = Registered(nothing, Service("web", port=port), healthy=lambda: False, agent=agent.address)
+    with serving(app):
+        wait_until(lambda: agent.lookup("web", healthy=False).instances)
+
+        assert not agent.lookup("web").instances
+
+
+@pytest.mark.long
+def test_a_function_that_hangs_is_not_called_again_until_it_returns(agent, port):
+    """Each call would take another thread."""
+    calls = []
+    released = threading.Event()
+
+    def healthy():
+        calls.append(None)
+        return released.wait(TEST_TIMEOUT)
+
+    with serving(checked(agent, port, healthy)):
+        wait_for_check(agent, Status.CRITICAL, "`healthy` did not return within 0.2 s")
+        time.sleep(1.0)
+        assert 1 == len(calls)
+        released.set()
+        wait_for_check(agent, Status.PASSING)
+
+
+@pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
+def test_an_async_function_that_hangs_is_cancelled(agent, port, library):
+    """The next call raises an error, and later ones succeed."""
+    calls = count()
+    cancelled = threading.Event()
+
+    async def healthy():
+        call = next(calls)
+        if call == 0:
+            try:
+                await library.Event().wait()
+            finally:
+                cancelled.set()
+        return 1 / (call - 1)
+
+    run = serving if library is asyncio else serving_with_trio
+    with run(checked(agent, port, healthy)):
+        wait_until(cancelled.is_set)
+        wait_for_check(agent, Status.PASSING)
+
+
+@contextmanager
+def serving_with_trio(app):
+    is_over = threading.Event()
+    messages = ["lifespan.shutdown", "lifespan.startup"]
+
+    async def receive():
+        if len(messages) == 1:
+            await trio.to_thread.run_sync(is_over.wait)
+        return {"type": messages.pop()}
+
+    async def send(_message):
+        pass
+
+    with ThreadPoolExecutor() as threads:
+        server = threads.submit(trio.run, app, {"type": "lifespan"}, receive, send)
+        try:
+            yield
+        finally:
+            is_over.set()
+        server.result()
+
+
+def test_the_status_alternates_if_workers_disagree(agent, port):
+    """The latest heartbeat decides."""
+    with (
+        serving(checked(agent, port, lambda: True, ttl=0.9)),
+        serving(checked(agent, port, lambda: False)),
+    ):
+        for _ in range(2):
+            wait_for_check(agent, Status.PASSING)
+            wait_for_check(agent, Status.CRITICAL, "`healthy` returned False")
+
+
+@contextmanager
+def serving_without_agent(agent, healthy):
+    """The server is on another address than the service, so it is not the service's agent."""
+    with socket.create_server(("127.0.0.2", 0)) as listening:
+        port = listening.getsockname()[1]
+        service = Service("web", address="127.0.0.2", port=port, checks=[TtlCheck(3)])
+        with serving(Registered(nothing, service, healthy=healthy, agent=agent.address)):
+            yield
+
+
+@pytest.mark.long
+def test_an_application_without_an_agent_decides_whether_it_is_healthy(agent):
+    is_ready = threading.Event()
+    with serving_without_agent(agent, is_ready.is_set):
+        wait_until(lambda: agent.lookup("web", healthy=False).instances)
+        assert not agent.lookup("web").instances
+
+        is_ready.set()
+        wait_for_check(agent, Status.PASSING)
+        assert "at-127.0.0.2" == agent.lookup("web").instances[0].node.name
+
+        is_ready.clear()
+        wait_for_check(agent, Status.CRITICAL, "`healthy` returned False")
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, reason="the servers store an output only if the status changes")
+def test_an_application_without_an_agent_shows_why_it_has_never_been_healthy(agent):
+    calls = []
+    with serving_without_agent(agent, lambda: calls.append(None)):
+        wait_until(lambda: len(calls) > 2)
+        (instance,) = agent.lookup("web", healthy=False).instances
+
+    assert ["`healthy` returned None"] == [check.output for check in instance.checks]

@@ -27,6 +27,7 @@ LONG_TIMEOUTS = {
     "uvicorn": ["--timeout-keep-alive=600", "--timeout-worker-healthcheck=20"],
     "gunicorn": ["--keep-alive=600", "--timeout=600", "--graceful-timeout=600"],
     "hypercorn": ["--keep-alive=600", "--graceful-timeout=600"],
+    "granian": [],
 }
 """With their defaults, servers on a loaded machine kill workers, and close connections in use.
 uvicorn may also wait for the whole health check of a worker that ends, so that is below
@@ -35,8 +36,8 @@ uvicorn may also wait for the whole health check of a worker that ends, so that 
 
 
 @pytest.fixture
-def start(tmp_path):
-    """Start a provider; return its process and its port."""
+def start(tmp_path, request):
+    """Start a provider; return its process and its port. `server` may end with `uvloop`."""
     processes = []
 
     def start(agent, *flags, server="uvicorn"):
@@ -44,16 +45,23 @@ def start(tmp_path):
         here = Path(__file__).parent
         module = server.split()[0]
         line = [sys.executable, "-m", module, "--log-level=warning", *LONG_TIMEOUTS[module], *flags]
-        if server == "uvicorn":
+        has_uvloop = server.endswith("uvloop")
+        if module == "uvicorn":
             line += ["--factory", "provider:app", f"--port={port}", f"--app-dir={here}"]
-        elif server == "hypercorn":
+        elif module == "hypercorn":
             line += [f"{here}/provider:app()", f"--bind=127.0.0.1:{port}"]
             line += [] if flags else ["--workers=0"]
+            line += ["--worker-class=uvloop"] if has_uvloop else []
+        elif module == "granian":
+            line += ["--interface=asgi", "--factory", f"--port={port}", f"--working-dir={here}"]
+            line += [f"--loop={'uvloop' if has_uvloop else 'asyncio'}", "provider:app"]
         else:
-            worker = "asgi" if server == "gunicorn asgi" else "uvicorn.workers.UvicornWorker"
+            worker = "asgi" if "asgi" in server else "uvicorn.workers.UvicornWorker"
             line += ["provider:app()", f"--bind=127.0.0.1:{port}", f"--pythonpath={here}"]
             line += [f"--worker-class={worker}"]
         settings = {"CATALOG_AGENT": agent, "PORT": str(port), "POSTS": str(tmp_path / "posts")}
+        if has_uvloop or module == "granian":  # uvicorn and gunicorn use uvloop if they find it
+            settings["PYTHONPATH"] = request.getfixturevalue("more_servers")
         processes.append(subprocess.Popen(line, env=os.environ | settings, start_new_session=True))
         return processes[-1], port
 
@@ -214,12 +222,86 @@ def test_a_killed_worker_is_critical_although_its_child_lives(start, agent, monk
     wait_until(lambda: not agent.lookup("web").instances)
 
 
-def test_a_worker_of_hypercorn_says_that_it_cannot_drain(start, agent, capfd):
-    """Its master stops it without a signal."""
-    start(agent.address, "--workers=1", server="hypercorn")
+@pytest.mark.parametrize("flags", [["--workers=1"], ["--workers=0", "--worker-class=trio"]])
+def test_hypercorn_says_when_it_cannot_drain(start, agent, capfd, flags):
+    """Its master stops a worker without a signal, and with trio it does not handle SIGTERM."""
+    start(agent.address, *flags, server="hypercorn")
     wait_until(lambda: agent.lookup("web").instances)
 
-    assert "run Hypercorn with asyncio and `--workers 0`" in capfd.readouterr().err
+    assert 1 == capfd.readouterr().err.count("run Hypercorn with asyncio and `--workers 0`")
+
+
+def get(port, path="/"):
+    return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=TEST_TIMEOUT)
+
+
+def test_a_program_that_takes_sigterm_later_gets_it_and_one_warning(start, agent, capfd):
+    server, port = start(agent.address)
+    wait_until(lambda: agent.lookup("web").instances)
+    for path in ("/handle/SIGTERM", "/", "/"):
+        get(port, path)
+    server.terminate()
+
+    assert 7 == server.wait(TEST_TIMEOUT)
+    assert 1 == capfd.readouterr().err.count("has replaced the handler of SIGTERM")
+
+
+def test_a_program_that_handles_another_signal_later_still_drains(start, agent, monkeypatch):
+    """`add_signal_handler` makes the event loop see all signals again."""
+    monkeypatch.setenv("DRAIN", "600")
+    server, port = start(agent.address, server="hypercorn")
+    wait_until(lambda: agent.lookup("web").instances)
+    for path in ("/handle/SIGUSR1", "/"):
+        get(port, path)
+    server.terminate()
+    wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+    time.sleep(1.0)
+
+    assert "close" == get(port).headers["Connection"]
+    server.send_signal(signal.SIGUSR1)
+    assert 7 == server.wait(TEST_TIMEOUT)
+
+
+DRAINING_SERVERS = [
+    f"{server}{loop}"
+    for server in ("uvicorn", "gunicorn", "gunicorn asgi", "hypercorn", "granian")
+    for loop in ("", " uvloop")
+]
+"""The servers for which the reference's table promises the drain."""
+
+
+@pytest.mark.parametrize("kind", DRAINING_SERVERS)
+def test_a_server_drains_at_sigterm_and_then_exits(start, agent, monkeypatch, capfd, kind):
+    """It has had no request before. It answers after it has left the list, and gives no warning."""
+    monkeypatch.setenv("DRAIN", "5")
+    server, port = start(agent.address, server=kind)
+    wait_until(lambda: agent.lookup("web").instances)
+    server.terminate()
+    wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+    time.sleep(1.5)  # gunicorn looks once a second whether it is to stop
+
+    assert "close" == get(port).headers["Connection"]
+    server.wait(TEST_TIMEOUT)
+    assert "may fail when it stops" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("cause", ["SIGINT", "request limit"])
+@pytest.mark.parametrize("kind", ["uvicorn", "uvicorn uvloop"])
+def test_an_instance_leaves_when_its_port_closes_although_a_stream_is_open(
+    start, agent, kind, cause
+):
+    """The lifespan's shutdown comes only after the stream."""
+    flags = [] if cause == "SIGINT" else ["--limit-max-requests=1"]
+    server, port = start(agent.address, *flags, server=kind)
+    wait_until(lambda: agent.lookup("web").instances)
+    with httpx.stream("GET", f"http://127.0.0.1:{port}/stream", timeout=TEST_TIMEOUT):
+        if cause == "SIGINT":
+            server.send_signal(signal.SIGINT)
+        else:
+            get(port)
+
+        wait_until(lambda: not agent.lookup("web", healthy=False).instances)
+        assert server.poll() is None
 
 
 def test_a_second_sigterm_does_not_end_the_draining(start, agent, monkeypatch):

@@ -9,6 +9,7 @@
     discovery   keeps the balancers up to date from the registry
     httpx, httpx2, requests, aiohttp    adapters; each imports its library
     asgi        registers an ASGI application while it runs
+    health      asks that application whether it can serve
 
 See apps/balancer/docs/calling.md.
 """

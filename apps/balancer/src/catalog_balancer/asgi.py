@@ -1,4 +1,4 @@
-"""Registers an ASGI application while it runs: `app = Registered(app, Service("web", port=80))`.
+"""Registers an ASGI application while it can serve.
 
 ASGI tells an application about the shutdown only after the server has closed its port. Consumers
 must stop calling before that, so this module takes over SIGTERM from the server. It deregisters the
@@ -28,9 +28,10 @@ from attrs import evolve
 
 import catalog
 from catalog_balancer.connection import AgentAccess, Background, EventLoop
+from catalog_balancer.health import HealthCheck
 from catalog_balancer.log import log_event
 from quorum import Tls
-from quorumkit import is_this_machine, parse_address
+from quorumkit import background_tasks, first_error, is_this_machine, parse_address
 
 Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
@@ -48,20 +49,32 @@ OVERLAP_SECONDS: Final = 5.0
 PORT_POLL_SECONDS: Final = 0.05
 PORT_POLLS_SILENT: Final = 100
 """After this many attempts a closed port is logged: its number is probably wrong."""
+PORT_CHECK_SECONDS: Final = 1.0
+"""The time between two checks that a registered instance's port is still open."""
+CONNECT_SECONDS: Final = 1.0
+"""The timeout for a connection to the instance's own port."""
 
 
 class Registered:
-    """Wraps an ASGI application and keeps it registered from startup to shutdown.
+    """ASGI middleware that keeps an application registered while its server accepts connections.
+
+        app.add_middleware(Registered, service=Service("web", port=8000))  # FastAPI, Starlette
+        app = Registered(app, Service("web", port=8000))  # any other application
 
     The instance is registered as soon as its port accepts connections, even if the agent starts
-    later. A server's workers share the registration until the last one exits. The server must
-    support the lifespan protocol, but `app` need not.
+    later. A server's workers share the registration until the last one exits or closes its port.
+    The server must support the lifespan protocol, but `app` need not.
 
     Args:
         app: the application.
         service: its name and port. The default ID is `NAME-PORT`, or `NAME-ADDRESS-PORT` if it has
             an address. A TTL check is added if it has none. All TTL checks receive heartbeats as
             long as the application's event loop runs.
+        healthy: a function without arguments, which is called before each heartbeat. A false
+            result, an exception, or no result within a third of the TTL makes the instance
+            critical, with the reason as the check's output. An async function runs in the
+            application's event loop, and any other in a thread. If workers disagree, the latest
+            heartbeat decides, so the status alternates.
         agent: `host:port` of this machine's agent, or if the service has an `address`, of the
             servers. The connection arguments have the same defaults as in `Balancers`.
         secret: the cluster's secret; by default `$QUORUM_SECRET` or the contents of
@@ -81,6 +94,7 @@ class Registered:
         app: Any,
         service: catalog.Service,
         *,
+        healthy: Callable[[], object] | None = None,
         agent: str | None = None,
         secret: str | None = None,
         tls: Tls | None = None,
@@ -95,8 +109,9 @@ class Registered:
             parts = (service.name, service.address, str(service.port))
             service = evolve(service, id="-".join(filter(None, parts)))
         if not any(isinstance(check, catalog.TtlCheck) for check in service.checks):
+            status = catalog.Status.PASSING if healthy is None else catalog.Status.CRITICAL
             check = catalog.TtlCheck(
-                TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
+                TTL_SECONDS, status=status, deregister_critical_after=REMOVE_SECONDS
             )
             service = evolve(service, checks=[*service.checks, check])
         self.app: Application = app
@@ -104,6 +119,7 @@ class Registered:
         self._access = AgentAccess(agent, tls, token, secret)
         if not service.address:  # it gets the first agent's, so the others are of no use
             self._access.address = self._access.address.partition(",")[0]
+        self._healthy = healthy
         self._drain = drain
         self._expects_lifespan = True
         self._registration: _Registration | None = None
@@ -117,6 +133,8 @@ class Registered:
             )
             log_event(WARNING, "no_lifespan", text, service=self.service.name)
         self._expects_lifespan = False
+        if self._registration is not None:
+            self._registration.keep_sigterm()
         if scope["type"] == "lifespan":
             await self._run_lifespan(scope, receive, send)
         elif scope["type"] == "http" and scope.get("http_version") == "1.1":
@@ -155,7 +173,7 @@ class Registered:
                 raise RuntimeError("the application does not support the lifespan protocol")
             answered, is_ending = True, message["type"] != "lifespan.startup.complete"
             if not is_ending:
-                registration = _Registration(self.service, self._access, self._drain)
+                registration = _Registration(self.service, self._access, self._healthy, self._drain)
                 self._registration = registration
             await send(message)
 
@@ -183,27 +201,30 @@ class Registered:
 class _Registration:
     """One process's hold on the registration."""
 
-    def __init__(self, service: catalog.Service, access: AgentAccess, drain: float) -> None:
-        self._service, self._access, self._drain = service, access, drain
+    def __init__(
+        self,
+        service: catalog.Service,
+        access: AgentAccess,
+        healthy: Callable[[], object] | None,
+        drain: float,
+    ) -> None:
+        self._service = service
+        self._access = access
+        self._drain = drain
         self.is_leaving = False
         """True after the first SIGTERM."""
         self._has_left = False
-        self._loop, self._listeners = EventLoop(), _Listeners(service.port)
+        self._expects_sigterm = False
+        """True while SIGTERM would start the drain, as far as is known."""
+        self._loop = EventLoop()
+        self._listeners = _Listeners(service.port)
+        self._health = None if healthy is None else HealthCheck(service.name, healthy, self._loop)
         self._serve_scope = trio.CancelScope()
-        self._background = Background(f"catalog registration of {service.name}", self._run)
-        self._process, self._wakeups = os.getpid(), _SignalWakeupFilter()
+        self._process = os.getpid()
+        self._wakeups = _SignalWakeupFilter()
         self._server_handler = signal.getsignal(signal.SIGTERM)
-        in_main_thread = threading.current_thread() is threading.main_thread()
-        if in_main_thread and self._server_handler is not None:
-            signal.signal(signal.SIGTERM, self._on_sigterm)
-            self._wakeups.divert()
-            if self._server_handler is signal.SIG_DFL:
-                text = (
-                    "requests to service %(service)r may fail when it stops, because the server "
-                    "does not handle SIGTERM in this process: run Hypercorn with asyncio and "
-                    "`--workers 0`"
-                )
-                log_event(WARNING, "no_sigterm", text, service=service.name)
+        self._background = Background(f"catalog registration of {service.name}", self._run)
+        self._take_sigterm()
 
     def stop(self) -> None:
         """Deregister, if that has not happened yet."""
@@ -211,6 +232,39 @@ class _Registration:
         self._listeners.stop_watching()
         self._give_back_sigterm()
         self._wakeups.close()
+
+    def keep_sigterm(self) -> None:
+        """Renew the diversion of SIGTERM, or warn that it is lost. Call it in the server's loop."""
+        if not self._expects_sigterm:
+            return
+        owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+        if owner is self:
+            self._wakeups.renew()
+        elif not isinstance(owner, _Registration):  # which would pass the signal on
+            self._warn_of_no_drain(
+                "the program has replaced the handler of SIGTERM: set yours during the startup"
+            )
+
+    def _take_sigterm(self) -> None:
+        if threading.current_thread() is not threading.main_thread():
+            self._warn_of_no_drain(
+                "only the main thread can handle SIGTERM: run the server in the main thread"
+            )
+            return
+        if self._server_handler is not None:  # a handler in C could not be restored
+            signal.signal(signal.SIGTERM, self._on_sigterm)
+            self._wakeups.divert()
+            self._expects_sigterm = True
+        if not callable(self._server_handler):
+            self._warn_of_no_drain(
+                "the server does not handle SIGTERM in this process: use uvicorn, gunicorn or "
+                "granian, or run Hypercorn with asyncio and `--workers 0`"
+            )
+
+    def _warn_of_no_drain(self, reason: str) -> None:
+        self._expects_sigterm = False
+        text = "requests to service %(service)r may fail when it stops, because %(reason)s"
+        log_event(WARNING, "no_sigterm", text, service=self._service.name, reason=reason)
 
     def _on_sigterm(self, _number: int, _frame: FrameType | None) -> None:
         """Begin to leave. A worker may get the signal with its group, and from its master too."""
@@ -222,6 +276,7 @@ class _Registration:
             self._background.call_soon(self._serve_scope.cancel)
 
     def _give_back_sigterm(self) -> None:
+        self._expects_sigterm = False
         if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
             signal.signal(signal.SIGTERM, self._server_handler)
         if os.getpid() == self._process:  # or the signal of a child would stop its parent
@@ -239,16 +294,32 @@ class _Registration:
         os.kill(os.getpid(), signal.SIGTERM)
 
     async def _keep_registered(self, client: catalog.Catalog) -> None:
+        host = self._service.address or await self._agent_host(client)
+        while not self._listeners.are_closed:
+            await _wait_listening(host, self._service.port)
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._send_heartbeats, client)
+                await self._wait_closed(host)
+
+    async def _send_heartbeats(self, client: catalog.Catalog) -> None:
         service = self._service
-        await _wait_listening(service.address or await self._agent_host(client), service.port)
-        await self._wait_for_application()
         ttls = [check.ttl for check in service.checks if isinstance(check, catalog.TtlCheck)]
+        interval = min(ttls) / 3
+        problem = await self._ask_application(interval)
         async with client.registered(service):
-            while True:  # after `NotRegistered` the caller starts again
+            while True:  # after `NotRegistered`, `keep_connected` starts again
+                status = catalog.Status.CRITICAL if problem else catalog.Status.PASSING
                 with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent restarts
-                    await client.heartbeat(service.id)
-                await trio.sleep(min(ttls) / 3)
-                await self._wait_for_application()
+                    await client.heartbeat(service.id, status, problem)
+                await trio.sleep(interval)
+                problem = await self._ask_application(interval)
+
+    async def _wait_closed(self, host: str) -> None:
+        """Wait until the server closes its port. Open streams can delay its shutdown for hours."""
+        while not self._listeners.are_closed:
+            await trio.sleep(PORT_CHECK_SECONDS)
+            if not self._listeners.servers and await _is_refused(host, self._service.port):
+                return
 
     async def _agent_host(self, client: catalog.Catalog) -> str:
         """Return the host of a service without an address, but never that of a remote server."""
@@ -266,11 +337,16 @@ class _Registration:
             await trio.sleep_forever()
         return host
 
-    async def _wait_for_application(self) -> None:
-        """Wait until the application's event loop has run a callback; a frozen one never does."""
+    async def _ask_application(self, timeout: float) -> str:
+        """Return why the application is unhealthy, or an empty string.
+
+        First wait until its event loop has run a callback, which a frozen one never does.
+        """
         answered, own_loop = trio.Event(), EventLoop()
+        self._loop.call_soon(self.keep_sigterm)  # for an instance that gets no requests
         self._loop.call_soon(partial(own_loop.call_soon, answered.set))
         await answered.wait()
+        return "" if self._health is None else await self._health.problem(timeout)
 
 
 class _SignalWakeupFilter:
@@ -295,7 +371,15 @@ class _SignalWakeupFilter:
         loop.add_reader(reader, self._forward_signals, reader)
         self._resources.callback(loop.remove_reader, reader)
         self._own = writer.fileno()
-        self._original = signal.set_wakeup_fd(self._own)
+        self.renew()
+
+    def renew(self) -> None:
+        """A loop sets its descriptor again in `add_signal_handler`, and uvloop in each run."""
+        in_main_thread = threading.current_thread() is threading.main_thread()
+        if in_main_thread and self._own != -1:
+            present = signal.set_wakeup_fd(self._own)
+            if present != self._own:
+                self._original = present
 
     def _forward_signals(self, reader: socket.socket) -> None:
         with suppress(BlockingIOError):
@@ -305,9 +389,10 @@ class _SignalWakeupFilter:
 
     def give_back(self) -> None:
         """Let the loop see all signals again; a signal handler may call it."""
-        own, self._own = self._own, -1
-        if own != -1 and (present := signal.set_wakeup_fd(self._original)) != own:
-            signal.set_wakeup_fd(present)  # the program has set another one meanwhile
+        if self._own != -1:
+            self.renew()
+            self._own = -1
+            signal.set_wakeup_fd(self._original)
 
     def close(self) -> None:
         self._resources.close()
@@ -348,12 +433,23 @@ class _Listeners:
         loop.create_server = create_server
         self._patch.callback(setattr, loop, "create_server", original)
 
+    @property
+    def servers(self) -> list[asyncio.Server]:
+        """Empty if the server does not listen through asyncio, as with granian or trio."""
+        return self._at_port or self._others
+
+    @property
+    def are_closed(self) -> bool:
+        """True once all of them have stopped accepting connections. Any thread may read it."""
+        servers = self.servers
+        return bool(servers) and not any(server.is_serving() for server in servers)
+
     def stop_watching(self) -> None:
         self._patch.close()
 
     def close(self) -> None:
         """Stop accepting connections; call it in the loop."""
-        for server in self._at_port or self._others:
+        for server in self.servers:
             loop = server.get_loop()
             # asyncio drops a connection that is accepted in the step in which its server closes.
             if isinstance(loop, asyncio.SelectorEventLoop):
@@ -372,7 +468,17 @@ async def _wait_listening(host: str, port: int) -> None:
                 "reach it"
             )
             log_event(WARNING, "not_listening", text, host=host, port=port)
-        with suppress(OSError), trio.move_on_after(1.0):
+        with suppress(OSError), trio.move_on_after(CONNECT_SECONDS):
             await (await trio.open_tcp_stream(host, port)).aclose()
             return
         await trio.sleep(PORT_POLL_SECONDS)
+
+
+async def _is_refused(host: str, port: int) -> bool:
+    """Return whether the port is closed. A timeout or another error may only be due to overload."""
+    try:
+        with trio.move_on_after(CONNECT_SECONDS):
+            await (await trio.open_tcp_stream(host, port)).aclose()
+    except OSError as error:  # its cause has the error of each address of the host
+        return isinstance(first_error(error.__cause__ or error), ConnectionRefusedError)
+    return False

@@ -12,7 +12,7 @@ from logging import WARNING
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 import sniffio
 import trio
@@ -31,6 +31,8 @@ from quorumkit import (
     read_text_file,
     require_real_threads,
 )
+
+T = TypeVar("T")
 
 DEFAULT_AGENT: Final = "127.0.0.1:8300"
 """The address of an agent whose settings name no other."""
@@ -145,7 +147,7 @@ class AgentAccess:
         return read_text_file(self._token_file).strip()
 
 
-async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str], None]) -> None:
+async def keep_trying(work: Callable[[], Awaitable[T]], report: Callable[[str], None]) -> T:
     """Run the work until it returns; after an error, report it, pause and start again."""
     outage = Outage()
 
@@ -155,7 +157,8 @@ async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str
             text = "trying again has worked: no error for %(seconds)g s"
             log_event(WARNING, "balancer_goes_on", text, seconds=RECOVERY_SECONDS)
 
-    for pause in pauses(*RETRY_SECONDS, Random()):
+    pause = pauses(*RETRY_SECONDS, Random())
+    while True:
         try:
             async with background_tasks() as nursery:
                 nursery.start_soon(log_recovery)
@@ -167,8 +170,7 @@ async def keep_trying(work: Callable[[], Awaitable[None]], report: Callable[[str
                 text = "trying again after an error: %(error)s"
                 log_event(WARNING, "balancer_waits", text, error=str(error), exc_info=not expected)
             report(str(error))
-        await trio.sleep(pause)
-    return None
+        await trio.sleep(next(pause))
 
 
 class EventLoop:
@@ -198,6 +200,37 @@ class EventLoop:
                 task.add_done_callback(_tasks.discard)
 
         self.call_soon(start)
+
+    async def wait_for(self, awaitable: Awaitable[T]) -> T:
+        """Await something in the loop, for a trio task of another thread. Pass on cancellation."""
+        scope = trio.CancelScope()
+        future: Future[T] = Future()
+
+        async def in_asyncio() -> T:
+            return await awaitable
+
+        async def in_trio() -> None:
+            with scope:
+                try:
+                    future.set_result(await awaitable)
+                except Exception as error:  # noqa: BLE001 - the caller raises it
+                    future.set_exception(error)
+
+        cancel: Callable[[], object]
+        if isinstance(self._loop, trio.lowlevel.TrioToken):
+            self.start_soon(in_trio)
+            cancel = scope.cancel
+        else:
+            future = asyncio.run_coroutine_threadsafe(in_asyncio(), self._loop)
+            cancel = future.cancel
+        done = trio.Event()
+        own_loop = EventLoop()
+        future.add_done_callback(lambda _: own_loop.call_soon(done.set))
+        try:
+            await done.wait()
+        finally:
+            self.call_soon(cancel)
+        return future.result()
 
 
 class Background:
