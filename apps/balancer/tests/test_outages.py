@@ -10,8 +10,10 @@ import pytest
 
 import rumor
 from apps.balancer.tests.conftest import TEST_TIMEOUT, wait_until
-from apps.balancer.tests.test_discovery import LONG_WAIT, has_copy_of_a_service, port_of
+from apps.balancer.tests.test_discovery import LONG_WAIT, datacenter, has_copy_of_a_service, port_of
 from catalog import AgentConfig, Service, blocking
+from catalog.operator import Wan
+from catalog.parts import ServiceAddress
 from catalog_balancer import Balancers, NoInstance
 
 GUIDE = (Path(__file__).resolve().parents[1] / "docs" / "calling.md").read_text()
@@ -157,3 +159,24 @@ def test_an_empty_answer_replaces_the_saved_list(unused_address, tmp_path, monke
         wait_until(lambda: "this is the saved list" in second["web"].outage)
         with blocking.open_catalog(config):
             wait_until(lambda: not ports(second) and not second["web"].outage)
+
+
+@pytest.mark.long
+def test_a_name_with_a_data_centre_uses_its_saved_list(tmp_path):
+    """Only the remote instance is called at its WAN address. The case of a name is ignored."""
+
+    def ports_by_datacenter(address):
+        with Balancers(address, cache_dir=tmp_path, config=LONG_WAIT) as balancers:
+            names = ("home", "away")
+            found = [balancers.for_host(f"web.service.{name}.consul") for name in names]
+            return list(map(port_of, found))
+
+    with datacenter("Home") as home, datacenter("Away", home.address_wan) as away:
+        for agent, port in [(home, 81), (away, 82)]:
+            wan = {"wan": ServiceAddress("192.0.2.1", 8000 + port)}
+            agent.register(Service("web", port=port, tagged_addresses=wan))
+        wait_until(lambda: len(home.call(Wan.datacenters)) == 2)
+        address = home.address
+        assert [81, 8082] == ports_by_datacenter(address)
+
+    assert [81, 8082] == ports_by_datacenter(address)

@@ -39,8 +39,11 @@ OUTAGE_POLL_SECONDS: Final = 2.0
 """The time between two looks at the age of the instances."""
 CACHE_AFTER_SECONDS: Final = 0.5
 """The time for which a new subscription waits for the servers before it takes the agent's copy."""
+SAVED_LIST_SECONDS: Final = 1.5
+"""A subscription that has yielded nothing after this time has no saved list."""
 CACHE_SECONDS: Final = 60.0
 """The time between two lookups that make the agent keep a copy of the service."""
+FROM_SAVED_LIST: Final = "no server has answered, so this is the saved list"
 DNS_NAME: Final = re.compile(
     r"(?:_(?P<srv_name>[^.]+)\._(?:tcp|udp|(?P<srv_tag>[^.]+))|(?:(?P<tag>.+)\.)?(?P<name>[^.]+))"
     r"\.service(?:\.default\.(?:ns|ap))*"
@@ -255,7 +258,7 @@ def _report_outage(balancer: Balancer, error: str) -> None:
 
 async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
     """Follow a service of the standard registry, in all data centres, until cancelled."""
-    follower = _ServiceFollower(await _client_for(client, balancer.datacenter), balancer)
+    follower = _ServiceFollower(await _find_datacenter(client, balancer), balancer)
     follower.is_remote = follower.client is not client
     follower.inherited = [
         endpoint.row for endpoint in balancer.endpoints if endpoint.priority and endpoint.row
@@ -272,9 +275,47 @@ async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
             await trio.sleep(MAP_SECONDS)
 
 
+async def _find_datacenter(client: catalog.Catalog, balancer: Balancer) -> catalog.Catalog:
+    """Return the client for a balancer's data centre. Use its saved list until that is known."""
+    if not balancer.datacenter:
+        return client
+    async with background_tasks() as nursery:
+        nursery.start_soon(_use_saved_list_of_datacenter, client, balancer)
+        find = partial(_client_for, client, balancer.datacenter)
+        return await keep_trying(find, partial(_report_outage, balancer))
+
+
+async def _use_saved_list_of_datacenter(client: catalog.Catalog, balancer: Balancer) -> None:
+    """Only the registry knows whether the data centre is the local one, so try both lists."""
+    await trio.sleep(CACHE_AFTER_SECONDS)
+    for priority, datacenter in enumerate(("", balancer.datacenter)):
+        endpoints = [
+            _endpoint(instance, priority)
+            for instance in await _saved_instances(client, datacenter, balancer.service)
+            if instance.node.datacenter.lower() == balancer.datacenter
+        ]
+        if endpoints and not balancer.endpoints:
+            balancer.update(endpoints)
+            _report_outage(balancer, FROM_SAVED_LIST)
+        if balancer.endpoints:
+            return
+
+
+async def _saved_instances(
+    client: catalog.Catalog, datacenter: str, service: str
+) -> tuple[catalog.Instance, ...]:
+    """Return a service's saved list; nothing if there is none, or if the registry answers."""
+    # `_client_for` reports an invalid name, and the errors of the registry.
+    with trio.move_on_after(SAVED_LIST_SECONDS), suppress(catalog.QuorumError, ValueError):
+        async with client.at(datacenter).subscribe(service) as subscription:
+            async for _ in subscription:
+                return subscription.view.instances if subscription.from_disk else ()
+    return ()
+
+
 async def _client_for(client: catalog.Catalog, datacenter: str) -> catalog.Catalog:
-    """Return the client for a data centre whose name is in lower case; empty: this one."""
-    if not datacenter or datacenter == (await client.call(AgentStatus.info)).datacenter.lower():
+    """Return the client for a data centre whose name is in lower case."""
+    if datacenter == (await client.call(AgentStatus.info)).datacenter.lower():
         return client
     for known in await client.call(Wan.datacenters):
         if known.name.lower() == datacenter:
@@ -323,7 +364,7 @@ class _ServiceFollower:
         elif not self.has_agent_copy and not self.balancer.endpoints:
             self.instances[""], self.from_disk = instances, True
             self.publish()
-            _report_outage(self.balancer, "no server has answered, so this is the saved list")
+            _report_outage(self.balancer, FROM_SAVED_LIST)
 
     async def use_agent_copy(self) -> None:
         """Make the agent keep a copy of the service, and use that until a server has answered.
