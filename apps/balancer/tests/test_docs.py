@@ -3,15 +3,16 @@
 import os
 import subprocess
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
-from apps.balancer.tests.conftest import wait_until
+from apps.balancer.tests.conftest import TEST_TIMEOUT, wait_until
 from apps.balancer.tests.test_adapters import serve
 from catalog import AgentConfig, Service, blocking
+from catalog_balancer.httpx import Transport
 from quorumkit import free_ports
 from tests.docs.test_registries import blocks, files, run, running
 from tests.examples.test_examples import check_example
@@ -92,22 +93,52 @@ with catalog.blocking.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0"), 
 
 
 def test_a_consumer_prefers_its_zone_and_falls_back_to_the_others(agent, serve, monkeypatch):
+    """No request fails, although the zone has as many instances as a request has attempts."""
     monkeypatch.setenv("CATALOG_AGENT", agent.address)
-    for zone in "ab":
-        agent.register(Service("web", id=zone, port=serve(zone).server_port, meta={"zone": zone}))
+    servers = [serve(zone) for zone in "aaab"]
+    for server in servers:
+        port = server.server_port
+        agent.register(Service("web", id=str(port), port=port, meta={"zone": server.name}))
     names: dict[str, Any] = {}
     exec(CALLING["zone"], names)
 
-    def zones():
-        return {names["get"]("http://web/").text for _ in range(10)}
+    with names["balancers"] as balancers, httpx.Client(transport=Transport(balancers)) as http:
 
-    with ExitStack() as cleanup:
-        for client in (names["nearby"], names["anywhere"]):
-            cleanup.enter_context(client._transport._balancers)
-            cleanup.callback(client.close)
-        wait_until(lambda: zones() == {"a"})
-        agent.deregister("a")
-        wait_until(lambda: zones() == {"b"})
+        def answers():
+            responses = (http.get("http://web/") for _ in range(30))
+            return {(response.status_code, response.text) for response in responses}
+
+        assert {(200, "a")} == answers()
+        for server in servers[:3]:
+            server.fault = 503
+        assert {(200, "b")} == answers()
+        for server in servers[:3]:
+            server.fault = None
+        wait_until(lambda: answers() == {(200, "a")})
+
+
+@pytest.mark.long
+def test_the_flask_application_of_the_guide_is_registered(agent):
+    (port,) = free_ports(1)
+    Path("web.py").write_text(CALLING["flask"].replace("8000", str(port)))
+    with running("-m", "uvicorn", "web:app", f"--port={port}", CATALOG_AGENT=agent.address):
+        wait_until(lambda: agent.lookup("web").instances)
+
+        assert "hello" == httpx.get(f"http://127.0.0.1:{port}/", timeout=TEST_TIMEOUT).text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("page", ["guide", "tutorial"])
+def test_fastapi_run_registers_the_application(agent, more_servers, page):
+    """The command serves the first `FastAPI` object that it finds, and would ignore a wrapper."""
+    (port,) = map(str, free_ports(1))
+    tutorial = blocks((APP.parents[1] / "docs/tutorials/without-agents.md").read_text(), "file")
+    source = CALLING["provider"] if page == "guide" else tutorial["web.py"]
+    Path("web.py").write_text(source.replace("8000", port))
+    line = ["-m", "fastapi", "run", "web.py", "--host=127.0.0.1", f"--port={port}"]
+    variables = {"ADDRESS": "127.0.0.1", "PORT": port, "CATALOG_AGENT": agent.address}
+    with running(*line, PYTHONPATH=more_servers, **variables):
+        wait_until(lambda: agent.lookup("web").instances)
 
 
 @pytest.mark.long
