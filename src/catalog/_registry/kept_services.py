@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Final
 
-from attrs import Factory, define, evolve, frozen
+from attrs import Factory, define, evolve
 
 import quorum
 from catalog._cluster.callers import ANY_WRITE, Need, needs
@@ -65,17 +65,6 @@ REMEMBERED_MAX: Final = 20_000
 """How many instances that do not run are remembered; the next one to be forgotten is evicted."""
 SUPERSEDED_SECONDS: Final = 600.0
 """How long after a block's `register` its delayed `begin` is ignored, even if it has ended."""
-EXTENDED_AT_ONCE: Final = 250
-"""How many instances one log entry extends. Thousands would delay Raft's own heartbeats, and so
-cause the next election and the next extension."""
-
-
-@frozen
-class Extension:
-    """A call of `extend` that has not reached all instances yet."""
-
-    seconds: float
-    next_key: str = ""
 
 
 @define
@@ -92,8 +81,6 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     """See `KeptInstance.ttls`."""
     extended_at: Table[str, float] = Factory(Table)
     """The cluster time at which each TTL was first extended since its renewal; see `extend`."""
-    extension: Extension | None = None
-    """While there is one, each tick continues it, and nothing expires."""
     reviews: Timers = Factory(Timers)
     """When each instance is forgotten or, if it is running, written to the catalog again."""
     superseded: Timers = Factory(Timers)
@@ -329,22 +316,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if self._follows_old_rules():
             self._old_extend(seconds)
             return
-        unfinished_seconds = self.extension.seconds if self.extension else 0.0
-        self._extend_some(Extension(max(seconds, unfinished_seconds)))
-        self.extended_until = max(self.extended_until, now().time + seconds)
-
-    def _extend_some(self, extension: Extension) -> None:
-        """Extend the next instances, and note where to continue."""
-        instances = [*self.instances.scan(extension.next_key, limit=EXTENDED_AT_ONCE + 1).values()]
-        for instance in instances[:EXTENDED_AT_ONCE]:
+        for instance in self.instances.scan().values():
             for name, ttl in instance.ttls().items():
                 if name not in self.extended_at:
                     self.extended_at.put(name, now().time)
-                ends_at = self.extended_at[name] + max(ttl, BLOCK_TTL_SECONDS) + extension.seconds
+                ends_at = self.extended_at[name] + max(ttl, BLOCK_TTL_SECONDS) + seconds
                 if ends_at - now().time > self.ttls.seconds_left(name):
                     self.ttls.start_lease(name, ends_at - now().time)
-        is_finished = len(instances) <= EXTENDED_AT_ONCE
-        self.extension = None if is_finished else evolve(extension, next_key=instances[-1].key)
+        self.extended_until = max(self.extended_until, now().time + seconds)
 
     @quorum.command
     def end_ttl(self, name: str) -> None:
@@ -367,15 +346,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def next_expiry(self) -> float | None:
         """See `quorum.lowlevel.Expiring.next_expiry`."""
-        if self.extension is not None:
-            return 0.0
         deadlines = self.ttls.earliest(), self.reviews.earliest(), self.superseded.earliest()
         return min((due for due in deadlines if due is not None), default=None)
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        if self.extension is not None:
-            self._extend_some(self.extension)
-            return
         describe = lambda name: f"instance {name.splitlines()[0]!r}"
         expire_due_timers(self.ttls, self.end_ttl, describe)
         expire_due_timers(self.reviews, self.review, describe)
@@ -410,7 +384,6 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def _on_restored(self, _shift: float) -> None:
         """Restart all TTLs. The backup's extensions are in a time that may be months ahead."""
         self.extended_until = 0.0
-        self.extension = None
         for instance in self.instances.scan().values():
             for name, ttl in instance.ttls().items():
                 self._restart_ttl(name, ttl)

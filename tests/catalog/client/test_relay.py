@@ -31,7 +31,6 @@ from catalog import (
     needs,
 )
 from catalog._node.relay import Relay
-from catalog._registry import kept_services
 from catalog._registry.kept_instance import Report
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Token, Tokens
@@ -565,18 +564,3 @@ async def test_providers_do_not_keep_dialing_servers_that_have_no_leader(autojum
             cluster.heal()
             await trio.sleep(IDLE_SECONDS)
         assert 6 == programs.connections.total()
-
-
-async def test_an_extension_reaches_all_instances_in_several_entries(autojump_clock, monkeypatch):
-    """In one entry, thousands of instances would keep the servers from Raft's own heartbeats."""
-    monkeypatch.setattr(kept_services, "EXTENDED_AT_ONCE", 2)
-    async with open_site() as (cluster, _):
-        leader = await cluster.leader()
-        for number in range(7):
-            await leader.do(KeptServices.register, pod(number), "dc1", None, None)
-        await trio.sleep(TTL - 1)
-        async with unchanged(leader):
-            await leader.do(KeptServices.extend, 5.0)
-            await trio.sleep(TTL + 4)
-        await trio.sleep(2)
-        assert [] == await healthy(leader)
