@@ -65,8 +65,8 @@ def each_fault_extends_the_ttl(patch):
     follows_old_rules = KeptServices._follows_old_rules
 
     def forget_extensions(self):
-        for name in self.extended_at.scan():
-            self.extended_at.pop(name)
+        for name in self.extended.scan():
+            self.extended.pop(name)
         return follows_old_rules(self)
 
     patch.setattr(KeptServices, "_follows_old_rules", forget_extensions)
@@ -122,7 +122,7 @@ def first_heartbeat_ends_the_extension(patch):
 
     def restart_ttl(self, name, ttl):
         self.ttls.start_lease(name, ttl)
-        self.extended_at.pop(name)
+        self.extended.put(name, True)
 
     patch.setattr(KeptServices, "_restart_ttl", restart_ttl)
 

@@ -10,7 +10,7 @@ import trio
 from attrs import evolve
 
 from apps.agent.tests.dns.test_server import ask
-from catalog import Service, connect
+from catalog import Service, TtlCheck, connect
 from catalog.testing import open_cluster
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.features.history import History, Overviews
@@ -69,3 +69,24 @@ async def test_after_a_restore_the_living_providers_are_listed_as_they_are_now(a
 
             services = [instance.service for instance in (await provider.lookup("web")).instances]
             assert [("new", ()), ("web-1", ("v2",))] == [(it.id, it.tags) for it in services]
+
+
+async def test_a_restore_does_not_keep_a_living_provider_out(autojump_clock):
+    """In the backup, one instance is deregistered, and one has not ended its warm-up."""
+    checked = evolve(WEB, id="checked", checks=[TtlCheck(10)])
+    async with (
+        open_cluster(AgentRegistry, application=add_features, servers=1, clients=0) as cluster,
+        cluster.connect("s1", "s1") as provider,
+        provider.registered(evolve(WEB, terminating=True)),
+    ):
+        await provider.register(checked)
+        await provider.deregister(checked.id)
+        _, backup = await save(cluster.nodes["s1"])
+        await provider.register(checked)
+        await provider.register(WEB)
+        await restore(cluster.nodes["s1"], backup)
+        await trio.sleep(5)
+        await provider.heartbeat(checked.id)
+
+        services = [instance.service for instance in (await provider.lookup("web")).instances]
+        assert [checked, WEB] == services

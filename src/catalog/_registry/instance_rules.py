@@ -35,8 +35,8 @@ BLOCK_TTL_SECONDS: Final = 10.0
 """The TTL of a block whose service has no TTL check, if there is no agent."""
 RENEW_SECONDS: Final = BLOCK_TTL_SECONDS / 3
 """Such a block shows this often that it lives."""
-REVOKED_MAX: Final = 256
-"""How many deregistered claims an instance remembers; the oldest is evicted."""
+CLAIMS_MAX: Final = 256
+"""How many claims an instance has, and how many ended ones it remembers; the oldest is evicted."""
 
 
 @frozen
@@ -165,12 +165,14 @@ class InstanceRecord:
         """
         if claim.owner in self.revoked:
             raise NotRegistered(f"service {claim.service.id!r} was deregistered: register it again")
-        if known := self.claim_of(claim.owner):
-            # An operator may have ended the draining that the definition asks for.
-            repeated = evolve_unchecked(claim.service, terminating=known.service.terminating)
-            is_unchanged = repeated == known.service
-            claim = known if is_unchanged else evolve(claim, rank=max(claim.rank, known.rank))
-        return self._with_claim(claim)
+        known = self.claim_of(claim.owner)
+        if known is None:
+            return self._with_claim(claim)
+        # An operator may have ended the draining that the definition asks for.
+        as_stored = evolve_unchecked(claim.service, terminating=known.service.terminating)
+        if claim.rank <= known.rank and as_stored == known.service:
+            return self._with_claim(known)
+        return self._with_claim(evolve(claim, rank=max(claim.rank, known.rank)))
 
     def release(self, owner: str) -> InstanceRecord:
         """End a block. The last one removes the instance, whoever has called `register` for it."""
@@ -206,11 +208,13 @@ class InstanceRecord:
 
         An instance of another service cannot be listening there any more, unless the same process
         serves both. If it shares the port through a proxy, its next sign of life brings it back.
+        A plain claim without a TTL check never gives one, so it is not displaced.
         """
         name = newcomer.service.name
         is_same_service = self.service_name.lower() == name.lower()
         is_same_process = any(claim.process == newcomer.process for claim in self.claims)
-        if is_same_service or is_same_process or not self.is_running:
+        could_return = bool(self.blocks) or self.takes_heartbeats
+        if is_same_service or is_same_process or not (self.is_running and could_return):
             return self
         return evolve(self, down_reason=f"service {name!r} has taken its address and port")
 
@@ -254,27 +258,27 @@ class InstanceRecord:
             ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
             emptied = self._without_claims(revoking=[PLAIN] if ends_plain_claim else [])
             return evolve(emptied, generation=self.generation + 1)._with_claims([claim])
-        record = self.revive([claim.owner])
-        others = [other for other in record.claims if other.owner != claim.owner]
-        return record._with_claims([*others, claim])
+        others = [other for other in self.claims if other.owner != claim.owner]
+        return self._with_claims([*others, claim]).revive([claim.owner])
 
     def _is_replaced_by(self, claim: Claim) -> bool:
         """Return whether a claim comes from a new provider, and not from a worker or an update."""
-        known = self.claim_of(claim.owner)
-        if self.blocks:
-            is_returning_block = claim.is_block and known is not None
-            return not (self.is_running or is_returning_block)
-        if known is None:  # a block that returns may be older than the last `register`
-            return not self.claims or claim.rank > self.claims[-1].rank
-        return not self.is_running and known.service.name != claim.service.name
+        if not self.claims:
+            return True
+        if self.blocks and self.is_running:
+            return False
+        if claim.is_block:  # one that was taken for dead may return, with its earlier rank
+            return self.claim_of(claim.owner) is None and claim.rank > self.claims[-1].rank
+        is_other_service = self.service_name != claim.service.name
+        return bool(self.blocks) or (is_other_service and not self.is_running)
 
     def _with_claims(self, claims: Iterable[Claim]) -> InstanceRecord:
-        ordered = tuple(sorted(claims, key=attrgetter("rank")))
+        ordered = tuple(sorted(claims, key=attrgetter("rank"))[-CLAIMS_MAX:])
         overrides = self.overrides.applied_to(ordered[-1].service) if ordered else self.overrides
         return evolve(self, claims=ordered, overrides=overrides)
 
     def _without_claims(self, *, revoking: list[str]) -> InstanceRecord:
-        revoked = (*self.revoked, *revoking)[-REVOKED_MAX:]
+        revoked = (*self.revoked, *revoking)[-CLAIMS_MAX:]
         return evolve(self, claims=(), down_reason="", revoked=revoked)
 
     def _without_revocation(self, owner: str) -> InstanceRecord:

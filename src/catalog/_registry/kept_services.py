@@ -75,10 +75,12 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     """The blocks by owner. They never expire here, but `Holders.release` ends them."""
     ttls: Timers = Factory(Timers)
     """See `KeptInstance.ttls`."""
-    extended_at: Table[str, float] = Factory(Table)
-    """The cluster time at which each TTL was first extended since its renewal; see `extend`."""
-    reviews: Timers = Factory(Timers)
-    """When each instance is forgotten or, if it is running, written to the catalog again."""
+    extended: Table[str, bool] = Factory(Table)
+    """The TTLs that have had their one extension since their last renewal; see `extend`."""
+    repairs: Timers = Factory(Timers)
+    """When each instance is written to the catalog again, after somebody else has changed it."""
+    absences: Timers = Factory(Timers)
+    """When each instance that does not run is forgotten."""
 
     # Queries.
 
@@ -250,52 +252,49 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     @quorum.command
     @urgent
     def extend(self, seconds: float) -> None:
-        """Give providers their whole TTL, or at least the usual one, plus these seconds.
+        """Give providers these seconds to reconnect, and then their TTL, or at least the usual one.
 
-        That time counts from the first extension since a TTL was last renewed, so a dead provider
-        expires however often this is called. Nothing expires within `seconds` even if it is renewed
-        meanwhile: while others still reconnect, the servers may be too busy for a heartbeat.
+        A TTL is extended only when it would end, so this costs nothing for providers that return in
+        time. That happens once between two renewals, so a dead provider expires however often this
+        is called.
         """
         if self._follows_old_rules():
             self._old_extend(seconds)
-            return
-        for instance in self.instances.scan().values():
-            for name, ttl in instance.ttls().items():
-                if name not in self.extended_at:
-                    self.extended_at.put(name, now().time)
-                ends_at = self.extended_at[name] + max(ttl, BLOCK_TTL_SECONDS) + seconds
-                if ends_at - now().time > self.ttls.seconds_left(name):
-                    self.ttls.start_lease(name, ends_at - now().time)
-        self.extended_until = max(self.extended_until, now().time + seconds)
+        else:
+            self.extended_until = max(self.extended_until, now().time + seconds)
 
     @quorum.command
     def end_ttl(self, name: str) -> None:
         """Let a claim or a status expire. As a command, it is undone if a reaction raises."""
         key, kind, subject = name.split("\n")
         instance = self._instance(key)
-        if kind == LEASE:
+        if (ttl := instance.ttls().get(name)) is None:
+            return  # another TTL of this tick has made it obsolete
+        seconds_left = self.extended_until + max(ttl, BLOCK_TTL_SECONDS) - now().time
+        if self.extended_until and seconds_left > 0 and name not in self.extended:
+            self.extended.put(name, True)
+            self.ttls.start_lease(name, seconds_left)
+        elif kind == LEASE:
             self._put_record(key, instance.record.lose(subject, "its TTL has expired"))
-        elif subject in instance.reports:
+        else:
             self._put(evolve(instance, reports={**instance.reports, subject: EXPIRED}))
 
     @quorum.command
-    def review(self, key: str) -> None:
-        """Write a running instance to the catalog again, or forget one that does not run."""
-        instance = self._instance(key)
-        if instance.record.is_running:
-            instance.publish()
-        else:
-            self._put(KeptInstance(key))
+    def repair(self, key: str) -> None:
+        """Write an instance to the catalog again. This is a command for the same reason."""
+        self._instance(key).publish()
 
     def next_expiry(self) -> float | None:
         """See `quorum.lowlevel.Expiring.next_expiry`."""
-        deadlines = self.ttls.earliest(), self.reviews.earliest()
+        deadlines = self.ttls.earliest(), self.repairs.earliest(), self.absences.earliest()
         return min((due for due in deadlines if due is not None), default=None)
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
         describe = lambda name: f"instance {name.splitlines()[0]!r}"
         expire_due_timers(self.ttls, self.end_ttl, describe)
-        expire_due_timers(self.reviews, self.review, describe)
+        expire_due_timers(self.repairs, self.repair, describe)
+        for key in self.absences.take_due():
+            self._store(KeptInstance(key))
 
     # Reactions.
 
@@ -319,14 +318,18 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             return
         if new is None:
             self._store(instance.with_record(instance.record.deregister()))
-        elif not instance.is_listed_as(new):
+        elif instance.is_listed_as(new):
+            return
+        else:
             self._store(instance.with_tags_of(new))
-            self.reviews.start(instance.key, REPAIR_SECONDS)
+        self.repairs.start(instance.key, REPAIR_SECONDS)  # after a removal, that removes its node
 
     def _on_restored(self, _shift: float) -> None:
-        """Restart all TTLs. The backup's extensions are in a time that may be months ahead."""
-        self.extended_until = 0.0
+        """Restart all TTLs, and let providers return that have registered since the backup."""
+        self.extended_until = 0.0  # the backup's time may be months ahead
         for instance in self.instances.scan().values():
+            if instance.record.revoked:
+                self._store(instance.with_record(evolve(instance.record, revoked=())))
             for name, ttl in instance.ttls().items():
                 self._restart_ttl(name, ttl)
 
@@ -384,19 +387,18 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         for owner in sorted(_owners_of(before.record) - _owners_of(record)):
             self.blocks.pop(owner)
         if record.is_running:
-            self.reviews.stop(key)
+            self.absences.stop(key)
         elif record.is_known or record.revoked:
             self._remember(key, OVERRIDES_SECONDS if record.overrides else DOWN_SECONDS)
         else:
             self.instances.pop(key)
-            self.reviews.stop(key)
+            self.absences.stop(key)
 
     def _remember(self, key: str, seconds: float) -> None:
-        if key not in self.reviews.by_name and len(self.reviews.by_name) >= REMEMBERED_MAX:
-            (evicted,) = self.reviews.by_time.scan(limit=1).values()
-            self.reviews.stop(evicted)
-            self.review(evicted)
-        self.reviews.start(key, seconds)
+        if key not in self.absences.by_name and len(self.absences.by_name) >= REMEMBERED_MAX:
+            (evicted,) = self.absences.by_time.scan(limit=1).values()
+            self._store(KeptInstance(evicted))
+        self.absences.start(key, seconds)
 
     def _update_ttls(self, before: KeptInstance, after: KeptInstance) -> None:
         """Start the new TTLs, and stop the obsolete ones. The others keep their beginning."""
@@ -405,7 +407,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         for name in old:
             if name not in new:
                 self.ttls.stop(name)
-                self.extended_at.pop(name)
+                self.extended.pop(name)
         for name, ttl in new.items():
             if name not in old or not is_same_provider:
                 self._restart_ttl(name, ttl)
@@ -415,8 +417,9 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 )
 
     def _restart_ttl(self, name: str, ttl: float) -> None:
-        self.ttls.start_lease(name, max(ttl, self.extended_until - now().time))
-        self.extended_at.pop(name)
+        self.ttls.start_lease(name, ttl)
+        if name in self.extended:
+            self.extended.pop(name)
 
     # The upgrade from 0.11.
 

@@ -82,7 +82,7 @@ class OldKeptServices:
     claims: KeptTable[OldClaim] = Factory(KeptTable)
     overrides: KeptTable[OldOverrides] = Factory(KeptTable)
     extended_until: float = 0.0
-    """The cluster time before which no TTL expires. The new rules use it too."""
+    """The cluster time by which providers should have reconnected. The new rules use it too."""
 
     @quorum.command
     def suspect(self, holders: tuple[Holder, ...], seconds: float) -> None:

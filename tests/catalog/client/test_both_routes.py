@@ -108,6 +108,19 @@ async def test_a_tools_definition_lasts_as_long_as_the_provider(autojump_clock, 
         assert [] == await site.healthy()
 
 
+async def test_a_tools_definition_outlasts_the_silence_of_all_workers(autojump_clock, route):
+    """The worker that has expired first returns first, and is no new provider."""
+    light = evolve(CHECKED, weights=Weights(5, 1))
+    async with open_site(route) as site:
+        first, _ = await site.start(CHECKED)
+        await trio.sleep(1)
+        await site.start(CHECKED)
+        await site.operator.register(light)
+        await trio.sleep(15)
+        await first.heartbeat(WEB.id)
+        assert [light] == await site.healthy()
+
+
 @pytest.mark.parametrize("first", ["old", "new"])
 async def test_an_old_release_that_was_paused_does_not_replace_the_new_one(
     autojump_clock, route, first
@@ -219,11 +232,20 @@ async def test_services_behind_one_proxy_both_stay(autojump_clock, route):
             assert ([WEB], [BILLING]) == (await site.healthy(), await site.healthy("billing"))
 
 
-async def test_one_process_may_serve_two_names_at_one_port(autojump_clock, route):
+async def test_a_service_that_could_not_return_is_not_displaced(autojump_clock, route):
+    """It has neither a block nor heartbeats, like a static site behind the same proxy."""
     async with open_site(route) as site:
         await site.operator.register(WEB)
+        await site.start(BILLING)
+        assert [WEB] == await site.healthy()
+
+
+async def test_one_process_may_serve_two_names_at_one_port(autojump_clock, route):
+    async with open_site(route) as site:
+        await site.operator.register(CHECKED)
+        await site.operator.heartbeat(WEB.id)
         async with site.operator.registered(BILLING):
-            assert [WEB] == await site.healthy()
+            assert [CHECKED] == await site.healthy()
 
 
 # Operators.

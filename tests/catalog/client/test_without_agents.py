@@ -594,6 +594,7 @@ async def test_a_deregistered_instance_stays_away_until_it_is_registered(
             await trio.sleep(12)
             assert [pod(0).address] == await healthy(operator)
         assert 1 == caplog.text.count("was deregistered while this program provides it")
+        assert "at-10.0.0.7-80" not in [view.node.name for view in await operator.nodes()]
 
         await provider.register(service)
         await trio.sleep(15)

@@ -130,7 +130,7 @@ class SavedRegistrations:
             else:
                 overrides = evolve(overrides, service_name=service.name)
                 if instance.record.service != service:
-                    claim = claim_of(service, self.owners.get(key, PLAIN))
+                    claim = unranked_claim(service, self.owners.get(key, PLAIN))
                     source = Source(self.tokens.get(key, ""), accepted=key in accepted)
                     instance = SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
             reason = self.vacated.get(key, "")
@@ -147,7 +147,7 @@ class Claims:
     instances: Mapping[str, SavedInstance] = field(factory=dict, hash=False)
 
 
-def claim_of(service: Service, owner: str) -> Claim:
+def unranked_claim(service: Service, owner: str) -> Claim:
     """Return the claim of an owner that has named no rank. Its ID begins with its start time."""
     digits = owner.partition("-")[0]
     rank = int(digits[:20].ljust(20, "0")) if digits.isdecimal() else 0
