@@ -15,12 +15,13 @@ import pytest
 import trio
 from attrs import define, field
 
-from quorum import Config, command
+from quorum import Config, command, health
 from quorum._machine import child_process, memory_limit
 from quorum._machine.child_process import ChildLost, can_fork, chunks_from_child
 from quorum._objects.object_snapshot import ObjectSnapshots
 from quorum._objects.replicated_object import INLINE_VALUES_MAX
 from quorum._server.applying.offloader import Offloader
+from quorum._server.server import loop_of
 from quorum._values.conversion import Form
 from quorum.errors import SnapshotFailed
 from quorum.lowlevel import Replicated, open_replica
@@ -126,6 +127,45 @@ async def test_a_returning_server_makes_no_write_wait_for_a_running_digest(forks
             while any(map(os.path.exists, (f"/proc/{pid}" for pid in endless))):
                 await cluster.replicas[leader].do(Numbers.add)
                 await trio.sleep(0.05)
+
+
+@pytest.mark.long
+async def test_a_restarted_server_that_loses_its_child_becomes_ready(forks, monkeypatch):
+    """Under writes, it used to wait for a regular comparison, which here never comes."""
+
+    def open_as_in_production(*arguments, **options):
+        del options["check"]
+        return open_replica(*arguments, **options)
+
+    monkeypatch.setattr("quorum.testing._cluster.open_replica", open_as_in_production)
+    monkeypatch.setattr("quorum._server.applying.digest_taker.OFFLOADED_COST_MIN", 1000.0)
+    async with open_cluster(Numbers) as cluster:
+        leader = (await cluster.leader()).name
+
+        async def write_until(condition):
+            with trio.fail_after(60):
+                while not condition():
+                    await cluster.replicas[leader].do(Numbers.add)
+                    await trio.sleep(0.05)
+
+        await write_until(lambda: all(it.statistics().compared for it in cluster.servers.values()))
+        away = next(name for name in cluster.servers if name != leader)
+        await cluster.stop(away)
+        await cluster.start(away)
+        monkeypatch.setattr(
+            loop_of(cluster.servers[away]).digests._offloader, "run", lose_child_once()
+        )
+        await write_until(lambda: health.check(cluster.servers[away].statistics()).ready)
+
+
+def lose_child_once():
+    """Return a replacement for `Offloader.run` whose first child is killed."""
+    faults = [crash]
+
+    async def run(read):
+        return chunks_from_child(faults.pop()) if faults else read()
+
+    return run
 
 
 async def test_heartbeats_continue_without_a_fork(monkeypatch):

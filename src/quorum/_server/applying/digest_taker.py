@@ -289,6 +289,8 @@ class DigestTaker:
                 self._report(digest, await _in_thread(compute))
             except ChildLost as error:
                 self._offloader.stop_forking(error)
+                # A prompt further digest shows the leader that this one is lost.
+                self._cost_seconds = 0.0
                 self._last_digest_index = 0
                 self._last_finished_at = -inf
                 self._has_state_changed = True
