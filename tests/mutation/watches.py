@@ -41,7 +41,7 @@ def tokens_share_a_watch(patch):
 @caught_by(NamedTest(POLLS + "no_results_pile_up_for_a_client_that_reads_slowly"))
 def results_pile_up(patch):
     """A server keeps outdated results for a client that does not read them."""
-    patch.setattr(polls._Poll, "drop_result", lambda _: None)
+    patch.setattr(polls._Client, "limit_results", lambda *_: None)
 
 
 @caught_by(NamedTest(POLLS + "watchers_with_different_bases_each_get_a_patch_that_fits"))

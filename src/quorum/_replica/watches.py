@@ -1,6 +1,6 @@
 """Determines which watches of a replicated object have a new result, at a bounded cost.
 
-A server reruns the queries after commands. Three rules keep that cheap. They may delay a result,
+A server reruns the queries after commands. Four rules keep that cheap. They may delay a result,
 but never lose the last one.
 
 1. Identical watches share one run. Their callers are records, and need no task.
@@ -9,6 +9,8 @@ but never lose the last one.
    its group have used up their shares, and cheap watches run first, so an expensive watch delays
    only itself.
 3. A watch that has read topics is skipped until one of them changes; see `objects.listeners`.
+4. A caller that comes late, such as a slow reader, needs a run although nothing has changed. Those
+   runs have a smaller budget of their own, so they never throttle the results of other callers.
 """
 
 from __future__ import annotations
@@ -130,8 +132,6 @@ class _SharedWatch:
     """The latest update, without its answer, so that idle watches need little memory."""
     run_count: int = 0
     """How many runs have begun."""
-    is_run_requested: bool = False
-    """True if a caller waits for a run, even without a new entry."""
     milliseconds: int = 0
     """The duration of the last run. It is rounded down, so that cheap watches run in the order of
     their creation, and the results for one client are ready together."""
@@ -279,6 +279,10 @@ class _WatchGroup:
         """Cancelled to make the task look at its watches without a new entry."""
         self._now = trio.lowlevel.current_clock().current_time
         self.budget = _TimeBudget()
+        self._awaited_watches: dict[_SharedWatch, None] = {}
+        """The watches whose callers need a run even without a change, oldest first."""
+        self._late_budget = _TimeBudget()
+        """Limits the runs that only such callers need."""
         self._planning_budget = _TimeBudget()
         """Limits the time for finding the outdated watches, which is needed after each entry."""
         self._recently_due: set[_SharedWatch] = set()
@@ -286,14 +290,16 @@ class _WatchGroup:
 
     def add(self, key: Hashable, query: Query, caller: Watcher) -> None:
         """Add a caller to the watch with this key."""
-        watch = self.watches.get(key) or self.watches.setdefault(key, _SharedWatch(query))
+        if (watch := self.watches.get(key)) is None:
+            watch = self.watches[key] = _SharedWatch(query)
+            self._active_watches.add(watch)
         watch.callers[caller], caller.watch = None, watch
         # The last result is never handed out. If the query reads a clock, the caller's may be
         # newer although no entry has been applied.
         if self._is_outdated(watch) or watch.last.fingerprint != caller.known_fingerprint:
             watch.new_callers[caller] = None
-            caller.run_min, watch.is_run_requested = watch.run_count + 1, True
-            self._wake(watch)
+            caller.run_min = watch.run_count + 1
+            self._awaited_watches[watch] = None
             self._idle_scope.cancel()
 
     async def run(self) -> None:
@@ -308,6 +314,7 @@ class _WatchGroup:
                     self._wake(watch)
                     self._active_watches.remove(watch)
                     self._recently_due.discard(watch)
+                    self._awaited_watches.pop(watch, None)
                     del self.watches[key]
 
     def close(self) -> None:
@@ -336,8 +343,21 @@ class _WatchGroup:
                 ):
                     return
                 slice_ends = self._now() + SLICE_SECONDS
+        await self._serve_late_callers(idle)
         with idle:
             await self._server.wait_applied(index + 1)
+
+    async def _serve_late_callers(self, idle: trio.CancelScope) -> None:
+        """Run the unchanged watches that callers wait for, or let `idle` end when that is due."""
+        for watch in list(self._awaited_watches):
+            if self._late_budget.throttled_until > self._now():
+                idle.deadline = min(idle.deadline, self._late_budget.throttled_until)
+                return
+            if watch.callers and not self._is_outdated(watch):
+                started_at = self._now()
+                self._wake(watch)
+                await self._refresh_or_release(watch)
+                self._late_budget.spend(started_at, self._now(), self._time_share() / 2)
 
     async def _find_due_watches(self) -> list[_SharedWatch]:
         """Return the outdated watches, the cheapest first."""
@@ -366,11 +386,18 @@ class _WatchGroup:
         """Return whether the result may have changed since the last run."""
         if watch.topics:
             return not self._listener.changed.isdisjoint(watch.topics)
-        return watch.is_run_requested or watch.last.applied != self._server.applied_index
+        return watch.last.applied != self._server.applied_index
 
     async def _run(self, watch: _SharedWatch) -> None:
         """Refresh a watch, and charge the time to it and to the group."""
         started_at = self._now()
+        await self._refresh_or_release(watch)
+        ended_at, share = self._now(), self._time_share()
+        watch.milliseconds = int((ended_at - started_at) * 1000)
+        watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
+        self.budget.spend(started_at, ended_at, share)
+
+    async def _refresh_or_release(self, watch: _SharedWatch) -> None:
         try:
             await self._refresh(watch)
         except Exception:  # noqa: BLE001 - the query is the application's code
@@ -379,14 +406,11 @@ class _WatchGroup:
             if current_thread() is main_thread():  # it may come from a signal handler
                 raise
             watch.release_all()
-        ended_at, share = self._now(), self._time_share()
-        watch.milliseconds = int((ended_at - started_at) * 1000)
-        watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
-        self.budget.spend(started_at, ended_at, share)
 
     async def _refresh(self, watch: _SharedWatch) -> None:
         query, index = watch.query, self._server.applied_index
-        watch.run_count, watch.is_run_requested = watch.run_count + 1, False
+        watch.run_count += 1
+        self._awaited_watches.pop(watch, None)
         with noting_reads() as topics:
             answer = await self._runner.answer(query)
             if isinstance(answer, Rows):
@@ -401,8 +425,9 @@ class _WatchGroup:
             if not is_shareable(answer) and is_large(answer):
                 update = await watch.compare_in_thread(update)
         watch.publish(update)
-        # A caller that is still new has come during the run, and needs the result of a later one.
-        if topics and not watch.new_callers and self._listener in self._machine.listeners:
+        # A caller that is still new needs a later run, or else the result of a later entry.
+        needs_next_entry = watch.new_callers and watch not in self._awaited_watches
+        if topics and not needs_next_entry and self._listener in self._machine.listeners:
             self._mark_idle(watch, (EVERYTHING, *topics))
 
     def _mark_idle(self, watch: _SharedWatch, topics: tuple[Topic, ...]) -> None:

@@ -130,6 +130,7 @@ class Peer:
         """
         if self.connections:
             self.connections[-1].send(frames)
+            self.connections[-1].drop_excess()
             return True
         self.outbox.extend(frames)
         self._outbox_bytes += sum(map(len, frames))

@@ -373,6 +373,7 @@ async def test_a_stalled_reader_loses_the_oldest_frames(nursery, pair, monkeypat
     sender.send([frame(bytes(10_000_000))])  # more than the kernel takes
     for number in range(1000):
         sender.send([frame(b"%d" % number * 300)])
+        sender.drop_excess()
     receiver = Connection(theirs, FrameReader(), nursery)
     received: list[bytes] = []
     with trio.fail_after(5):
@@ -888,3 +889,18 @@ async def test_a_server_does_not_wait_behind_clients(nursery):
             await initiate_handshake(stream, Hello("test", "ann"), limit=LIMIT)
         assert len(served) < 50
         await wait_until(lambda: len(served) == 100)
+
+
+async def test_a_keepalive_beyond_the_limit_displaces_no_reply(nursery, pair, monkeypatch):
+    """Replies wait for capacity, but keepalives and reports of work do not."""
+    monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", len(frame(b"reply")))
+    ours, theirs = pair
+    sender = Connection(ours, FrameReader(), nursery)
+    for data in (frame(bytes(10_000_000)), frame(b"reply"), KEEPALIVE, frame(b"last")):
+        sender.send([data])
+    receiver = Connection(theirs, FrameReader(), nursery)
+    received: list[bytes] = []
+    while b"last" not in received:
+        received += await receiver.receive()
+
+    assert [b"reply", b"last"] == received[1:]

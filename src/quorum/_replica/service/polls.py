@@ -5,8 +5,8 @@
 2. A poll waits in its shared watch (`quorum._replica.watches`), until that has a different result.
 3. It joins the queue of its connection, where one task sends all queued replies in one write.
 
-A poll runs the query itself for its first result, after the shared run has failed, and if its
-client reads slowly. Only work that may take long gets a task, so that it delays no other poll.
+A poll runs the query itself for its first result, and after the shared run has failed. Only work
+that may take long gets a task, so that it delays no other poll.
 """
 
 from __future__ import annotations
@@ -38,6 +38,13 @@ from quorum.net._connection import Connection
 WATCH_BYTES_MAX: Final = 256 << 20
 """Memory for about 400,000 watches of a few queries, or 100,000 of different ones."""
 
+KEPT_RESULTS_MAX = 2
+"""The number of different results that stay queued for a congested client.
+
+Identical watches hold the same object, so keeping it costs little, and saves running the query
+again. Few clients can be congested at once; see `BUFFER_BYTES_MAX`.
+"""
+
 POLL_BYTES: Final = 512
 QUERY_BYTES: Final = 2048
 TASK_BYTES: Final = 8 << 10
@@ -53,6 +60,7 @@ _SHAPES: Final = (
 """The types of a request's fields, without and with the options for patches; see `protocol`."""
 
 _MUST_RUN: Final = object()
+_MUST_REJOIN: Final = object()
 
 
 class _Failure(NamedTuple):
@@ -78,20 +86,12 @@ class _Poll(Watcher):
     slot: Hashable = None
     """The key of the client's last result in `SentRows`, if it accepts patches."""
     outcome: Any = None
-    """In the queue: an answer, a `Patch`, a `_Failure`, `_MUST_RUN`, or `POLL_AGAIN`."""
+    """In the queue: an answer, a `Patch`, a `_Failure`, `POLL_AGAIN`, or what it must do next."""
     scope: trio.CancelScope | None = None
     """Cancels the poll's task, if it has one."""
 
     def wake(self, update: Update | None) -> None:
         self.client.enqueue(self, _MUST_RUN if update is None else update.answer)
-
-    def drop_result(self) -> None:
-        """Free the queued result. The poll gets a newer one when its turn comes.
-
-        A task's result stays, because the next one would join the queue's end and be dropped too.
-        """
-        if self.scope is None and isinstance(self.outcome, bytes | Patch):
-            self.outcome = _MUST_RUN
 
 
 @define(eq=False)
@@ -107,24 +107,41 @@ class _Client:
     """The polls that no longer wait for a change."""
     idle_sender: trio.lowlevel.ParkingLot = Factory(trio.lowlevel.ParkingLot)
     is_congested: bool = False
+    kept_results: list[object] = Factory(list)
+    """The results that stay in the queue while the client is congested."""
 
     def enqueue(self, poll: _Poll, outcome: object) -> None:
         """Have the connection's task answer a poll."""
         poll.outcome = outcome
         if self.is_congested:
-            poll.drop_result()
+            self.limit_results(poll)
         if not self.queue:
             self.idle_sender.unpark()
         self.queue.append(poll)
 
+    def limit_results(self, poll: _Poll) -> None:
+        """Keep a poll's queued result, or free it. The poll then gets a newer one in its turn.
+
+        A task's result stays, because the next one would join the queue's end and be dropped too.
+        """
+        result = poll.outcome
+        if poll.scope is not None or not isinstance(result, bytes | Patch):
+            return
+        if not any(result is kept for kept in self.kept_results):
+            if len(self.kept_results) < KEPT_RESULTS_MAX:
+                self.kept_results.append(result)
+            else:
+                poll.outcome = _MUST_REJOIN
+
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until replies can be sent. No further results are kept for the client meanwhile."""
+        """Wait until replies can be sent. Few results are kept for the client meanwhile."""
         if not self.connection.has_capacity(size):
             self.is_congested = True
             for poll in self.queue:
-                poll.drop_result()
+                self.limit_results(poll)
             await self.connection.wait_for_capacity(size)
             self.is_congested = False
+            self.kept_results.clear()
 
 
 class Polls:
@@ -305,10 +322,13 @@ class Polls:
         return bytes(replies)
 
     def _reply_or_start_task(self, poll: _Poll) -> bytes | None:
-        """Return the reply to a queued poll; None if a task will put it in the queue again."""
+        """Return the reply to a queued poll; None if it will join the queue again."""
         outcome, poll.outcome = poll.outcome, None
         if type(outcome) is _Failure:
             return protocol.pack(poll.number, *outcome.fields)
+        if outcome is _MUST_REJOIN:
+            self._join_watch(poll)
+            return None
         try:
             if outcome is _MUST_RUN:
                 outcome = self._run(poll)

@@ -169,7 +169,7 @@ async def test_a_watch_does_not_go_back_in_time_at_a_lagging_server(autojump_clo
 async def test_no_results_pile_up_for_a_client_that_reads_slowly(
     autojump_clock, board, monkeypatch
 ):
-    """Beyond the connection's buffer, its watches get only the newest result."""
+    """Beyond the connection's buffer, nearly all its watches get only the newest result."""
     monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 1500)
     monkeypatch.setattr(polls, "BATCH_BYTES_MAX", 1)
     keys = list("abcdefghijklmnopqrst")
@@ -181,7 +181,47 @@ async def test_no_results_pile_up_for_a_client_that_reads_slowly(
                 await trio.sleep(0.1)
         await trio.sleep(0.1)
 
-    assert [text[0] for text in results] == ["1"] * 3 + ["3"] * 20
+    assert [text[0] for text in results] == ["1"] * (3 + polls.KEPT_RESULTS_MAX) + ["3"] * 20
+
+
+async def test_identical_watches_of_a_congested_client_share_one_run(
+    autojump_clock, board, monkeypatch
+):
+    """Once the connection's buffer was full, each of them ran the query for itself."""
+    monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 1500)
+    monkeypatch.setattr(polls, "BATCH_BYTES_MAX", 1)
+    async with client_of(board) as (client, wire), background_tasks() as nursery:
+        results = await follow(nursery, client, "a" * 100)
+        RUNS.clear()
+        async with wire.stall:
+            await board.do(Board.write, ["a"], "x" * 1000)
+            await trio.sleep(0.1)
+        await trio.sleep(0.1)
+
+    assert 100 == len(results)
+    assert ["a"] == RUNS
+
+
+async def test_the_runs_for_a_slow_reader_do_not_throttle_other_clients(
+    autojump_clock, board, monkeypatch
+):
+    """It asks again after the others have got their result, so it needs a run of its own."""
+    get = Table.get
+    monkeypatch.setattr(Table, "get", lambda *args: autojump_clock.jump(0.4) or get(*args))
+    async with (
+        client_of(board) as (quick, _),
+        client_of(board) as (slow, _),
+        background_tasks() as nursery,
+    ):
+        await anext(late_watch := slow.watch(Board.note, "a"))
+        results = await follow(nursery, quick, "a")
+        await board.do(Board.write, ["a"], "1")
+        await trio.sleep(5)
+        assert "1" == await anext(late_watch)
+        await board.do(Board.write, ["a"], "2")
+        await trio.sleep(0.7)  # virtual time for one run, but not for the pause after another
+
+        assert ["1", "2"] == results
 
 
 async def test_an_idle_watch_is_renewed_and_stays_connected(autojump_clock, board):
