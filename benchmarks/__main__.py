@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.peers.hints import PIP_INSTALL
+from benchmarks.show import busy_warning
 from quorum._cli.bench_harness.cluster import Failed
 from quorumkit._errors import first_error
 
@@ -59,6 +60,10 @@ def main() -> int:
         print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
         return 2
     sys.argv[0] = f"python -m benchmarks {name}"
+    if not {"-h", "--help"}.intersection(arguments):
+        print(f"{name}: {BENCHMARKS[name]}", file=sys.stderr)
+        if warning := busy_warning():
+            print(warning, file=sys.stderr)
     status = 0
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # tidy up too

@@ -20,6 +20,9 @@ RATIO_HEADING = "ratio (95% interval)"
 DRIFT_MAX = 1.2
 """The largest ratio between the speeds of two rounds that counts as a steady machine."""
 DRIFT_WARNING = "Warning: the machine's speed drifted."
+QUICK_WARNING = "Warning: --quick is a smoke test. Its figures are too rough to compare."
+LOAD_PER_CORE_MAX = 0.5
+"""A machine counts as busy if its load average is higher than this before a benchmark begins."""
 
 
 def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:
@@ -72,6 +75,18 @@ def drift_note(rates: Iterable[Sequence[float]]) -> str:
     return f"{DRIFT_WARNING} {note} {advice}"
 
 
+def busy_warning() -> str:
+    """Return a warning if other programs keep this machine busy, or else an empty string."""
+    cores = os.cpu_count() or 1
+    load = os.getloadavg()[0] if hasattr(os, "getloadavg") else 0.0
+    if load <= LOAD_PER_CORE_MAX * cores:
+        return ""
+    return (
+        f"Warning: this machine is busy, with a load average of {load:.1f} on {cores} cores. "
+        f"The figures will be too low, and may favour either side."
+    )
+
+
 def machine() -> str:
     """Describe this machine in one line."""
     processors = Path("/proc/cpuinfo")
@@ -114,21 +129,28 @@ def finish(
     options: argparse.Namespace,
     *,
     note: str = "",
+    heading: str = "",
     plot: Callable[[Path, Sequence[Mapping[str, Any]]], None] | None = None,
 ) -> None:
     """Print what was measured, and draw it if a file was asked for.
 
-    `columns` is None if the rows were printed as they came.
+    `columns` is None if the rows were printed as they came. Empty columns, such as those of a peer
+    that is not installed, are left out.
     """
     if options.json:
         print(
             json.dumps({"benchmark": name, "machine": machine(), "rows": list(rows), "note": note})
         )
     else:
+        if heading:
+            print(f"{heading}\n")
         if columns is not None:
-            print(table(rows, columns))
+            used = {key for row in rows for key, value in row.items() if value is not None}
+            print(table(rows, {key: text for key, text in columns.items() if key in used}))
         if note:
             print(f"\n{note}")
+    if options.quick:
+        print(QUICK_WARNING, file=sys.stderr)
     if plot is not None and options.plot is not None:
         plot(options.plot, rows)
         print(f"drawn: {options.plot}", file=sys.stderr)

@@ -8,7 +8,7 @@ import sys
 PIP_INSTALL = f"{shlex.quote(sys.executable)} -m pip install"
 """A bare `pip` would be the wrong one unless the environment is activated."""
 HINTS = {
-    "etcd": f"`sudo apt install etcd-server` and `{PIP_INSTALL} aetcd`",
+    "etcd": f"`benchmarks/peers/build etcd`, which needs Go, and `{PIP_INSTALL} aetcd`",
     "PySyncObj": f"`{PIP_INSTALL} pysyncobj`",
     "Consul": "`conda install -c conda-forge consul`, or put HashiCorp's binary on the PATH",
     "dqlite": "`sudo apt install go-dqlite`",

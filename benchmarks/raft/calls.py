@@ -90,6 +90,10 @@ CLIENT_PROCESSES = 6
 """The number of processes in the rows of `client processes`."""
 PROPOSAL_BYTES = 128
 """The size of a command in the row `propose`."""
+HEADING = (
+    "Three servers on this machine, which fsync each write. `do` and `read` are encrypted; peers\n"
+    "and `propose` are not. `--help` explains the rows."
+)
 COLUMNS = {
     "path": "call",
     "callers": "callers",
@@ -205,7 +209,8 @@ def report(chosen: Sequence[Route], options: argparse.Namespace) -> None:
     if "etcd" in peers:
         note = f"{describe_etcd()} {note}"
     drift = drift_note([run["ops_s"] for run in runs] for runs in results.values())
-    finish("calls", rows, COLUMNS, options, note=f"{note}\n\n{drift}".lstrip(), plot=draw)
+    note = f"{note}\n\n{drift}".lstrip()
+    finish("calls", rows, COLUMNS, options, heading=HEADING, note=note, plot=draw)
 
 
 def parse_options(argv: list[str] | None) -> argparse.Namespace:

@@ -100,7 +100,7 @@ async def open_etcd() -> AsyncIterator[int]:
     """Start three of etcd's servers on disks of their own; give the port of the leader."""
     program = find_etcd()
     if program is None:
-        raise SystemExit("--against etcd: first run `sudo apt install etcd-server`")
+        raise SystemExit("--against etcd: first run `benchmarks/peers/build etcd`")
     ports = free_ports(6)
     names = [f"e{number}" for number in range(3)]
     urls = [f"http://127.0.0.1:{port}" for port in ports]

@@ -29,7 +29,7 @@ from benchmarks.network.workloads import WORKLOADS
 from benchmarks.peers.etcd_server import etcd_command
 from benchmarks.raft import calls, client_pauses
 from benchmarks.raft.cluster import parse_peer
-from benchmarks.show import DRIFT_WARNING, drift_note, machine, paired_ratio
+from benchmarks.show import DRIFT_WARNING, busy_warning, drift_note, finish, machine, paired_ratio
 from quorum._cli.bench_harness.cluster import Failed, Program
 from quorum._cli.bench_harness.load import node_parser, node_settings
 from quorum._cli.bench_harness.show import Bars, draw_charts
@@ -374,3 +374,18 @@ def test_the_node_program_serves_the_harness(tmp_path):
 
     assert result["ops"] > 0
     assert result["errs"] == 0
+
+
+def test_the_output_has_a_heading_no_empty_columns_and_a_warning_about_quick(capsys):
+    options = argparse.Namespace(json=False, quick=True)
+    finish("calls", [{"ours": 1}], {"ours": "ours", "peer": "peer"}, options, heading="Measured.")
+    output = capsys.readouterr()
+
+    assert output.out.startswith("Measured.\n\n| ours |\n")
+    assert "smoke test" in output.err
+
+
+@pytest.mark.parametrize(("load", "is_busy"), [(0.1, False), (1000.0, True)])
+def test_a_busy_machine_gets_a_warning(monkeypatch, load, is_busy):
+    monkeypatch.setattr("os.getloadavg", lambda: (load, 0, 0))
+    assert is_busy == ("is busy" in busy_warning())
