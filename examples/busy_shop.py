@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from fastapi import FastAPI, Response
 
-from quorum import ClusterRecovered, ProposalError, aio, command
+from quorum import TEMPORARY_ERRORS, aio, command
 from quorum.batteries import Run, Schedules, every  # provisional
 
 FEE = 50
@@ -98,8 +98,8 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 app = FastAPI(lifespan=lifespan)
 app.add_exception_handler(OrderExists, lambda _, key: Response(f"the order {key} exists", 409))
-app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
-app.add_exception_handler(ClusterRecovered, lambda _, error: Response(str(error), 503))
+for kind in TEMPORARY_ERRORS:
+    app.add_exception_handler(kind, lambda _, error: Response(str(error), 503))
 
 
 @app.post("/orders", status_code=201)

@@ -13,7 +13,7 @@ from uuid import UUID
 from fastapi import Depends, FastAPI, Request, Response
 from pydantic import BaseModel
 
-from quorum import NotUpgraded, ProposalError, aio, command
+from quorum import TEMPORARY_ERRORS, aio, command
 from quorum.batteries import Table
 
 
@@ -50,8 +50,8 @@ async def shop_of(request: Request) -> aio.Client[Shop]:
 ShopClient = Annotated[aio.Client[Shop], Depends(shop_of)]
 app = FastAPI(lifespan=lifespan)
 app.add_exception_handler(ValueError, lambda _, error: Response(str(error), 409))
-app.add_exception_handler(ProposalError, lambda _, error: Response(str(error), 503))
-app.add_exception_handler(NotUpgraded, lambda _, error: Response(str(error), 503))
+for kind in TEMPORARY_ERRORS:
+    app.add_exception_handler(kind, lambda _, error: Response(str(error), 503))
 
 
 @app.post("/orders", status_code=201)

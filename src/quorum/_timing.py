@@ -1,11 +1,15 @@
-"""Latency histograms, and the threshold and rate limit of warnings about slow work."""
+"""Latency histograms, the time that a disk may take, and warnings about slow work."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from math import inf
-from time import monotonic
-from typing import Final
+from threading import get_ident
+from time import monotonic, perf_counter
+from typing import Final, NamedTuple
 
 from attrs import define, field
 
@@ -18,6 +22,15 @@ WARNING_SECONDS: Final = 0.5
 WARNING_INTERVAL_SECONDS: Final = 60.0
 WARNINGS_MAX: Final = 10
 """In each interval, a `WarningLimit` allows one warning per subject, for this many subjects."""
+
+DISK_BYTES_PER_SECOND: Final = 1 << 20
+"""The slowest disk that counts as working. Each timeout for a snapshot grows at this rate."""
+
+INDEX_ADVICE: Final = (
+    "most of that time went into building an index of a table, which a server does once after each "
+    "start. To do it before the server gets traffic, run such a query then"
+)
+"""Replaces the usual advice in a warning about slow work; see `was_building_index`."""
 
 
 @define
@@ -51,3 +64,30 @@ class WarningLimit:
             return False
         self._subjects.add(subject)
         return True
+
+
+class _IndexBuild(NamedTuple):
+    thread: int
+    started_at: float
+    seconds: float
+
+
+_last_index_builds: Final[deque[_IndexBuild]] = deque(maxlen=32)
+
+
+@contextmanager
+def building_index() -> Iterator[None]:
+    """Record the duration of the block for `was_building_index`."""
+    started_at = perf_counter()
+    yield
+    _last_index_builds.append(_IndexBuild(get_ident(), started_at, perf_counter() - started_at))
+
+
+def was_building_index(started_at: float) -> bool:
+    """Return whether this thread has mostly built indexes since this reading of `perf_counter`."""
+    seconds = sum(
+        build.seconds
+        for build in _last_index_builds.copy()
+        if build.thread == get_ident() and build.started_at >= started_at
+    )
+    return seconds > (perf_counter() - started_at) / 2

@@ -94,7 +94,7 @@ def _not_ready_reason(statistics: Statistics, behind: int) -> str:
     if statistics.leader is None:
         return _no_leader_reason(statistics)
     if not statistics.caught_up:
-        return f"receiving the state: {behind} entries behind"
+        return "loading the state from a snapshot or the log"
     if behind > BEHIND_MAX and not statistics.keeps_up:
         return f"catching up: {behind} entries behind, {BEHIND_MAX} are allowed"
     members = statistics.members

@@ -68,6 +68,9 @@ class KeptRow(Generic[Row]):
         self._start_lease(ttl=0.0, sent_at=-inf)
         self._block_ended = trio.Event()
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} of {self._command.__qualname__}>"
+
     def seconds_left(self) -> float:
         """Return how many seconds the row will last without another renewal."""
         return self._renewal.lease.seconds_left()

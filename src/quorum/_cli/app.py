@@ -35,16 +35,22 @@ The module's docstring is the command's help. Only the module of the command tha
 """
 
 
-def _with_default_servers(words: list[str]) -> list[str]:
+_ACTIONS_WITH_NAMES: Final = ("add", "remove", "replace", "transfer")
+
+
+def _with_default_servers(words: list[str], parser: ArgumentParser) -> list[str]:
     """Insert `QUORUM_SERVERS` if needed. argparse cannot omit the first of several positionals."""
     match words:
         case ["status" | "show" | "members" | "jobs", *rest] | ["backup", "save", *rest]:
-            # A new member's address, a time and a job's name may also look like host:port.
-            pairs = pairwise(takewhile(lambda word: word not in ("add", "replace"), words))
+            # A member's name or address, a time and a job's name may also look like host:port.
+            pairs = pairwise(takewhile(lambda word: word not in _ACTIONS_WITH_NAMES, words))
             candidates = (word for last, word in pairs if last not in ("--due", "--run", "--end"))
             is_given = any(re.fullmatch(r"[^-/][^/]*:\d+,?", word) for word in candidates)
-            if not is_given and (servers := os.environ.get("QUORUM_SERVERS")):
-                words.insert(len(words) - len(rest), servers)
+            if is_given or {"-h", "--help"}.intersection(rest):
+                return words
+            if not (servers := os.environ.get("QUORUM_SERVERS")):
+                parser.error("no server is given: pass HOST:PORT first, or export QUORUM_SERVERS")
+            words.insert(len(words) - len(rest), servers)
     return words
 
 
@@ -66,7 +72,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 module = import_module(f"quorum._cli.{name}")
             command.description = module.__doc__
             module.add_arguments(command)
-    options = parser.parse_args(_with_default_servers(list(words)))
+    options = parser.parse_args(_with_default_servers(list(words), parser))
     if options.show_version:
         sys.stdout.write(f"quorum (quorumkit) {shown_release()}\n")
         return 0

@@ -18,6 +18,7 @@ from operator import attrgetter
 import trio
 
 from quorum._cli.options import add_client, open_client
+from quorum._objects.failures import with_class_name
 from quorum.batteries._job_records import JobStatus
 from quorum.batteries._scheduling.schedules import Schedules
 from quorum.errors import QuorumError
@@ -48,7 +49,7 @@ def run(options: Namespace) -> int:
     try:
         answer = trio.run(_request, options)
     except (QuorumError, TypeError, ValueError) as error:
-        sys.stderr.write(f"error: {error}\n")
+        sys.stderr.write(f"error: {with_class_name(error)}\n")
         if code_of(error) == ErrorCode.UNKNOWN_METHOD:
             sys.stderr.write("Say with --field which field of your class has the `Schedules`.\n")
         return 1

@@ -15,6 +15,7 @@ import trio
 
 from quorum._cli.options import add_client, add_secret_file, add_token_file, open_client
 from quorum._client.client import Status
+from quorum._objects.failures import with_class_name
 from quorum.errors import QuorumError
 
 _ACTIONS = {
@@ -44,7 +45,7 @@ def run(options: Namespace) -> int:
     try:
         sys.stdout.write(trio.run(_request, options))
     except (QuorumError, ValueError) as error:
-        sys.stderr.write(f"error: {error}\n")
+        sys.stderr.write(f"error: {with_class_name(error)}\n")
         return 1
     return 0
 

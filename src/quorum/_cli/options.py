@@ -13,6 +13,7 @@ from quorum._calls.protocol import TIMEOUT
 from quorum._variables import TLS_VARIABLES, tls_from_environment
 from quorum.errors import ConfigError
 from quorum.net._tls import BaseTls, choose_tls
+from quorumkit._progress import note_progress, show_progress
 from quorumkit._text_files import read_text_file
 
 
@@ -33,11 +34,13 @@ def add_client(parser: ArgumentParser) -> None:
 
 @asynccontextmanager
 async def open_client(options: Namespace) -> AsyncIterator[quorum.Client]:
-    """Connect to the servers as the options say."""
+    """Connect to the servers as the options say, and report a long wait on standard error."""
     token = _read_token(options.token_file) if options.token_file else ""
     tls = tls_of(options)
-    async with quorum.connect(options.servers, tls=tls, timeout=options.timeout) as client:
-        yield client.with_token(token)
+    with show_progress():
+        note_progress(f"waiting for an answer from {options.servers}")
+        async with quorum.connect(options.servers, tls=tls, timeout=options.timeout) as client:
+            yield client.with_token(token)
 
 
 def add_token_file(parser: ArgumentParser, default: str | None = None) -> None:

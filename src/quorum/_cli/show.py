@@ -23,6 +23,7 @@ import trio
 
 from quorum._cli.options import add_client, open_client
 from quorum._client.client import read_as_json
+from quorum._objects.failures import with_class_name
 from quorum.errors import QuorumError
 
 
@@ -39,7 +40,7 @@ def run(options: Namespace) -> int:
     try:
         value = json.loads(trio.run(_read, options))
     except (QuorumError, TypeError, ValueError) as error:
-        sys.stderr.write(f"error: {error}\n")
+        sys.stderr.write(f"error: {with_class_name(error)}\n")
         return 1
     sys.stdout.write(json.dumps(value, indent=2) + "\n")
     return 0

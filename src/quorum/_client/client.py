@@ -64,7 +64,8 @@ from quorum.net._tls import BaseTls, choose_tls
 from quorumkit._bridge.callers import Watch
 from quorumkit._dialer.on_trio import OpenStream
 from quorumkit._errors import reason_of
-from quorumkit._net.addresses import address_list
+from quorumkit._net.addresses import address_list, format_address
+from quorumkit._progress import note_progress
 from quorumkit._system import is_uwsgi_master, require_trio
 
 P = ParamSpec("P")
@@ -343,6 +344,11 @@ class Client(Generic[S]):
             raise TypeError("`part` needs a function that returns a field of its argument")
         return Client(self._shared, chosen(), no_timeout=self._no_timeout, token=self._token)
 
+    def __repr__(self) -> str:
+        addresses = ",".join(map(format_address, self._shared.cluster.given))
+        part = f", part {'.'.join(self._path)}" if self._path else ""
+        return f"<quorum.Client of {addresses or 'no server'}{part}>"
+
     async def status(self) -> Status:
         """Return the leader and the members."""
         leader, term, members = await self._request("status")
@@ -407,7 +413,7 @@ class Client(Generic[S]):
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
 
-        The `connect` timeout applies to taking the snapshot, but not to the transfer as a whole.
+        It may take any time. The `connect` timeout applies only while no healthy server responds.
         """
         from quorum.codec import unpack_mark  # noqa: PLC0415 - it loads Raft's core
         from quorum.storage._backup_file import write_backup  # noqa: PLC0415 - likewise
@@ -415,6 +421,7 @@ class Client(Generic[S]):
         shared = self._shared
         # A server keeps one snapshot open for each connection, so a backup has one of its own.
         async with open_driver(shared.new_core(), shared.open_stream) as driver:
+            note_progress("waiting for a server to take a snapshot of its state")
             packed, size = await driver.run(shared.call("backup", self._token))
             mark = unpack_mark(packed)
             snapshot = _RemoteSnapshot(shared, driver, mark.index, size)

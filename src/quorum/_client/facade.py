@@ -30,6 +30,9 @@ class ClientFacade(Facade[C, Client[S]]):
     def __init__(self, callers: C, inner: Client[S]) -> None:
         self._original = self._current = callers, inner
 
+    def __repr__(self) -> str:
+        return repr(self._original[1])
+
     def _client_and_driver(
         self, make: Callable[[SharedClientState, C], D]
     ) -> tuple[Client[S], D | None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias, final
 
-from attrs import define, field, frozen
+from attrs import Factory, define, field, frozen
 
 from quorum._core.messages import (
     ANONYMOUS,
@@ -41,13 +41,12 @@ class Recovered:
     vote: NodeId | None = None
     mark: SnapshotMark = field(factory=SnapshotMark)
     entries: Entries = field(factory=lambda: Entries(first=1))
-    base_term: Term = field()
+    base_term: Term = Factory(lambda self: self._implied_base_term(), takes_self=True)
     """The term of the entry just before `entries.first`. Required unless the log begins at entry 1
     or directly after the snapshot."""
     server_id: ServerId = ""
     """Identifies the data directory, which must never be copied or rolled back."""
 
-    @base_term.default
     def _implied_base_term(self) -> Term:
         return self.mark.term if self.entries.first == self.mark.index + 1 else 0
 

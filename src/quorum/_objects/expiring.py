@@ -12,8 +12,9 @@ from quorumkit._urgent import urgent
 class Expiring(ABC):
     """A replicated object, or a part of one, that changes as cluster time passes.
 
-    Replicas change only through log entries, so under `open_replica` the leader proposes `tick`
-    when `next_expiry` is reached. All replicas then expire the same contents at the same entry.
+    Replicas change only through log entries, so the leader proposes `tick` when `next_expiry` is
+    reached. All replicas then expire the same contents at the same entry. `serve`, `quorum serve`
+    and `open_replica` all do this by themselves.
 
     A subclass implements `next_expiry` and `_expire(now)`, which removes everything that is due at
     the cluster time `now`, in seconds. Do not override `tick`.

@@ -101,6 +101,8 @@ def as_original_type(failed: CommandFailed) -> CommandFailed:
     if rest := source.read():
         failed.__cause__ = ServerTraceback(cbor2.loads(rest))
     packed_args, packed = attributes.pop(_PACKED, ([], {}))
+    class_name = classes[0][1].rpartition(".")[2]
+    text = str(failed).removeprefix(f"{class_name}: ")
     for kind in reversed(_find_exception_classes(classes)):
         args = [_unpack(value, kind.__module__) for value in packed_args] or args
         attributes |= {name: _unpack(value, kind.__module__) for name, value in packed.items()}
@@ -108,8 +110,14 @@ def as_original_type(failed: CommandFailed) -> CommandFailed:
             combined = _combined_class(kind)
             error: CommandFailed = combined.__new__(combined)
             own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
-            return _with_attributes(error, attributes | own | {"__cause__": failed.__cause__})
+            own |= {"_failure_text": text, "__cause__": failed.__cause__}
+            return _with_attributes(error, attributes | own)
     return failed
+
+
+def with_class_name(error: Exception) -> str:
+    """Return an error's text. For a method's exception, it begins with the name of its class."""
+    return getattr(error, "_reason", str(error)) if isinstance(error, CommandFailed) else str(error)
 
 
 def _with_attributes(error: CommandFailed, attributes: Mapping[str, Any]) -> CommandFailed:
@@ -236,7 +244,7 @@ def _combined_class(kind: type[Exception]) -> Any:
     namespace = {
         "__module__": kind.__module__,
         "__getattribute__": _get_attribute,
-        "__str__": lambda self: self._reason,
+        "__str__": lambda self: self._failure_text,
         "__repr__": lambda self: f"CommandFailed({self._reason!r})",
         "__reduce__": _reduce,
         "__reduce_ex__": lambda self, _: _reduce(self),

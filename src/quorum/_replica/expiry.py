@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from logging import ERROR
+from logging import ERROR, WARNING
 from math import inf
 from typing import Final
 
 import trio
 
 from quorum._log import log_event
+from quorum._objects.failures import with_class_name
 from quorum._server.server import Server
 from quorum.errors import CommandFailed, Indeterminate, QuorumError, Unavailable
 from quorumkit._tasks.nursery import background_tasks
@@ -20,6 +21,10 @@ FAILURE_SECONDS: Final = 5.0
 
 PAUSE_SECONDS_MIN: Final = 0.01
 """The shortest time between two ticks, so that items which expire together share one tick."""
+
+FUTILE_TICKS_MAX: Final = 500
+"""Ticks for one expiry time after which the leader warns. A few are normal if `_expire` limits its
+work."""
 
 
 async def expire_while_leading(
@@ -44,8 +49,13 @@ async def expire_on_time(
 ) -> None:
     """Propose a tick whenever something is due, until cancelled."""
     offset = -inf  # trio's time minus cluster time; the first tick measures it
+    last_due: float | None = None
+    ticks = 0
     while True:
         due = next_expiry()
+        if due != last_due:
+            last_due = due
+            ticks = 0
         seconds = inf if due is None else due + offset - trio.current_time()
         if seconds > 0:
             with trio.move_on_after(seconds):
@@ -54,9 +64,21 @@ async def expire_on_time(
         try:
             started_at = trio.current_time()
             offset = started_at - await tick()
+            ticks += 1
+            if ticks == FUTILE_TICKS_MAX:
+                _warn_of_futile_ticks()
         except (Indeterminate, Unavailable):
             pass
         except CommandFailed as error:
-            log_event(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))
+            text = "nothing can expire: %(error)s"
+            log_event(ERROR, "expiry_failed", text, error=with_class_name(error), exc_info=error)
             await trio.sleep(FAILURE_SECONDS)
         await trio.sleep(PAUSE_SECONDS_MIN)
+
+
+def _warn_of_futile_ticks() -> None:
+    text = (
+        "`next_expiry` has returned the same time for %(ticks)d ticks, which fill the log: let "
+        "`_expire` remove or postpone everything that is due"
+    )
+    log_event(WARNING, "expiry_stuck", text, ticks=FUTILE_TICKS_MAX)

@@ -45,7 +45,7 @@ from quorum._replica.batches import Postponed
 from quorum._replica.copies import copy_of
 from quorum._server.busy_clock import busy_clock
 from quorum._server.server import Server, loop_of, refuse_if_diverged
-from quorum._timing import WARNING_SECONDS, WarningLimit
+from quorum._timing import INDEX_ADVICE, WARNING_SECONDS, WarningLimit, was_building_index
 from quorum._values.immutable import LastAnswers, is_shareable
 from quorum._values.object_graph import SCALARS
 from quorum.errors import CommandFailed, Denied, MachineTooOld, ProposalError, QuorumError
@@ -317,10 +317,11 @@ class QueryRunner:
         """Log a query whose function, or the export of whose result, has taken long."""
         seconds = perf_counter() - started_at
         if seconds > WARNING_SECONDS and self._slow_query_warnings.allows(query.name):
-            text = (
-                "the query %(query)s took %(seconds).1f s, and may have delayed commands: let it "
-                "read and return less, for example through an index or in pages"
-            )
+            text = "the query %(query)s took %(seconds).1f s, and may have delayed commands: "
+            if was_building_index(started_at):
+                text += INDEX_ADVICE
+            else:
+                text += "let it read and return less, for example through an index or in pages"
             log_event(WARNING, "slow_query", text, query=query.name, seconds=seconds)
 
     def _is_quick(self, query: Query) -> bool:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from quorum._log import log_event
+from quorum._objects.failures import with_class_name
 from quorum.errors import (
     ChangeRefused,
     CommandFailed,
@@ -232,7 +233,7 @@ async def _try_to_activate(server: Server, machine: Replicated[Any], *, migrate:
         await _attempt_activation(server, machine, migrate=migrate)
     except CommandFailed as error:
         text = "the cluster keeps its version, because a migration has failed: %(error)s"
-        log_event(ERROR, "migration_failed", text, error=str(error))
+        log_event(ERROR, "migration_failed", text, error=with_class_name(error))
         return True
     except (QuorumError, ValueError):  # ValueError: the schema is too large for a command
         await trio.sleep(RELEASE_CHECK_SECONDS)

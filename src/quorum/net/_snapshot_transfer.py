@@ -23,6 +23,7 @@ from attrs import define, field
 
 from quorum._core.events import Received
 from quorum._core.messages import ANONYMOUS, Identity, InstallSnapshot, NodeId, SnapshotMark
+from quorum._timing import DISK_BYTES_PER_SECOND
 from quorum.errors import ProtocolError
 from quorum.net._connection import read_bodies
 from quorum.net._framing import FrameReader, frame
@@ -44,7 +45,7 @@ STALL_SECONDS_MAX = 30.0
 """Seconds without progress after which a transfer is given up."""
 
 SAVE_SECONDS_MAX = 120.0
-"""Seconds that the receiver may take to make the snapshot durable."""
+"""Seconds that the receiver may take to make the snapshot durable, plus the time for its bytes."""
 
 CHUNK_BYTES_MIN = 32 << 10
 """Chunks start at this size and grow, because an interruption loses the incomplete chunk."""
@@ -125,7 +126,8 @@ async def send(
             with _fail_after(STALL_SECONDS_MAX, "the receiver has stopped reading"):
                 await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, data))))
             offset += size
-        with _fail_after(SAVE_SECONDS_MAX, "no receipt came"), ack_scope or trio.CancelScope():
+        save_seconds = SAVE_SECONDS_MAX + total / DISK_BYTES_PER_SECOND
+        with _fail_after(save_seconds, "no receipt came"), ack_scope or trio.CancelScope():
             bodies = await read_bodies(stream, reader)
     except (OSError, ProtocolError, trio.BrokenResourceError) as error:
         raise Interrupted(str(error) or "the connection broke", start) from error
@@ -199,7 +201,9 @@ async def _receive_chunks(
     total: int | None = None
     while total is None or partial.data.size < total:
         if not bodies:
-            with _fail_after(STALL_SECONDS_MAX, "the sender has stopped sending"):
+            # Before its first chunk, the sender reads and hashes all that we have.
+            hash_seconds = resume_offset / DISK_BYTES_PER_SECOND if total is None else 0
+            with _fail_after(STALL_SECONDS_MAX + hash_seconds, "the sender has stopped sending"):
                 bodies = await read_bodies(stream, reader)
         chunk = decode_chunk(bodies.pop(0))
         if total is None:

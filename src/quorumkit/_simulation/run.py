@@ -216,7 +216,7 @@ def describe(error: BaseException) -> str:
     """Return the type and the text of an error, and the line of the user's code that raised it."""
     kind = type(error).__name__
     location = user_code_location(traceback.walk_tb(error.__traceback__))
-    message = str(error).removeprefix(f"{kind}: ")  # as the error of a command begins
+    message = str(error)
     text = f"{kind}{location and ' '}{location}{message and ': '}{message}"
     if "event loop" in str(error):
         return f"{text}: a workload runs on trio, not on asyncio"

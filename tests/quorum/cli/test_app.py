@@ -2,6 +2,8 @@
 
 from importlib.metadata import version
 
+import pytest
+
 from quorum._cli.app import main
 
 
@@ -23,3 +25,28 @@ def test_an_empty_data_directory_is_refused(capsys):
 
     assert main(line) == 1
     assert "data_dir is empty" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "status --timeout=0.01",
+        "show --timeout=0.01 orders",
+        "jobs --timeout=0.01",
+        "backup save --timeout=0.01 file",
+        "members --timeout=0.01 list",
+        "members --timeout=0.01 add n4 10.0.0.4:7000",
+        "members --timeout=0.01 remove n3",
+        "members --timeout=0.01 remove 10.0.0.3:7000",
+        "members --timeout=0.01 transfer 10.0.0.3:7000",
+    ],
+)
+def test_each_command_obeys_the_variable_or_asks_for_it(line, monkeypatch, capsys):
+    """A member's name may look like an address."""
+    monkeypatch.delenv("QUORUM_SERVERS", raising=False)
+    with pytest.raises(SystemExit, match="2"):
+        main(line.split())
+    assert "export QUORUM_SERVERS" in capsys.readouterr().err
+
+    monkeypatch.setenv("QUORUM_SERVERS", "127.0.0.1:1")
+    assert main(line.split()) != 0

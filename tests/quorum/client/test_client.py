@@ -299,9 +299,9 @@ async def test_mistakes_of_a_client_stop_no_server(servers):
             await client.do(Dict.put, "a", 1)
         with pytest.raises(TypeError, match="cannot read the arguments of add"):
             await client.do(Other.add, "one")
-        with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):
+        with pytest.raises(quorum.CommandFailed, match="by zero"):
             await client.do(App.divide, 0)
-        with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):
+        with pytest.raises(quorum.CommandFailed, match="by zero"):
             await client.read(App.inverse)
         with pytest.raises(TypeError, match="pass a public method"):
             await client.read(lambda app: app.total)

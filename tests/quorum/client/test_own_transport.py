@@ -51,3 +51,9 @@ def test_clients_of_threads_and_of_asyncio_use_the_transport(folder):
         with blocking.connect(servers, open_stream=dial) as client:
             assert client.do(Counter.add, 2) == 2
         assert asyncio.run(watch()) == 2
+
+
+async def test_the_repr_of_a_client_names_its_servers_but_not_its_token():
+    async with quorum.connect("10.0.0.1:7000") as client:
+        part = client.with_token("secret").part(lambda shop: shop.orders)
+        assert "<quorum.Client of 10.0.0.1:7000, part orders>" == repr(part)

@@ -20,6 +20,7 @@ from quorum import CommandFailed, Unavailable, command, errors
 from quorum._machine import result_codec
 from quorum._machine.state_machine import result_or_raise
 from quorum._objects.failures import as_original_type, failure_of
+from quorum.batteries import Counter
 
 
 class SoldOut(LookupError):
@@ -69,11 +70,11 @@ def at_caller(error, change=lambda data: data):
 
 
 async def test_do_raises_the_exception_of_the_command(autojump_clock):
-    """It has its arguments and attributes, and the text of a `CommandFailed`."""
+    """It has its arguments, its attributes and its text, which an application may show."""
     item, links = UUID(int=1), quorum.lowlevel.MemoryNetwork().link("a")
     storage = quorum.lowlevel.MemoryStorage(members=quorum.lowlevel.Members(["a"]))
     async with quorum.lowlevel.open_replica("a", Shop(), storage=storage, links=links) as shop:
-        with pytest.raises(SoldOut, match=f"^SoldOut: {item} is sold out$") as caught:
+        with pytest.raises(SoldOut, match=f"^{item} is sold out$") as caught:
             await shop.do(Shop.order, item)
 
     error = caught.value
@@ -255,3 +256,26 @@ def test_exception_attributes_outside_the_dict_reach_the_caller():
 def test_an_exception_whose_text_is_not_unicode_keeps_its_class():
     """Python decodes a file name that is not UTF-8 into such a text."""
     assert isinstance(at_caller(ValueError("caf\udce9")), ValueError)
+
+
+@pytest.mark.parametrize("error", [KeyError("a: b"), ValueError(), ValueError("ValueError: x")])
+def test_the_text_of_an_exception_is_unchanged(error):
+    assert str(error) == str(at_caller(error))
+
+
+def test_the_temporary_errors_cover_an_outage_a_rollout_and_a_restore():
+    """A mistake of the caller is none of them."""
+    for kind in (
+        errors.Overloaded,
+        errors.Indeterminate,
+        errors.NotUpgraded,
+        errors.ClusterRecovered,
+    ):
+        assert issubclass(kind, quorum.TEMPORARY_ERRORS)
+    for kind in (CommandFailed, errors.Denied, errors.ChangeRefused, errors.ConfigError):
+        assert not issubclass(kind, quorum.TEMPORARY_ERRORS)
+
+
+def test_a_query_that_is_passed_to_do_is_referred_to_read():
+    with pytest.raises(TypeError, match="or use `read`"):
+        quorum.lowlevel.encode(Counter.get)

@@ -139,7 +139,7 @@ async def test_type_checkers_find_wrong_arguments(replicas: list[Replica[Counter
 
 async def test_an_exception_in_a_command_is_raised_at_the_caller(replicas, autojump_clock):
     """The error is the same as with `Server.propose`."""
-    with pytest.raises(CommandFailed, match="ValueError: only upwards"):
+    with pytest.raises(CommandFailed, match=r"^only upwards$"):
         await replicas[1].do(Counter.add, -1)
 
 

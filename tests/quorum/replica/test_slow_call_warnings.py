@@ -2,20 +2,21 @@
 
 import os
 import re
-from collections import defaultdict
+from collections import defaultdict, deque
 from functools import partial
 from pathlib import Path
 from threading import get_ident
 from typing import ClassVar
 
 import pytest
-from attrs import define
+from attrs import Factory, define, frozen
 from prometheus_client import CollectorRegistry
 
 import quorum
 from quorum import _timing, command
 from quorum._server.applying import applier
 from quorum._server.applying.applier import SLOW_SECONDS
+from quorum.batteries import Table
 from quorum.metrics import exported
 
 NOW = [0.0]
@@ -144,3 +145,38 @@ async def test_a_slow_disk_is_logged_once_and_counted_each_time(tmp_path, monkey
 def test_many_different_slow_calls_do_not_flood_the_log():
     limit = _timing.WarningLimit()
     assert 10 == sum(limit.allows(f"query_{number}") for number in range(100))
+
+
+@frozen
+class Entry:
+    amount: int
+
+    @property
+    def slow_amount(self) -> int:
+        work(2.0)
+        return self.amount
+
+
+@define
+class Journal:
+    entries: Table[int, Entry] = Factory(lambda: Table({1: Entry(1)}))
+
+    def count(self) -> int:
+        return len(self.entries.where("slow_amount", 1))
+
+    @command
+    def count_range(self) -> int:
+        return len(self.entries.select("slow_amount", start=0))
+
+
+async def test_a_warning_says_if_the_time_went_into_an_index(tmp_path, caplog, monkeypatch):
+    """The usual advice is to use an index."""
+    monkeypatch.setattr(_timing, "perf_counter", lambda: NOW[0])
+    monkeypatch.setattr(_timing, "_last_index_builds", deque())
+    async with quorum.serve(Journal(), data_dir=tmp_path) as journal:
+        await journal.read(Journal.count)
+        await journal.do(Journal.count_range)
+
+    for event in ("slow_query", "slow_apply"):
+        (text,) = logged(caplog, event, "message")
+        assert "went into building an index" in text

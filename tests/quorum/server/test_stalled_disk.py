@@ -160,7 +160,7 @@ async def test_shutdown_abandons_a_disk_that_has_just_begun_to_hang(autojump_clo
         await counter.do(Counter.add, 1)
         disk.hangs = True
 
-    assert "the disk has not finished within 60 s" in caplog.text
+    assert "the disk has made no progress for at least 60 s" in caplog.text
 
 
 @pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])

@@ -16,6 +16,7 @@ from typing import Any
 from quorum import aio
 from quorum._cli.bench_harness.calls import CallTemplate
 from quorum._cli.bench_harness.load import node_parser, node_settings, orders, run_load, say
+from quorum._objects.failures import with_class_name
 from quorum.errors import CommandFailed
 from quorum.program import load_object
 
@@ -48,8 +49,8 @@ async def serve(options: Namespace) -> None:
                         while not await replica.is_ready():  # noqa: ASYNC110 - it has no event
                             await asyncio.sleep(0.02)
                         say(ev="catch_up")
-            except CommandFailed as error:  # its text names the class
-                say(ev="failed", text=str(error))
+            except CommandFailed as error:
+                say(ev="failed", text=with_class_name(error))
             except Exception as error:  # noqa: BLE001 - the user gets it
                 say(ev="failed", text=f"{type(error).__name__}: {error}")
 

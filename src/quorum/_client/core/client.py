@@ -20,7 +20,7 @@ from quorum._calls import protocol
 from quorum._calls.throttle import SUSPENDED_SECONDS, Throttle
 from quorum._client.core.choice import CONNECTION_ERRORS, Dial, LockedOut
 from quorum._client.core.cluster import KnownCluster
-from quorum._client.core.connection import ClientConnection
+from quorum._client.core.connection import CHECK_SECONDS, ClientConnection
 from quorum._client.core.output import ClientEffect, Output
 from quorum._client.core.pool import ConnectionPool
 from quorum._client.core.queues import RequestQueues, retry_refused_error
@@ -246,12 +246,24 @@ class ClientCore:
             pool.release_current()
         pool.check(now)
         queues.check(now)
+        self._extend_backup_deadline(now)
         if not queues.requests and now >= queues.idle_at:
             pool.release_current()
         self.output.check_at = inf
         is_waiting = queues.requests or any(other.awaits_reply for other in pool.connections)
         if is_waiting or pool.current:
             self.output.start_checks(now)
+
+    def _extend_backup_deadline(self, now: float) -> None:
+        """Wait for a snapshot, however large the state is, as long as its server is healthy.
+
+        An attempt counts only once it has lasted, so that servers that keep refusing time out.
+        """
+        connection = self._pool.current
+        if connection is not None and connection.has_backup and not connection.suspect_reason:
+            for request in connection.requests.values():
+                if request.operation == "backup" and now - request.sent_at >= CHECK_SECONDS:
+                    request.deadline = now + self._timeout
 
     def _fail_overdue_calls(self, throttle: Throttle[RemoteCall[Any]], now: float) -> None:
         for call in throttle.take_overdue(now):

@@ -35,10 +35,9 @@ def review_if_due(state: State) -> None:
 def _review_member(state: State, name: NodeId, peer: Progress) -> None:
     reason = _why_not_promoted(state, name, peer) or _lag_reason(state, peer)
     if reason and reason != peer.lag_reason:
-        text = (
-            f"finds that {name} does not catch up: {reason}. It has confirmed the log up to entry "
-            f"{peer.match} of {state.log.last_index}"
-        )
+        text = f"finds that {name} does not catch up: {reason}"
+        if peer.match:  # a new leader does not know what a silent member has
+            text += f". It has confirmed the log up to entry {peer.match} of {state.log.last_index}"
         state.effects.append(Report("member_behind", text))
     elif peer.lag_reason and not reason:
         state.effects.append(Report("member_caught_up", f"finds that {name} has caught up"))

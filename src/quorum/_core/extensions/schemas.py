@@ -56,5 +56,8 @@ def _set_member_schemas(state: State, schemas: dict[NodeId, bytes]) -> None:
     }
     if others != state.member_schemas:
         state.member_schemas, state.comparison.next_exchange_at = others, state.now
-        text = f"sees a release with other commands at {', '.join(sorted(others)) or 'no member'}"
+        if others:
+            text = f"sees a release with other commands at {', '.join(sorted(others))}"
+        else:
+            text = "sees the same commands at all members again"
         state.effects.append(Report(SCHEMAS_CHANGED, text, warning=False))

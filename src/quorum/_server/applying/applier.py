@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 from functools import partial
 from itertools import accumulate, count
-from logging import WARNING
+from logging import INFO, WARNING
 from time import perf_counter
 from typing import Any, NamedTuple, TypeAlias
 
@@ -42,11 +42,12 @@ from quorum._server.applying.recorder import Recorder
 from quorum._server.applying.snapshot_taker import SnapshotTaker
 from quorum._server.futures import PendingTasks, Waiter
 from quorum._server.inbox import Inbox
-from quorum._timing import WARNING_SECONDS, WarningLimit
+from quorum._timing import INDEX_ADVICE, WARNING_SECONDS, WarningLimit, was_building_index
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.pending._futures import MakeError
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.storage._worker_thread import Job
+from quorumkit._tasks.virtual_time import is_simulated
 
 MachineEffect: TypeAlias = Apply | Restore | Snapshot
 """The effects for the state machine."""
@@ -67,6 +68,9 @@ SLICE_GROWTH_MAX = 8
 """In the event loop, a slice is sized to take this long at the speed of the previous slice. It
 grows by at most this factor, because the next commands may be slower."""
 
+LARGE_SNAPSHOT_BYTES = 5_000_000
+"""Loading a snapshot of this size may take seconds, so the log says what the server waits for."""
+
 BATCHING_SECONDS = 0.05
 """How long entries are collected for a state machine in a thread, while no caller waits for them.
 
@@ -79,6 +83,14 @@ class _RunningApply(NamedTuple):
 
     entries: Entries
     job: Job[Sequence[Any]]
+
+
+class _SlowRun(NamedTuple):
+    """A run that has taken long enough for a warning."""
+
+    entries: Entries
+    seconds: float
+    has_built_index: bool
 
 
 class _Pause(NamedTuple):
@@ -130,9 +142,11 @@ class Applier:
         self._clock = trio.lowlevel.current_clock()
         self._apply_seconds = 0.0
         """The time spent applying commands since the last report to the snapshot schedule."""
-        self._slow_run: tuple[Entries, float] | None = None
-        """A run and its duration, which the state machine's thread leaves for the loop to log."""
-        self._slice_entries = SLICE_ENTRIES_MAX
+        self._slow_run: _SlowRun | None = None
+        """A run that the state machine's thread leaves for the loop to log."""
+        # In the event loop, begin with a short slice: nothing is known of the commands' speed yet.
+        is_timed = not (self._is_threaded or is_simulated())
+        self._slice_entries = SLICE_GROWTH_MAX if is_timed else SLICE_ENTRIES_MAX
         self._digests = digests
         self._effects: deque[MachineEffect | _RunningApply | _Pause | DigestTaker] = deque()
         """The queued effects, oldest first.
@@ -380,7 +394,7 @@ class Applier:
             self._slice_entries = max(1, int(len(results) * growth))
         self._apply_seconds = 0.0
         if self._slow_run is not None:
-            self._warn_of_slow_apply(*self._slow_run)
+            self._warn_of_slow_apply(self._slow_run)
             self._slow_run = None
         if self._digests is not None:
             self._digests.applied(entries, results)
@@ -457,20 +471,23 @@ class Applier:
         self._apply_seconds += self._clock.current_time() - trio_started_at
         seconds = perf_counter() - started_at
         if seconds > (WARNING_SECONDS if self._is_threaded else SLOW_SECONDS):
-            self._slow_run = batch, seconds
+            self._slow_run = _SlowRun(batch, seconds, was_building_index(started_at))
         return results
 
-    def _warn_of_slow_apply(self, batch: Entries, seconds: float) -> None:
+    def _warn_of_slow_apply(self, run: _SlowRun) -> None:
         """Warn of a slow run, except during catch-up, when even quick commands make long runs."""
         if not self._is_caught_up():
             return
+        batch, seconds, has_built_index = run
         commands = _command_names(self._machine, batch)
         if not self._slow_apply_warnings.allows(commands):
             return
         text = "the state machine took %(seconds).1f s for entries %(first)d to %(last)d"
         if commands:
             text += " (%(commands)s)"
-        if self._is_threaded:
+        if has_built_index:
+            text += f": {INDEX_ADVICE}"
+        elif self._is_threaded:
             text += ", and all other calls waited: do slow work before a command is proposed"
         else:
             text += (
@@ -513,6 +530,9 @@ class Applier:
             raise
         try:
             await self._host.check_restorable(mark, snapshot)
+            if snapshot.size >= LARGE_SNAPSHOT_BYTES:
+                text = "loading a snapshot of %(megabytes).0f MB"
+                log_event(INFO, "loading_state", text, megabytes=snapshot.size / 1e6)
             started_at = trio.current_time()
             await self._load_snapshot(mark, snapshot)
             self._snapshots.schedule.restored(trio.current_time() - started_at)

@@ -208,6 +208,12 @@ class MachineHost:
             return job.result_now()
         return await self.result_of(job)
 
+    async def call_on_whole_state(self, function: Callable[[], T]) -> T:
+        """Like `call`, but keep a large state out of the event loop. Apply nothing meanwhile."""
+        if self.thread is None and self.machine.is_large():
+            return await trio.to_thread.run_sync(function)
+        return await self.call(function)
+
     def start(self, function: Callable[[], T]) -> Job[T]:
         """Queue a call in the state machine's thread."""
         assert self.thread is not None

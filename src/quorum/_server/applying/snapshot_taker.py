@@ -32,6 +32,7 @@ from quorum._server.applying.snapshot_schedule import SnapshotSchedule
 from quorum._server.counters import Counters
 from quorum._server.futures import Waiter
 from quorum._server.inbox import Inbox
+from quorum._timing import DISK_BYTES_PER_SECOND
 from quorum.errors import DiskFull, SnapshotFailed, StorageError
 from quorum.pending._futures import MakeError
 from quorum.storage import Storage
@@ -44,9 +45,8 @@ SLOW_SECONDS = 0.1
 """If a snapshot blocks the event loop for longer, a warning is logged: it delays heartbeats."""
 
 DISK_GRACE_FACTOR = 5
-DISK_BYTES_PER_SECOND = 1 << 20
 """The disk counts as stalled if a snapshot takes longer than this multiple of `Config.disk_grace`,
-plus the time for its bytes at this rate.
+plus the time for its bytes at `DISK_BYTES_PER_SECOND`.
 """
 
 TAIL_BYTES_MIN = 256 << 10

@@ -8,9 +8,9 @@ is free to edit their code in the meantime.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
-from logging import WARNING
+from logging import INFO, WARNING
 from math import inf
 from typing import Final
 
@@ -22,6 +22,7 @@ from quorum._core.messages import SnapshotMark
 from quorum._log import log_event
 from quorum._machine.state_machine import SnapshotData
 from quorum._server.loop import Loop
+from quorum._timing import DISK_BYTES_PER_SECOND
 from quorum.errors import QuorumError
 
 TRANSFER_TIMEOUTS: Final = 2
@@ -30,7 +31,8 @@ TRANSFER_TIMEOUTS: Final = 2
 SAVE_SECONDS_MAX: Final = 60.0
 """The time for which a stopping server waits for its disk, which may just have begun to hang.
 
-The journal cannot interrupt a write of the snapshot that hangs in the operating system.
+It begins again with each chunk of the snapshot, and grows with the snapshot's size. The journal
+cannot interrupt a write of the snapshot that hangs in the operating system.
 """
 
 
@@ -110,16 +112,39 @@ def _is_only_serving_member(statistics: Statistics) -> bool:
 async def _replace_log(loop: Loop, mark: SnapshotMark, data: SnapshotData) -> None:
     # In a tie no snapshot is sent, so a server that is behind needs our log to catch up.
     base = loop.core.snapshot_mark if loop.core.statistics().divergence else mark
-    with trio.move_on_after(SAVE_SECONDS_MAX):
+    seconds = _save_seconds_max(len(data) if isinstance(data, bytes) else 0)
+    with trio.move_on_after(seconds) as scope:
+        if not isinstance(data, bytes):
+            data = _extending_deadline(data, scope, trio.lowlevel.current_trio_token())
         await loop.storage.save_snapshot(mark, data)
         (await loop.storage.open_snapshot(mark)).close()  # read it back before it replaces the log
         await loop.storage.trim(Trim(mark, base.index + 1, base.term))
         return
-    raise TimeoutError(f"the disk has not finished within {SAVE_SECONDS_MAX:g} s")
+    raise TimeoutError(f"the disk has made no progress for at least {SAVE_SECONDS_MAX:g} s")
+
+
+def _save_seconds_max(size: int) -> float:
+    return SAVE_SECONDS_MAX + size / DISK_BYTES_PER_SECOND
+
+
+def _extending_deadline(
+    chunks: Iterable[bytes], scope: trio.CancelScope, token: trio.lowlevel.TrioToken
+) -> Iterator[bytes]:
+    """Yield the chunks, in any thread, and move the scope's deadline after each."""
+
+    def extend(size: int) -> None:
+        scope.deadline = trio.current_time() + _save_seconds_max(size)
+
+    size = 0
+    for chunk in chunks:
+        size += len(chunk)
+        token.run_sync_soon(extend, size)
+        yield chunk
 
 
 async def _snapshot(loop: Loop) -> SnapshotData:
     machine = loop.host.machine
-    if loop.host.thread is None and machine.is_large():  # the application's tasks go on meanwhile
-        return await trio.to_thread.run_sync(machine.snapshot)
-    return await loop.host.call(machine.snapshot)
+    if loop.host.thread is None and machine.is_large():
+        text = "%(server)s saves its state before it stops, which takes a while for a large one"
+        log_event(INFO, "saving_state", text, server=loop.id)
+    return await loop.host.call_on_whole_state(machine.snapshot)

@@ -95,7 +95,7 @@ async def finish_recovery(
         return host.machine.snapshot() if host.directory is None else CHECKPOINT
 
     try:
-        await storage.save_snapshot(mark, await host.call(notify_machine))
+        await storage.save_snapshot(mark, await host.call_on_whole_state(notify_machine))
     except StorageError:
         raise
     except Exception as error:
