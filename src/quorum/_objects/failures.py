@@ -110,8 +110,8 @@ def as_original_type(failed: CommandFailed) -> CommandFailed:
             combined = _combined_class(kind)
             error: CommandFailed = combined.__new__(combined)
             own = {"args": tuple(args), "_reason": str(failed), "_encoded": failed.details}
-            own |= {"_failure_text": text, "__cause__": failed.__cause__}
-            return _with_attributes(error, attributes | own)
+            shown = {"_failure_text": text, "__cause__": failed.__cause__}
+            return _with_attributes(error, attributes | own | shown)
     return failed
 
 

@@ -143,10 +143,7 @@ class TcpLinks(FindsCluster):
         await_initial_voters: bool = False,
         random: Random | None = None,
     ) -> None:
-        if bind is not None and listener is not None:
-            raise ConfigError("TcpLinks takes either `bind` or a `listener`, not both")
-        if isinstance(bind, str):
-            raise ConfigError(f"bind={bind!r} must be a host and a port: ('10.0.0.1', 7000)")
+        _check_port(bind, listener)
         _check_limits(config, bootstrap_wait)
         try:
             if bind is not None:
@@ -647,6 +644,13 @@ class TcpLinks(FindsCluster):
 def _default_bootstrap_wait(config: Config, bind: tuple[str, int] | None) -> float:
     has_new_port = bind is not None and bind[1] == 0
     return 0.0 if has_new_port else 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
+
+
+def _check_port(bind: object, listener: object) -> None:
+    if bind is not None and listener is not None:
+        raise ConfigError("TcpLinks takes either `bind` or a `listener`, not both")
+    if isinstance(bind, str):
+        raise ConfigError(f"bind={bind!r} must be a host and a port: ('10.0.0.1', 7000)")
 
 
 def _check_limits(config: Config, bootstrap_wait: float | None) -> None:

@@ -272,8 +272,8 @@ def test_the_temporary_errors_cover_an_outage_a_rollout_and_a_restore():
         errors.ClusterRecovered,
     ):
         assert issubclass(kind, quorum.TEMPORARY_ERRORS)
-    for kind in (CommandFailed, errors.Denied, errors.ChangeRefused, errors.ConfigError):
-        assert not issubclass(kind, quorum.TEMPORARY_ERRORS)
+    for mistake in (CommandFailed, errors.Denied, errors.ChangeRefused, errors.ConfigError):
+        assert not issubclass(mistake, quorum.TEMPORARY_ERRORS)
 
 
 def test_a_query_that_is_passed_to_do_is_referred_to_read():

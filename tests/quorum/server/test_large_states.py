@@ -105,21 +105,29 @@ async def test_the_restore_of_a_large_state_is_completed_in_a_thread(tmp_path, m
 
 async def test_a_server_that_catches_up_begins_with_a_short_slice(monkeypatch):
     """It applied up to a thousand commands at once, however slow they were."""
-    without_digests = lambda *args, check, **options: open_replica(*args, **options)
-    monkeypatch.setattr("quorum.testing._cluster.open_replica", without_digests)
+
+    def open_as_in_production(*arguments, **options):
+        del options["check"]
+        return open_replica(*arguments, **options)
+
+    def apply_and_count(self, entries):
+        sizes.append(len(entries))
+        return apply(self, entries)
+
+    sizes: list[int] = []
+    apply = Replicated.apply
+    monkeypatch.setattr("quorum.testing._cluster.open_replica", open_as_in_production)
     config = quorum.Config(heartbeat=0.02, election_timeout=0.2)
     async with open_cluster(Counter, config=config) as cluster:
         leader = (await cluster.leader()).name
-        away = next(name for name in cluster.servers if name != leader)
+        away, other = (name for name in cluster.servers if name != leader)
+        await cluster.replicas[away].do(Counter.add, 0)
         await cluster.stop(away)
         for _ in range(50):
             await cluster.replicas[leader].do(Counter.add, 1)
-        sizes = []
-        apply = Replicated.apply
-        monkeypatch.setattr(
-            Replicated, "apply", lambda self, run: sizes.append(len(run)) or apply(self, run)
-        )
+        await cluster.replicas[other].read(Counter.get)
+        monkeypatch.setattr(Replicated, "apply", apply_and_count)
         await cluster.start(away)
         assert 50 == await cluster.replicas[away].read(Counter.get)
 
-    assert sizes[0] <= SLICE_GROWTH_MAX
+    assert sizes[0] <= SLICE_GROWTH_MAX, sizes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import ExitStack, asynccontextmanager
+from typing import Any
 
 import pytest
 import trio
@@ -20,7 +21,7 @@ MAGICS = (b"AAA1", b"BBB1")
 async def open_listener(*, port=0, later=()):
     """Run a listener, which also has the attribute `address`."""
     (listener,) = await trio.open_tcp_listeners(port, host="127.0.0.1")
-    shared = SharedListener(
+    shared: Any = SharedListener(
         [listener], MAGICS, later=later, on_refused=lambda *_: None, on_accept_failed=print
     )
     shared.address = listener.socket.getsockname()
