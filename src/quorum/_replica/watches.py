@@ -341,7 +341,7 @@ class _WatchGroup:
                     index != self._server.applied_index
                     and self._now() >= self._planning_budget.throttled_until
                 ):
-                    return
+                    break  # the next round begins at once, because of the new entry
                 slice_ends = self._now() + SLICE_SECONDS
         await self._serve_late_callers(idle)
         with idle:
