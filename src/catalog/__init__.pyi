@@ -16,6 +16,7 @@ from catalog._client.locks import Held as Held
 from catalog._client.locks import LiveSession as LiveSession
 from catalog._client.open_catalog import open_catalog as open_catalog
 from catalog._client.registered import Listing as Listing
+from catalog._client.saved_watch import SavedWatch as SavedWatch
 from catalog._client.subscriptions import Subscribing as Subscribing
 from catalog._client.subscriptions import Subscription as Subscription
 from catalog._cluster.agent_info import Member as Member

@@ -31,8 +31,8 @@ def tokens_share_saved_list(patch):
     """A token gets the instances that another one may read."""
     init = SavedList.__init__
 
-    def mutated(saved, directory, datacenter, name, _token):
-        init(saved, directory, datacenter, name, "")
+    def mutated(saved, directory, datacenter, query, _token, codec):
+        init(saved, directory, datacenter, query, "", codec)
 
     patch.setattr(SavedList, "__init__", mutated)
 

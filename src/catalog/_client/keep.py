@@ -1,8 +1,8 @@
 """The client side of `keep`. The server side is in `catalog._registry.kept`.
 
 A `keep` block treats its row as lost shortly before it can expire; see `quorumkit._tasks.leased`.
-An exclusive block is then cancelled. Any other block keeps renewing, and rewrites the row if
-needed.
+An exclusive block is then cancelled. A shared block keeps renewing, and writes its newest row
+whenever the servers may lack it; see `catalog._client.desired`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog._client.desired import OUTAGE_ERRORS, Desired
+from catalog._client.late_start import LateStart
 from catalog._client.renewal import (
     PAUSE_SECONDS,
     PAUSED_REASON,
@@ -41,7 +43,6 @@ from catalog.errors import (
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.leased import Leased
 from quorumkit._tasks.nursery import background_task, background_tasks
-from quorumkit._tasks.outage import Outage
 
 Row = TypeVar("Row")
 
@@ -55,17 +56,37 @@ SAFE_FRACTION: Final = 0.9
 that run at different speeds, and for the block to end."""
 REMOVED_REASON: Final = "it has expired, or a command has removed it"
 ENDED_REASON: Final = "its block or its connection has ended"
+TRANSIENT_ERRORS: Final = (RowHeld, *OUTAGE_ERRORS)
+"""After these errors, the same row may be accepted later."""
 
 
 class KeptRow(Generic[Row]):
     """An ephemeral row held by this program, as yielded by `keep`."""
 
-    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+    def __init__(
+        self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row, random: Random
+    ) -> None:
         self.key: str = ""
+        """The key of the row in its table; empty until the row is first written."""
         self._name = f"a row of {command.__qualname__}"
-        self._servers, self._command, self._row = servers, command, row
+        self._servers = servers
+        self._command = command
         self._holder = Holder(uuid4().hex)
+        self._desired = Desired(
+            self._name,
+            row,
+            self._write,
+            partial(pauses, *PAUSE_SECONDS, random),
+            transient=TRANSIENT_ERRORS,
+            before_retry=self._wait_for_rival,
+        )
+        self._rival = ""
+        """The fingerprint of the hold that has made the last attempt fail, if any."""
         self._start_lease(ttl=0.0, sent_at=-inf)
+        self._has_hold = trio.Event()
+        """Set from the acquisition of a hold until the servers say that it is gone."""
+        self._final_reason = ""
+        """Why the row is lost for good."""
         self._block_ended = trio.Event()
 
     def seconds_left(self) -> float:
@@ -77,11 +98,14 @@ class KeptRow(Generic[Row]):
         """Why the row may currently be missing, or an empty string while it is held."""
         if self.seconds_left():
             return ""
-        reason = (
-            self._loss_reason
-            or f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
-        )
-        return f"row {self.key!r} of {self._command.__qualname__} is not kept; {reason}"
+        if self._final_reason:
+            reason = self._final_reason
+        elif self._has_hold.is_set():
+            reason = f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
+        else:
+            reason = self._desired.problem
+        name = f"row {self.key!r} of {self._command.__qualname__}" if self.key else self._name
+        return f"{name} is not kept; {reason}"
 
     def check(self) -> None:
         """Raise `RowLost` if the row is `lost`. Threads must poll this in an exclusive block."""
@@ -92,37 +116,49 @@ class KeptRow(Generic[Row]):
         """Wait until the row is permanently lost. Use this to keep an idle `keep` block open."""
         await self._block_ended.wait()
 
-    async def put(self, row: Row) -> None:
-        """Replace the row using the block's command. Raises the same errors as `do`.
+    async def put(self, row: Row) -> bool:
+        """Replace the row using the block's command, and return whether the row is stored.
+
+        In an outage, or while the row is `lost`, a shared block returns false, and writes its
+        newest row as soon as it can. If the command refuses the row then, that is logged, and the
+        former row stays. An exclusive block raises the errors of `do` instead, and never retries.
 
         Raises:
-            RowLost: the row is currently `lost` and was not changed.
+            Refused: the command refused the row.
+            RowLost: the block has ended, or it is exclusive and its row is `lost`.
             ValueError: the new row has a different key.
 
         """
-        self.check()
-        try:
-            await self._write(row, is_new_hold=False)
-        except Refused as refused:
-            if refused.code != NOT_HELD:
-                raise
-            self._mark_lost(REMOVED_REASON)
-            raise RowLost(self.lost) from None
-        self._row = row
+        if self._final_reason:
+            raise RowLost(self.lost)
+        if self.lost and not self._desired.problem:
+            self._desired.doubt(self.lost)
+        if self._desired.problem:  # the caller need not wait for one more attempt to fail
+            self._desired.value = row
+            return False
+        with suppress(*TRANSIENT_ERRORS):
+            await self._desired.update(row)
+            return True
+        return False
 
     @asynccontextmanager
-    async def block(self, nursery: trio.Nursery, random: Random) -> AsyncIterator[KeptRow[Row]]:
+    async def block(
+        self, nursery: trio.Nursery, late_start: LateStart | None
+    ) -> AsyncIterator[KeptRow[Row]]:
         """Hold the row until the block exits; see `BaseCatalog.keep`."""
         try:
-            await self._acquire(random)
-            async with background_task(nursery, partial(self._keep_alive, random)):
+            if late_start is None or self._holder.exclusive:
+                await self._desired.settle(retry_on=TRANSIENT_ERRORS)
+            else:
+                await late_start.unless_outage(partial(self._desired.settle, retry_on=(RowHeld,)))
+            async with background_task(nursery, self._keep_alive):
                 with self._renewal.guard(self) if isinstance(self, Leased) else nullcontext():
                     yield self
                 if self._holder.exclusive:
                     self.check()
         finally:
             is_lost = self._holder.exclusive and bool(self.lost)
-            self._mark_lost(ENDED_REASON)
+            self._end(ENDED_REASON)
             self._block_ended.set()
             # An exclusive block in another thread may still run, and nobody else must get the row
             # before its time is over.
@@ -134,12 +170,19 @@ class KeptRow(Generic[Row]):
         self._renewal = new_lease_holder(
             self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
         )
-        self._ttl, self._loss_reason = ttl, ""
 
-    def _mark_lost(self, reason: str) -> None:
-        if self.seconds_left() or not self._holder.exclusive:  # a final loss keeps its first reason
-            self._loss_reason = reason
+    def _end(self, reason: str) -> None:
+        """Lose the row for good."""
+        if self.seconds_left() or not self._holder.exclusive:  # an expiry keeps its own reason
+            self._final_reason = reason
         self._renewal.lose()
+
+    def _note_removal(self) -> None:
+        """React to the news that the servers have no hold of this block."""
+        self._has_hold = trio.Event()
+        self._renewal.lose()
+        self._desired.doubt(REMOVED_REASON)
+        log_event(WARNING, "row_lost", "%(reason)s. This program writes it again", reason=self.lost)
 
     async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
         """Renew or release the hold. With access control, this is denied once the hold is gone."""
@@ -150,90 +193,77 @@ class KeptRow(Generic[Row]):
                 raise
             return False
 
-    async def _write(self, row: Row, *, is_new_hold: bool) -> None:
-        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
-        await self._servers().do(self._command, row, self._holder)
-
-    async def _keep_alive(self, random: Random) -> None:
-        """Renew the row, and write it again whenever the servers have lost it."""
+    async def _keep_alive(self) -> None:
+        """Renew each hold, and write the row whenever the servers may lack it."""
         try:
-            while True:
-                async with background_tasks() as nursery:
-                    if self._holder.exclusive:
-                        nursery.start_soon(self._watch_hold)
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._desired.run)
+                while True:
+                    await self._has_hold.wait()
+                    has_hold = self._has_hold
                     await self._renewal.run()
-                self._mark_lost(REMOVED_REASON)
-                if self._holder.exclusive:
-                    return
-                await self._reacquire(random)
+                    if self._final_reason:
+                        return
+                    if has_hold is self._has_hold:  # otherwise a write has noticed the removal
+                        self._note_removal()
         finally:
-            self._mark_lost(ENDED_REASON)
+            self._end(ENDED_REASON)
 
-    async def _watch_hold(self) -> None:
-        """Learn as soon as a standby does that a restore or a command has removed the hold."""
-        while True:
-            with suppress(QuorumError):
-                await self._wait_for_release(quorum.caller_of(self._holder.id))
-                # The watch may be on a server that has not applied the acquisition yet.
-                if await self._servers().read(Holders.find, self._holder.id) is None:
-                    self._mark_lost(REMOVED_REASON)
-                    return
-            await trio.sleep(PAUSE_SECONDS[1])
+    async def _write(self, row: Row, /, *, is_update: bool) -> None:
+        """Change the row if this block holds it, or else acquire a hold."""
+        if is_update and self._desired.problem:  # it has queued behind a write that has failed
+            raise Unavailable(self._desired.problem)
+        if not self._has_hold.is_set():
+            await self._acquire(row)
+        elif not await self._change(row):
+            raise Unavailable(REMOVED_REASON)
 
-    async def _reacquire(self, random: Random) -> None:
-        outage = Outage()
-        while True:
-            if outage.failed(self._loss_reason, trio.current_time()):
-                text = "%(reason)s. This program writes it again"
-                log_event(WARNING, "row_lost", text, reason=self.lost)
-            try:
-                return await self._acquire(random)
-            except (QuorumError, Refused) as error:  # a rule or a permission may change again
-                self._loss_reason = str(error)
-                await trio.sleep(RENEW_FRACTION * self._ttl)
+    async def _change(self, row: Row) -> bool:
+        """Change the row; return false if the hold is gone."""
+        try:
+            await self._send(row, is_new_hold=False)
+        except Refused as refused:
+            if refused.code != NOT_HELD:
+                raise
+            if self._has_hold.is_set() and not self._final_reason:
+                self._note_removal()
+            return False
+        return True
 
-    async def _acquire(self, random: Random) -> None:
-        """Write the row, as soon as that is possible."""
-        outage, pause = Outage(), pauses(*PAUSE_SECONDS, random)
-        while True:
-            sent_at, other_holder = trio.current_time(), ""
-            try:
-                if await self._try_acquire(sent_at):
-                    if outage.ended():
-                        log_event(WARNING, "row_held", "row %(key)r is held now", key=self.key)
-                    return
-                problem = "the servers answer slowly"
-            except RowHeld as held:
-                problem, other_holder = f"another process holds it ({held.detail})", held.rival
-            except (Unavailable, Indeterminate) as error:
-                problem = str(error)
-            if outage.failed(problem, trio.current_time()):
-                text = "waiting for %(row)s: %(reason)s"
-                log_event(WARNING, "row_waits", text, row=self._name, reason=problem)
-            await trio.sleep(next(pause))
-            if other_holder:
-                await self._wait_for_release(other_holder)
-
-    async def _try_acquire(self, sent_at: float) -> bool:
-        """Write the row and hold it; return false if too little of its first period is left."""
-        await self._write(self._row, is_new_hold=True)
+    async def _acquire(self, row: Row) -> None:
+        """Write the row and hold it. Raise `Unavailable` if too little of its TTL is left."""
+        sent_at = trio.current_time()
+        try:
+            await self._send(row, is_new_hold=True)
+        except RowHeld as held:
+            self._rival = held.rival
+            raise
         hold = await self._servers().read(Holders.find, self._holder.id)
         seconds = trio.current_time() - sent_at
         if hold is None and seconds < PAUSE_SECONDS[1]:
             name = self._command.__qualname__
             raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
         if hold is None or seconds > 2 * RENEW_FRACTION * hold.ttl:
-            return False
+            raise Unavailable("the servers answer slowly")
         self.key = hold.key
         self._start_lease(hold.ttl, sent_at)
-        return True
+        self._has_hold.set()
+
+    async def _send(self, row: Row, *, is_new_hold: bool) -> None:
+        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
+        await self._servers().do(self._command, row, self._holder)
+
+    async def _wait_for_rival(self) -> None:
+        if rival := self._rival:
+            self._rival = ""
+            with suppress(QuorumError):  # the next attempt reports it
+                await self._wait_for_release(rival)
 
     async def _wait_for_release(self, fingerprint: str) -> None:
         """Wait without writing, so that the log does not fill."""
-        with suppress(Unavailable):
-            async for exists in self._servers().watch(Holders.exists, fingerprint):
-                if not exists:
-                    return
+        async for exists in self._servers().watch(Holders.exists, fingerprint):
+            if not exists:
+                return
 
     async def _release(self) -> None:
         """Release the hold, retrying through outages so that the next holder need not wait."""
@@ -252,7 +282,40 @@ class KeptRow(Generic[Row]):
 class ExclusiveRow(Leased, KeptRow[Row]):
     """A row with one holder. Its loss is final, and cancels the block."""
 
-    def __init__(self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row) -> None:
+    def __init__(
+        self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row, random: Random
+    ) -> None:
         Leased.__init__(self, inf)
-        KeptRow.__init__(self, servers, command, row)
+        KeptRow.__init__(self, servers, command, row, random)
         self._holder = evolve(self._holder, exclusive=True)
+
+    async def put(self, row: Row) -> bool:
+        """See `KeptRow.put`. Nothing is written later, when another block may have the row."""
+        self.check()
+        if not await self._change(row):
+            raise RowLost(self.lost)
+        return True
+
+    def _note_removal(self) -> None:
+        self._end(REMOVED_REASON)
+
+    async def _keep_alive(self) -> None:
+        """Renew the one hold of this block."""
+        try:
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._watch_hold)
+                await self._renewal.run()
+            self._note_removal()
+        finally:
+            self._end(ENDED_REASON)
+
+    async def _watch_hold(self) -> None:
+        """Learn as soon as a standby does that a restore or a command has removed the hold."""
+        while True:
+            with suppress(QuorumError):
+                await self._wait_for_release(quorum.caller_of(self._holder.id))
+                # The watch may be on a server that has not applied the acquisition yet.
+                if await self._servers().read(Holders.find, self._holder.id) is None:
+                    self._note_removal()
+                    return
+            await trio.sleep(PAUSE_SECONDS[1])

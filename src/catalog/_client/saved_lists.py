@@ -1,8 +1,8 @@
-"""The last list of each subscribed service on disk, for a program that starts during an outage.
+"""The last answer of each `subscribe` and `watch_saved`, for a program that starts in an outage.
 
 A list's *key* consists of the client's settings, the query and the token. It contains credentials,
 so it is never stored: its hash names the file, and it signs the contents. A file is an HMAC
-followed by the CBOR of the cluster's ID and the instances.
+followed by the CBOR of the cluster's ID and the answer.
 
 Files are replaced atomically, so processes can share a directory. Only worker threads touch it,
 so a slow disk delays no subscription.
@@ -14,11 +14,12 @@ import atexit
 import hmac
 import os
 import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 from logging import WARNING
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 import cbor2
 import trio
@@ -30,7 +31,9 @@ from catalog._cluster.unchecked import evolve_unchecked
 from catalog._registry.services.values import Instance
 from quorumkit._durable_files import write_durably
 from quorumkit._net.strict_cbor import load_message
+from quorumkit._tasks.nursery import background_tasks
 
+T = TypeVar("T")
 Instances: TypeAlias = tuple[Instance, ...]
 
 FORMAT: Final = 1
@@ -42,28 +45,94 @@ SAVE_SECONDS: Final = 1.0
 """The minimum time between two writes. Changes in between are coalesced."""
 CLOSE_SECONDS: Final = 2.0
 """How long a client that closes waits for its last write."""
+FIRST_ANSWER_SECONDS: Final = 1.0
+"""How long a reader waits for its first answer before it gets the saved one."""
 SIGNATURE_BYTES: Final = sha256().digest_size
 
 
-class SavedList:
-    """The list of one subscription."""
+class Codec(Protocol[T]):
+    """Converts one kind of answer to and from the values of CBOR. Worker threads call it."""
 
-    def __init__(self, directory: ListDirectory, datacenter: str, name: str, token: str) -> None:
+    def encode(self, answer: T, /) -> object:
+        """Return what is saved of an answer."""
+
+    def decode(self, saved: Any, /) -> T:
+        """Return the answer, or raise any error if it does not fit its type."""
+
+
+class InstancesCodec:
+    """The `Codec` of a subscription."""
+
+    def __init__(self) -> None:
+        self._form = quorum.Form(Instances)
+
+    def encode(self, instances: Instances, /) -> object:
+        """Return the instances without the credentials of their checks."""
+        rows = (
+            evolve_unchecked(row, service=row.service.without_credentials()) for row in instances
+        )
+        return self._form.plain(tuple(rows))
+
+    def decode(self, saved: Any, /) -> Instances:
+        """See `Codec.decode`."""
+        return tuple(self._form.typed(saved))
+
+
+class SavedList(Generic[T]):
+    """The saved answer of one subscription or watch. `query` is a service's name, or a call."""
+
+    def __init__(
+        self, directory: ListDirectory, datacenter: str, query: object, token: str, codec: Codec[T]
+    ) -> None:
+        self.may_stand_in = True
+        """False once an answer has arrived, or the file was tried."""
         self._directory = directory
-        self._key = repr((FORMAT, directory.settings, datacenter, name, token)).encode()
+        self._codec = codec
+        self._key = repr((FORMAT, directory.settings, datacenter, query, token)).encode()
         self._has_answer = False
-        self._instances: Instances | None = None
+        self._answer: T | None = None
+        self._load_at: float | None = None
+        """When the first read is overdue; `None` until it begins."""
 
-    async def load(self) -> Instances | None:
-        """Return the instances, or `None` if there is no usable list or an answer has arrived."""
-        instances = await self._directory.load(self._key)
-        return None if self._has_answer else instances
+    async def stand_in(self, read: Callable[[], Awaitable[None]], reader: str) -> T | None:
+        """Run the first `read`. If it is overdue, cancel it and return the saved answer, if any.
 
-    def save(self, instances: Instances | None) -> None:
-        """Replace the list with an answer soon, or delete it if `instances` is `None`."""
-        if not self._has_answer or instances != self._instances:
-            self._has_answer, self._instances = True, instances
-            self._directory.save(self._key, instances)
+        After a cancellation, call this again: the time that has passed counts.
+        """
+        if self._load_at is None:
+            self._load_at = trio.current_time() + FIRST_ANSWER_SECONDS
+        saved: T | None = None
+
+        async def load_at(deadline: float) -> None:
+            nonlocal saved
+            await trio.sleep_until(deadline)
+            saved = await self.load()
+            if saved is None:
+                self.may_stand_in = False
+            else:
+                nursery.cancel_scope.cancel()
+
+        async with background_tasks() as nursery:
+            nursery.start_soon(load_at, self._load_at)
+            await read()
+            return None
+        self.may_stand_in = False
+        text = "%(subscription)s: the registry has not answered, so the saved list is used"
+        log_event(WARNING, "saved_list_used", text, subscription=reader)
+        return saved
+
+    async def load(self) -> T | None:
+        """Return the saved answer, or `None` if it is not usable or a new one has arrived."""
+        saved = await self._directory.load(self._key, self._codec)
+        return None if self._has_answer else saved
+
+    def save(self, answer: T | None) -> None:
+        """Replace the list with an answer soon, or delete it if `answer` is `None`."""
+        if not self._has_answer or answer != self._answer:
+            self.may_stand_in = False
+            self._has_answer = True
+            self._answer = answer
+            self._directory.save(self._key, answer, self._codec)
 
 
 class ListDirectory:
@@ -73,26 +142,25 @@ class ListDirectory:
         """`settings` describes how the client finds and recognizes its cluster."""
         self.settings = settings
         self._path, self._identity = path, identity
-        self._form = quorum.Form(Instances)
-        self._pending: dict[bytes, Instances | None] = {}
+        self._pending: dict[bytes, tuple[Any, Codec[Any]]] = {}
         self._has_pending = trio.Event()
         self._write_lock = threading.Lock()
         """Keeps an abandoned thread from overwriting a later list."""
         self._has_warned = False
 
-    async def load(self, key: bytes) -> Instances | None:
-        """Return a list, unless it is missing, damaged or from another cluster."""
+    async def load(self, key: bytes, codec: Codec[T]) -> T | None:
+        """Return a list, unless it is missing, damaged, from another cluster or of another type."""
         try:
-            return await trio.to_thread.run_sync(self._read, key, abandon_on_cancel=True)
+            return await trio.to_thread.run_sync(self._read, key, codec, abandon_on_cancel=True)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
             self._warn(error)
             return None
 
-    def save(self, key: bytes, instances: Instances | None) -> None:
+    def save(self, key: bytes, answer: T | None, codec: Codec[T]) -> None:
         """Have `run` replace or delete a list."""
-        self._pending[key] = instances
+        self._pending[key] = answer, codec
         self._has_pending.set()
 
     async def run(self) -> None:
@@ -119,16 +187,19 @@ class ListDirectory:
     def _file_of(self, key: bytes) -> Path:
         return self._path / f"{sha256(key).hexdigest()[:32]}{SUFFIX}"
 
-    def _read(self, key: bytes) -> Instances | None:
+    def _read(self, key: bytes, codec: Codec[T]) -> T | None:
         file = self._file_of(key)
         data = file.read_bytes()
         signature, body = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
         if not hmac.compare_digest(signature, _sign(key, body)):
             raise ValueError(f"{file.name} is damaged, and the next answer will replace it")
-        cluster_id, rows = load_message(body)
+        cluster_id, saved = load_message(body)
         if self._identity.id and not ClusterIdentity(cluster_id).accepts(self._identity.id):
             return None
-        return tuple(self._form.typed(rows))
+        try:
+            return codec.decode(saved)
+        except Exception as error:  # the validators of a user's class may raise anything
+            raise ValueError(f"{file.name} no longer fits its type, {error!r:.200}") from error
 
     def _write_pending(self) -> None:
         """Write the lists. Those that fail stay pending, for the next write or the last one."""
@@ -136,26 +207,23 @@ class ListDirectory:
             return
         try:
             for key in list(self._pending):
-                instances = self._pending.pop(key)
+                answer, codec = self._pending.pop(key)
                 try:
-                    self._write(key, instances)
-                except OSError as error:
-                    self._pending.setdefault(key, instances)
+                    self._write(key, answer, codec)
+                except Exception as error:  # noqa: BLE001 - a user's hook may raise anything
+                    self._pending.setdefault(key, (answer, codec))
                     self._warn(error)
         finally:
             self._write_lock.release()
 
-    def _write(self, key: bytes, instances: Instances | None) -> None:
+    def _write(self, key: bytes, answer: T | None, codec: Codec[T]) -> None:
         file = self._file_of(key)
         is_new = not file.exists()
-        if not instances:  # even a full disk can forget the old instances
+        if not answer:  # even a full disk can forget the old instances
             file.unlink(missing_ok=True)
-        if instances is None:
+        if answer is None:
             return
-        rows = (
-            evolve_unchecked(row, service=row.service.without_credentials()) for row in instances
-        )
-        body = cbor2.dumps([self._identity.id, self._form.plain(tuple(rows))])
+        body = cbor2.dumps([self._identity.id, codec.encode(answer)])
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_durably(file, _sign(key, body) + body, mode=0o600, shared=True)
         if is_new:
@@ -174,7 +242,7 @@ class ListDirectory:
             self._has_warned = True
             text = (
                 "cache_dir %(directory)s: %(error)s. This program continues, but one that starts "
-                "during an outage may find no instances, or outdated ones"
+                "during an outage may find no saved list, or an outdated one"
             )
             log_event(WARNING, "cache_failed", text, directory=str(self._path), error=str(error))
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
+from pathlib import Path
 from random import Random
 from typing import Final, TypeAlias, TypeVar
 from uuid import UUID
@@ -24,7 +25,7 @@ import quorum
 import quorum.storage
 import rumor
 from catalog._client.agent import Agent, LeaderWork, for_node
-from catalog._client.api import Client
+from catalog._client.api import Client, start_client
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.bootstrap import BootstrapState
 from catalog._cluster.config.agent import AgentConfig
@@ -144,9 +145,16 @@ class Cluster:
 
     @asynccontextmanager
     async def connect(
-        self, *names: str, token: str = "", timeout: float = TIMEOUT_SECONDS
+        self,
+        *names: str,
+        cache_dir: str | Path | None = None,
+        token: str = "",
+        timeout: float = TIMEOUT_SECONDS,
     ) -> AsyncIterator[Client]:
-        """Connect to these agents as `catalog.connect` does. Partitions do not affect clients."""
+        """Connect to these agents as `catalog.connect` does. Partitions do not affect clients.
+
+        With `cache_dir`, which is a real directory, the client starts even if these agents are down.
+        """
         addresses = [self._machines[name].address for name in names]
         kind, random = type(self._registry()), Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
@@ -154,8 +162,7 @@ class Cluster:
             agent = RemoteAgent(
                 connections, addresses, nursery, kind, timeout=timeout, token=token, random=random
             )
-            await agent.start(wait=False)
-            yield Client(agent)
+            yield await start_client(agent, cache_dir, sorted(addresses), wait=False)
 
     def partition(self, *names: str, one_way: bool = False) -> None:
         """Isolate these nodes until `heal`. With `one_way`, they can still receive."""

@@ -36,10 +36,11 @@ class SeenResult:  # noqa: PLW1641 - results may be mutable, so it has no hash
     """
 
     def __init__(self, result: object, *, copy: bool = True) -> None:
-        self._result = defensive_copy(result) if copy and not is_shareable(result) else result
+        self.result: Any = defensive_copy(result) if copy and not is_shareable(result) else result
+        """The result as it was seen. Do not modify it."""
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, SeenResult) and not has_changed(self._result, other._result)
+        return isinstance(other, SeenResult) and not has_changed(self.result, other.result)
 
 
 def has_changed(old: Any, new: Any) -> bool:

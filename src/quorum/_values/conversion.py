@@ -14,6 +14,7 @@ from quorum._values.custom_types import CUSTOM_TYPES, CustomType
 from quorum._values.object_graph import SCALARS
 from quorum._values.pydantic_models import is_model
 from quorum._values.records import field_hints, is_typeddict
+from quorum._values.tuples import dumps_with_tuples, loads_with_tuples
 from quorum._values.unions import NATIVE_TYPES, members_of, wrappers_of
 from quorum.errors import ConfigError
 
@@ -62,6 +63,17 @@ class Form:
         if self.is_plain(value):
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
+
+    def dumps(self, value: Any) -> bytes:
+        """Encode a value for `loads`."""
+        return dumps_with_tuples(self.plain(value))
+
+    def loads(self, data: bytes) -> Any:
+        """Decode trusted data from `dumps`; raise an error if it no longer fits this type."""
+        plain = loads_with_tuples(data)
+        value = self.typed(plain)  # this alone would turn anything into a `str`
+        check_same_types(plain, loads_with_tuples(self.dumps(value)))
+        return value
 
 
 def needs_no_type(kind: Any) -> bool:

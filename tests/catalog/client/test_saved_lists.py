@@ -30,7 +30,7 @@ from catalog import (
     blocking,
     connect,
 )
-from catalog._client import saved_lists, subscriptions
+from catalog._client import saved_lists
 from catalog.lowlevel import Registrar
 from quorumkit._tls.secret import new_secret
 from tests.catalog.conftest import TEST_TIMEOUT, Agents
@@ -88,7 +88,7 @@ class Site:
 
 @pytest.fixture
 async def site(agents, unused_address, tmp_path, monkeypatch):
-    monkeypatch.setattr(subscriptions, "FIRST_ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr(saved_lists, "FIRST_ANSWER_SECONDS", 0.05)
     return Site(agents, unused_address, tmp_path / "cache")
 
 

@@ -1,0 +1,162 @@
+"""The one loop that writes a block's service or row whenever the registry may lack it.
+
+The loop decides *when* to write. Its user knows *how* to write, and how to notice a loss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from logging import WARNING
+from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+
+import trio
+
+from catalog._cluster.log import log_event
+from catalog.errors import Indeterminate, Unavailable
+from quorumkit._errors import reason_of
+from quorumkit._tasks.outage import Outage
+
+V = TypeVar("V")
+V_contra = TypeVar("V_contra", contravariant=True)
+Errors: TypeAlias = tuple[type[Exception], ...]
+
+OUTAGE_ERRORS: Final = (Unavailable, Indeterminate)
+
+
+class Write(Protocol[V_contra]):
+    """Makes one attempt to store a value."""
+
+    async def __call__(self, value: V_contra, /, *, is_update: bool) -> None:
+        """`is_update` is true if the program has just asked for this write, and awaits it."""
+
+
+class Desired(Generic[V]):
+    """The value that a block wants in the registry. Its writes run one at a time, in order.
+
+    Args:
+        subject: names the value in the log.
+        value: the first value, which is not written yet.
+        write: makes one attempt to store a value.
+        pauses: returns the seconds between the attempts of one outage.
+        transient: the errors after which a value is still wanted. Any other one is a *refusal*.
+        before_retry: waits until another attempt has a chance.
+
+    """
+
+    def __init__(
+        self,
+        subject: str,
+        value: V,
+        write: Write[V],
+        pauses: Callable[[], Iterator[float]],
+        *,
+        transient: Errors = OUTAGE_ERRORS,
+        before_retry: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+    ) -> None:
+        self.value = value
+        """The newest value that was not refused."""
+        self.problem = "it has not been written yet"
+        """The last loss or failure, or an empty string if a write has succeeded since."""
+        self._accepted = value
+        """The last value that was written, or else the first one. It stands in after a refusal."""
+        self._subject = subject
+        self._write = write
+        self._pauses = pauses
+        self._transient = transient
+        self._before_retry = before_retry
+        self._doubts = 0
+        """Counts the calls of `doubt`, because a write does not settle one that came during it."""
+        self._lock = trio.Lock()
+        self._wakeup = trio.Event()
+        self._outage = Outage()
+
+    @property
+    def is_due(self) -> bool:
+        """True while the registry may lack `value`."""
+        return bool(self.problem) or self.value is not self._accepted
+
+    async def update(self, value: V) -> None:
+        """Write a new value now, or raise. Unless it is refused, `run` then writes it later."""
+        former = self.value
+        self.value = value
+        try:
+            async with self._lock:
+                await self._store(value, is_update=True)
+        except self._transient as error:
+            self.problem = reason_of(error)
+            raise
+        except Exception:
+            if self.value is value:
+                self.value = former
+            raise
+        finally:
+            if self.is_due:
+                self._wakeup.set()
+
+    def doubt(self, reason: str) -> None:
+        """Note that the registry may have lost the value, so that `run` writes it at once."""
+        self.problem = reason
+        self._doubts += 1
+        self._wakeup.set()
+
+    def omit_recovery(self) -> None:
+        """Do not log the current write as a success, because the value was deleted on purpose."""
+        self._outage.ended()
+
+    async def run(self) -> None:
+        """Write the value whenever it is due, until cancelled."""
+        while True:
+            await self.settle(retry_on=(Exception,))  # a rule or a permission may change again
+            await self._wakeup.wait()
+
+    async def settle(self, *, retry_on: Errors) -> None:
+        """Write until the registry has the newest value. Raise any error but those given."""
+        pauses = self._pauses()
+        self._wakeup = trio.Event()
+        while self.is_due:
+            started_at = trio.current_time()
+            try:
+                await self._store_newest()
+            except retry_on as error:
+                self.problem = reason_of(error)
+                self._log_failure(error)
+                # The pause includes the attempt, which may have dialed for seconds.
+                with trio.move_on_at(started_at + next(pauses)):
+                    await self._wakeup.wait()
+                await self._before_retry()
+            self._wakeup = trio.Event()
+        if self._outage.ended():
+            log_event(WARNING, "written", "%(subject)s is written now", subject=self._subject)
+
+    async def _store_newest(self) -> None:
+        async with self._lock:
+            if not self.is_due:  # an update has come first
+                return
+            value = self.value
+            try:
+                await self._store(value, is_update=False)
+            except self._transient:
+                raise
+            except Exception as refusal:
+                if value is self._accepted:
+                    raise
+                # A bad update must not cost the block its place. But if the former value is refused
+                # too, as for a token that is not valid yet, the update is not to blame, and stays.
+                await self._store(self._accepted, is_update=False)
+                if self.value is value:
+                    self.value = self._accepted
+                text = "an update of %(subject)s was refused, so the former value stays: %(error)s"
+                error = reason_of(refusal)
+                log_event(WARNING, "update_refused", text, subject=self._subject, error=error)
+
+    async def _store(self, value: V, *, is_update: bool) -> None:
+        doubts = self._doubts
+        await self._write(value, is_update=is_update)
+        self._accepted = value
+        if self._doubts == doubts:
+            self.problem = ""
+
+    def _log_failure(self, error: Exception) -> None:
+        if self._outage.failed(type(error).__name__, trio.current_time()):
+            text = "%(subject)s is not written yet, and this program keeps trying: %(error)s"
+            log_event(WARNING, "not_written", text, subject=self._subject, error=self.problem)

@@ -1,0 +1,94 @@
+"""A watch that starts from its last result on disk; see `BaseCatalog.watch_saved`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from inspect import signature
+from typing import Any, Generic, TypeVar, get_type_hints
+
+import quorum
+from catalog._client.saved_lists import SavedList
+from catalog.errors import Unavailable
+
+T = TypeVar("T")
+
+
+class SavedWatch(AsyncIterator[T], Generic[T]):
+    """The async iterator that `watch_saved` returns. It resumes after an outage."""
+
+    def __init__(
+        self, watch: quorum.Watch[T], saved: SavedList[quorum.lowlevel.SeenResult] | None, name: str
+    ) -> None:
+        self._watch = watch
+        self._saved = saved
+        self._name = name
+        self._from_disk = False
+        self._unread: list[T] = []
+        """Holds an answer whose step was cancelled, until the next step."""
+
+    @property
+    def from_disk(self) -> bool:
+        """True while the last result is the one saved in `cache_dir`, which may be of any age."""
+        return self._from_disk
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, when the last result may be stale."""
+        return self._watch.connected and not self._from_disk
+
+    async def __anext__(self) -> T:
+        if self._saved is None:
+            return await anext(self._watch)
+        read = partial(self._read, self._saved)
+        if self._saved.may_stand_in:
+            if seen := await self._saved.stand_in(read, f"watch of {self._name}"):
+                self._from_disk = True
+                result: T = seen.result
+                return result
+        elif not self._unread:
+            await read()
+        self._from_disk = False
+        return self._unread.pop()
+
+    async def _read(self, saved: SavedList[quorum.lowlevel.SeenResult]) -> None:
+        try:
+            result = await anext(self._watch)
+        except Unavailable:  # the client is closed
+            raise
+        except Exception:  # a denial or an error of the query is an answer too
+            saved.save(None)
+            raise
+        saved.save(
+            quorum.lowlevel.SeenResult(result)
+        )  # a copy, because the caller may modify the result
+        self._unread.append(result)
+
+
+class ResultCodec:
+    """The `Codec` of one query's results."""
+
+    def __init__(self, query: Callable[..., object]) -> None:
+        self._form = quorum.Form(get_type_hints(query).get("return", Any))
+
+    def encode(self, seen: quorum.lowlevel.SeenResult, /) -> bytes:
+        """See `Codec.encode`."""
+        return self._form.dumps(seen.result)
+
+    def decode(self, saved: bytes, /) -> quorum.lowlevel.SeenResult:
+        """See `Codec.decode`."""
+        return quorum.lowlevel.SeenResult(self._form.loads(saved), copy=False)
+
+
+def identify_call(query: Callable[..., object], args: Any, kwargs: Any) -> tuple[object, ...]:
+    """Return what identifies a call in any process, however its arguments are passed."""
+    hints = get_type_hints(query)
+    call = signature(query).bind(None, *args, **kwargs)
+    call.apply_defaults()
+    _self, *arguments = call.arguments.items()
+    encoded = [
+        (name, quorum.Form(hints.get(name, Any)).dumps(value))
+        for name, value in arguments
+        if value is not quorum.NOW
+    ]
+    return query.__qualname__, *encoded

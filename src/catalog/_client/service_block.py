@@ -1,0 +1,131 @@
+"""A `registered` block. Its first write chooses its route: to an agent, or to the servers."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from time import time_ns
+from typing import Final, Protocol
+
+import trio
+
+from catalog._client.base import BaseCatalog
+from catalog._client.desired import Desired
+from catalog._client.late_start import LateStart
+from catalog._client.registered import Definition, Listing, new_listing
+from catalog._registry.services.values import Service
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.nursery import background_task
+
+REGISTER_PAUSE_SECONDS: Final = (0.25, 5.0)
+"""The first and the longest pause between attempts to register again."""
+
+
+class BlockClaim(Protocol):
+    """A block's claim on one route: an `AgentClaim`, or an `OwnClaim` with the servers."""
+
+    was_written: bool
+    """True once the registry has had the claim. From then on, a retry is only a repetition."""
+    is_connected: bool
+    """False from the loss of the agent or the servers until they have the claim again."""
+    is_revoked: bool
+    """True once the registry has said that it was deregistered. Only `define` undoes that."""
+
+    async def define(self, definition: Definition) -> int:
+        """Make the claim the newest, even after a deregistration, and return the index."""
+
+    async def repeat(self, definition: Definition) -> None:
+        """Restore the claim if the registry lacks it. It keeps its rank."""
+
+    async def watch(self, desired: Desired[Definition]) -> None:
+        """Until cancelled, tell `desired` whenever the claim must be repeated."""
+
+    async def release(self) -> None:
+        """End the claim, waiting only briefly for the registry."""
+
+
+class ServiceBlock:
+    """Keeps one service registered.
+
+    Args:
+        catalog: the handle that has opened the block.
+        service: the first definition.
+        define_first: gives the block a claim unless it has one, writes it, and returns the index.
+
+    """
+
+    def __init__(
+        self,
+        catalog: BaseCatalog,
+        service: Service,
+        define_first: Callable[[ServiceBlock, Definition], Awaitable[int]],
+    ) -> None:
+        self.claim: BlockClaim | None = None
+        """`None` until an agent has said whether the service belongs to it."""
+        self._nursery = catalog.nursery
+        self._define_first = define_first
+        self._desired = Desired(
+            f"service {service.id!r}",
+            Definition(catalog, service, time_ns()),
+            self._write,
+            partial(pauses, *REGISTER_PAUSE_SECONDS, catalog.random),
+        )
+        self._index = 0
+        """The index of the last definition that was written."""
+        self._watch_scope = trio.CancelScope()
+
+    @property
+    def service(self) -> Service:
+        """The newest definition."""
+        return self._desired.value.service
+
+    @property
+    def was_written(self) -> bool:
+        """False while a block that was entered during an outage awaits its first write."""
+        return self.claim is not None and self.claim.was_written
+
+    def use(self, claim: BlockClaim) -> None:
+        """Take this route from now on."""
+        self.claim = claim
+        self._watch_scope.cancel()
+
+    @asynccontextmanager
+    async def open(self, late_start: LateStart | None) -> AsyncIterator[Listing]:
+        """Register the service until the block ends. Only with `late_start` may that come later."""
+        write = partial(self._desired.settle, retry_on=())
+        try:
+            async with background_task(self._nursery, self._watch_claim):
+                await (write() if late_start is None else late_start.unless_outage(write))
+                async with background_task(self._nursery, self._desired.run):
+                    yield new_listing(self._index, self._is_connected)
+        finally:
+            if self.claim is not None:
+                await self.claim.release()
+
+    async def define(self, catalog: BaseCatalog, service: Service) -> int:
+        """Change the definition, and return the index. After an outage, it is written later."""
+        rank = max(time_ns(), self._desired.value.rank + 1)  # the clock may have been set back
+        await self._desired.update(Definition(catalog, service, rank))
+        return self._index
+
+    def _is_connected(self) -> bool:
+        return self.claim is not None and self.claim.was_written and self.claim.is_connected
+
+    async def _write(self, definition: Definition, /, *, is_update: bool) -> None:
+        if self.claim is None or not self.claim.was_written:
+            self._index = await self._define_first(self, definition)
+        elif is_update:
+            self._index = await self.claim.define(definition)
+        else:
+            await self.claim.repeat(definition)
+            if self.claim.is_revoked:
+                self._desired.omit_recovery()
+
+    async def _watch_claim(self) -> None:
+        """Run the `watch` of the current claim. An agent needs it even during the first write."""
+        while True:
+            with trio.CancelScope() as self._watch_scope:
+                if self.claim is not None:
+                    await self.claim.watch(self._desired)
+                await trio.sleep_forever()
