@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from time import time_ns
 from typing import Final, Protocol
 
 import trio
@@ -13,7 +12,7 @@ import trio
 from catalog._client.base import BaseCatalog
 from catalog._client.desired import Desired
 from catalog._client.late_start import LateStart
-from catalog._client.registered import Definition, Listing, new_listing
+from catalog._client.registered import Definition, Listing, new_listing, new_rank
 from catalog._registry.services.values import Service
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_task
@@ -67,7 +66,7 @@ class ServiceBlock:
         self._define_first = define_first
         self._desired = Desired(
             f"service {service.id!r}",
-            Definition(catalog, service, time_ns()),
+            Definition(catalog, service, new_rank()),
             self._write,
             partial(pauses, *REGISTER_PAUSE_SECONDS, catalog.random),
         )
@@ -105,7 +104,7 @@ class ServiceBlock:
 
     async def define(self, catalog: BaseCatalog, service: Service) -> int:
         """Change the definition, and return the index. After an outage, it is written later."""
-        rank = max(time_ns(), self._desired.value.rank + 1)  # the clock may have been set back
+        rank = max(new_rank(), self._desired.value.rank + 1)  # the clock may have been set back
         await self._desired.update(Definition(catalog, service, rank))
         return self._index
 

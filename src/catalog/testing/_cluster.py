@@ -153,7 +153,7 @@ class Cluster:
     ) -> AsyncIterator[Client]:
         """Connect to these agents as `catalog.connect` does. Partitions do not affect clients.
 
-        With `cache_dir`, which is a real directory, the client starts even if these agents are down.
+        With `cache_dir`, a real directory, the client starts even if these agents are down.
         """
         addresses = [self._machines[name].address for name in names]
         kind, random = type(self._registry()), Random(self._random.getrandbits(64))
