@@ -4,7 +4,8 @@
 
 It runs the agents as `catalog._node.compose` assembles them, each in a trio loop with its own
 clock, over a network in memory. `world` explains why. `invariants` and `chaos` list the properties
-that are checked. `agentless` is a second scenario, for programs that have no agent.
+that are checked. `agentless` is a second scenario, for programs that have no agent, and
+`kept_rows` a third, for rows that change during outages.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from tests.simulation.registry import agentless
+from tests.simulation.registry import agentless, kept_rows
 from tests.simulation.registry.chaos import Report, run
 from tests.simulation.registry.fuzz import fuzz
 from tests.simulation.registry.wan.federation import run as run_federation
@@ -36,6 +36,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--without-agents", action="store_true", help="run programs that know only the servers"
     )
     parser.add_argument(
+        "--kept-rows", action="store_true", help="run programs whose rows change during outages"
+    )
+    parser.add_argument(
         "--traffic", action="store_true", help="print the idle traffic between data centres"
     )
     parser.add_argument(
@@ -52,6 +55,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.fuzz:
         return _fuzz(options.fuzz, options.first)
     play: Callable[..., Report] = agentless.run if options.without_agents else run
+    if options.kept_rows:
+        play = kept_rows.run
     if options.datacenters > 1:
         play = partial(run_federation, datacenters=options.datacenters)
     length = {} if options.length is None else {"seconds": options.length}
@@ -62,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             _print(f"seed {seed}: {violation}")
     result = summary(reports, seconds=monotonic() - begun)
     _print(json.dumps(result, indent=2) if options.json else as_text(result))
-    if not (options.without_agents or result["counts"].get("reads")):
+    if not (options.without_agents or options.kept_rows or result["counts"].get("reads")):
         sys.stderr.write("no read was answered, so nothing was checked: raise --length\n")
         return 1
     return 1 if result["violations"] else 0
