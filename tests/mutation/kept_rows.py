@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import trio
+
 from catalog._client import keep
+from catalog._client.desired import Desired
 from catalog._node.servers.copies import QueryCache
 from catalog._registry.kept import KeptTable
 from tests.mutation.framework import NamedTest, caught_by
+from tests.mutation.registry_runs import KeptRowRuns
 
 KEEP = "tests/catalog/client/test_keep.py::test_"
+OUTAGES = "tests/catalog/client/test_outages.py::test_"
 
 
 @caught_by(NamedTest(f"{KEEP}others_do_not_keep_the_row_of_a_dead_holder_alive"))
@@ -39,7 +44,10 @@ def first_sharer_removes_the_row(patch):
     )
 
 
-@caught_by(NamedTest(f"{KEEP}a_partitioned_holder_stops_before_its_successor_starts"))
+@caught_by(
+    KeptRowRuns("Holders"),
+    NamedTest(f"{KEEP}a_partitioned_holder_stops_before_its_successor_starts"),
+)
 def holder_is_told_late(patch):
     """A block goes on after its row has expired."""
     patch.setattr(keep, "SAFE_FRACTION", 1.5)
@@ -49,6 +57,31 @@ def holder_is_told_late(patch):
 def any_client_is_the_holder(patch):
     """A removal leaves the holds, so a former holder keeps the row from its successor."""
     patch.setattr(KeptTable, "pop", lambda table, key: table.rows.pop(key))
+
+
+@caught_by(
+    KeptRowRuns("Newest"), NamedTest(f"{OUTAGES}a_provider_keeps_reporting_through_an_outage")
+)
+def deferred_row_is_forgotten(patch):
+    """After an outage, a row keeps the value that it had before."""
+    put = keep.KeptRow.put
+
+    async def mutated(kept, row):
+        return False if kept.lost else await put(kept, row)
+
+    patch.setattr(keep.KeptRow, "put", mutated)
+
+
+@caught_by(NamedTest(f"{OUTAGES}an_exclusive_row_is_never_granted_without_the_servers"))
+def exclusive_block_starts_in_an_outage(patch):
+    """With a `cache_dir`, two programs could each believe that they have the row."""
+    settle = Desired.settle
+
+    async def mutated(desired, **options):
+        with trio.move_on_after(1):
+            await settle(desired, **options)
+
+    patch.setattr(Desired, "settle", mutated)
 
 
 @caught_by(

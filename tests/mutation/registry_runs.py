@@ -8,11 +8,11 @@ import pytest
 from attrs import frozen
 
 from tests.mutation.framework import Mutation, NamedTest, Verdict
-from tests.simulation.registry import Report, agentless, run
+from tests.simulation.registry import Report, agentless, kept_rows, run
 from tests.simulation.registry.wan import federation
 from tests.simulation.registry.wan.workload import WanWorkload
 
-__all__ = ["AgentlessRuns", "RegistryRuns", "named"]
+__all__ = ["AgentlessRuns", "KeptRowRuns", "RegistryRuns", "named"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
@@ -60,3 +60,12 @@ class AgentlessRuns(RegistryRuns):
     def play(self, seed: int) -> Report:
         """Run one seed."""
         return agentless.run(seed)
+
+
+@frozen
+class KeptRowRuns(RegistryRuns):
+    """Simulates programs whose rows change during outages."""
+
+    def play(self, seed: int) -> Report:
+        """Run one seed."""
+        return kept_rows.run(seed)

@@ -10,7 +10,7 @@ Besides those of `invariants`, a run checks these properties:
 
 ``Backwards``  A block's row never returns to an older value.
 ``Stored``     If `put` returns true, the servers have applied it.
-``Holders``    While a block may rely on the exclusive row, the row is its own. So it has one holder.
+``Holders``    While a block may rely on the exclusive row, the row is its own.
 ``Newest``     Once the servers are back, each running program's row has its newest value.
 ``Leftover``   After the end of the last program, no row is left.
 """
