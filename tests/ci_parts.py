@@ -26,6 +26,7 @@ LONG_TESTS = {
         "tests/networks/",
         # The library's slowest tests, for which the gate has no time.
         "tests/catalog/client/test_deltas.py::test_a_cache_built_from_deltas",
+        "tests/catalog/client/test_outages.py::test_a_failed_update",
         "tests/catalog/client/test_without_agents.py::test_no_fault_of_one_server",
         "tests/catalog/cluster/test_dead_voters.py",
         "tests/catalog/cluster/test_forming.py::test_partitioned_servers_remain_voters",

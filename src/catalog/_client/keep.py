@@ -135,6 +135,7 @@ class KeptRow(Generic[Row]):
             self._desired.doubt(self.lost)
         if self._desired.problem:  # the caller need not wait for one more attempt to fail
             self._desired.value = row
+            await trio.lowlevel.checkpoint()
             return False
         with suppress(*TRANSIENT_ERRORS):
             await self._desired.update(row)
