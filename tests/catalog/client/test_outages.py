@@ -12,6 +12,7 @@ from attrs import evolve
 import catalog
 from catalog import Refused, RowLost, Service, Status, TtlCheck
 from catalog._client import service_block
+from catalog._client.kept_services import OwnClaim
 from catalog.errors import Indeterminate, Unavailable
 from catalog.testing import open_cluster
 from tests.catalog.client.models import LLAMA, TTL, Model, Models, crash, events, listed, restart
@@ -301,3 +302,25 @@ async def test_an_update_works_after_the_clock_was_set_back(autojump_clock, monk
         monkeypatch.setattr(service_block, "new_rank", lambda: 1)
         await client.register(evolve(WEB, tags=["new"]))
         assert [["new"]] == await tags(client)
+
+
+async def test_a_deferred_update_does_not_undo_a_heartbeat(autojump_clock, monkeypatch):
+    """The heartbeat writes the update while the loop's attempt is still under way."""
+    async with (
+        open_cluster(Models, clients=0) as cluster,
+        cluster.connect(*SERVERS, timeout=1) as client,
+        client.registered(CHECKED),
+    ):
+        await crash(cluster, *SERVERS)
+        with pytest.raises((Unavailable, Indeterminate)):
+            await client.register(evolve(CHECKED, tags=["new"]))
+        await trio.sleep(TTL)
+        may_continue = trio.Event()
+        with monkeypatch.context() as patch:
+            patch.setattr(OwnClaim, "_probe", lambda _: may_continue.wait())
+            await trio.sleep(TTL)
+        await restart(cluster, *SERVERS)
+        await client.heartbeat("web", Status.CRITICAL)
+        may_continue.set()
+        await trio.sleep(TTL)
+        assert ([["new"]], ()) == (await tags(client), (await client.lookup("web")).instances)
