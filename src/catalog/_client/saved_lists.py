@@ -84,7 +84,7 @@ class SavedList(Generic[T]):
     def __init__(
         self, directory: ListDirectory, datacenter: str, query: object, token: str, codec: Codec[T]
     ) -> None:
-        self.may_stand_in = True
+        self.may_stand_in: bool = True
         """False once an answer has arrived, or the file was tried."""
         self._directory = directory
         self._codec = codec
