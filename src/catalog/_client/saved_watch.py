@@ -59,9 +59,7 @@ class SavedWatch(AsyncIterator[T], Generic[T]):
         except Exception:  # a denial or an error of the query is an answer too
             saved.save(None)
             raise
-        saved.save(
-            quorum.lowlevel.SeenResult(result)
-        )  # a copy, because the caller may modify the result
+        saved.save(quorum.lowlevel.SeenResult(result))  # a copy, as the caller may modify it
         self._unread.append(result)
 
 
