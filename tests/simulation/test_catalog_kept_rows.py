@@ -11,6 +11,7 @@ from tests.simulation.registry import kept_rows
 MUST_HAPPEN = (
     "exclusive rows held",
     "exclusive rows lost",
+    "holders isolated",
     "outages of all servers",
     "rows deferred",
     "rows stored",

@@ -118,6 +118,8 @@ class Program(Site):
     """False while the program leaves its shared row as it is."""
     newest: Load | None = None
     """The shared row that the last process has last asked for."""
+    is_leading: bool = False
+    """True inside an exclusive block."""
 
     async def main(self, _process: Process) -> None:
         """Run the program until it is killed."""
@@ -170,6 +172,7 @@ class Program(Site):
         async with client.keep(Loads.report, row, exclusive=True) as kept:
             self.watch.counts["exclusive rows held"] += 1
             self.watch.exclusive_blocks[row.block] = kept
+            self.is_leading = True
             try:
                 self.watch.check_holders()
                 for value in range(1, client.random.randrange(2, 10)):
@@ -177,6 +180,7 @@ class Program(Site):
                     with suppress(quorum.Unavailable, quorum.Indeterminate):
                         await kept.put(evolve(row, value=value))
             finally:
+                self.is_leading = False
                 del self.watch.exclusive_blocks[row.block]
 
 
@@ -229,6 +233,8 @@ class Run:
         for program in self._programs:
             program.is_reporting = True
         world.run(random.uniform(1.0, 5.0))
+        if random.random() < 0.4:
+            self._isolate_holder()
         if random.random() < 0.6:
             world.counts["outages of all servers"] += 1
             for name in LAN.servers:
@@ -238,6 +244,13 @@ class Run:
         while world.now < until:
             random.choice(faults)()
             world.run(random.uniform(0.2, 4.0))
+
+    def _isolate_holder(self) -> None:
+        """Let the exclusive row expire while the servers are well, so that a rival takes it."""
+        holders = [program.id for program in self._programs if program.is_leading]
+        self._world.counts["holders isolated"] += len(holders)
+        self._world.network.cut(holders, LAN.machines)
+        self._world.run(1.5 * TTL_SECONDS)
 
     def _disturb_program(self) -> None:
         world, random = self._world, self._random
