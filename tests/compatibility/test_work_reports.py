@@ -10,16 +10,15 @@ import pytest
 
 from quorumkit import free_ports
 from tests.compatibility.busy_counter import CALLS
-from tests.compatibility.releases import NEW, unpack_release
+from tests.compatibility.releases import NEW
 
 PROGRAM = Path(__file__).with_name("busy_counter.py")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("upgraded", ["server", "client"])
-def test_a_busy_server_works_with_a_client_of_the_other_release(upgraded, tmp_path):
-    old = unpack_release(tmp_path / "old")
-    server, client = (NEW, old) if upgraded == "server" else (old, NEW)
+def test_a_busy_server_works_with_a_client_of_the_other_release(release_0_10, upgraded, tmp_path):
+    server, client = (NEW, release_0_10) if upgraded == "server" else (release_0_10, NEW)
     command = [sys.executable, str(PROGRAM), f"127.0.0.1:{free_ports(1)[0]}"]
     with subprocess.Popen([*command, tmp_path / "data"], env=server.environment) as process:
         try:

@@ -1,4 +1,4 @@
-"""The version of quorumkit's own replicated code. `tests/compatibility` adds the real 0.9."""
+"""The version of quorumkit's own replicated code. `tests/compatibility` adds real releases."""
 
 from __future__ import annotations
 
@@ -185,10 +185,10 @@ async def test_a_version_switch_compacts_the_log_and_is_reported(cluster, autoju
         assert 2 == metrics.get_sample_value("quorum_library_version", {"server": "ann"})
         await cluster.start(Witness, "cem")
         await trio.sleep(5)
-        assert 3 == metrics.get_sample_value("quorum_library_version", {"server": "ann"})
+        assert 4 == metrics.get_sample_value("quorum_library_version", {"server": "ann"})
     for name, replica in cluster.replicas.items():
         assert replica.server.statistics().first_index > old_entry
-        assert 1 == caplog.text.count(f"{name} uses library version 3")
+        assert 1 == caplog.text.count(f"{name} uses library version 4")
 
 
 async def test_a_first_command_waits_for_a_slow_activation(cluster, autojump_clock, monkeypatch):

@@ -1,4 +1,4 @@
-"""Tokens are replicated between a data centre of the real 0.10 and one of this release."""
+"""Tokens are replicated between a data centre of the previous release and one of this release."""
 
 from __future__ import annotations
 

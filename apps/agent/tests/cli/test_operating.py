@@ -61,7 +61,7 @@ async def test_servers_and_their_health_are_listed(run: Run, agent: Agent) -> No
     assert ["n1", agent.address, "voter", "yes"] == row.split()
     status, out, _ = await run("operator", "health")
     assert (0, ["n1", "alive", "leader", "yes"]) == (status, out.splitlines()[1].split()[:4])
-    assert out.splitlines()[-2] == "The cluster uses library version 3."
+    assert out.splitlines()[-2] == "The cluster uses library version 4."
     assert out.splitlines()[-1] == "voters that may fail: 0, expected: 0"
     status, _, errors = await run("operator", "health", "--tolerance", "1", "--stale")
     assert (1, True) == (status, "too few servers vote" in errors)
