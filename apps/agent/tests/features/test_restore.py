@@ -31,6 +31,7 @@ from catalog_agent.features.history.part import Leader
 from catalog_agent.features.restores import MALFORMED, Restores
 from catalog_agent.registry import AgentRegistry, add_features
 from quorum.batteries import Table
+from quorumkit._behaviours import run_at_library_version
 from tests.catalog.registry.services.steps import instances, refusal
 from tests.catalog.stores import Store
 
@@ -291,6 +292,26 @@ def test_an_instance_without_an_agent_expires_in_a_younger_cluster(old, new):
     new.do(KeptServices.heartbeat, "at-10.0.0.7/web", Report())
 
     assert 5.0 == new.state.kept_services.claims.next_expiry()  # the first half of its ten seconds
+
+
+def test_the_kept_instances_in_a_backup_of_0_11_are_converted(old, new):
+    """They replace those of the upgraded cluster, and expire without heartbeats."""
+    kept, lost = (Service("kept", name, "10.0.0.7", checks=[TtlCheck(10)]) for name in ("a", "b"))
+    for command, *args in (
+        (KeptServices.register, kept, "dc1", Holder("block"), None),
+        (KeptServices.maintain, "at-10.0.0.7/a", "repairs"),
+    ):
+        run_at_library_version(3, old.do, command, *args)
+    new.do(KeptServices.register, lost, "dc1", None, None)
+
+    restore(new, old)
+    assert new.do(KeptServices.heartbeat, "at-10.0.0.7/a", Report(), quorum.caller_of("block"))
+
+    assert [("a", False)] == [(it.service.id, it.healthy) for it in instances(new, "kept")]
+    assert ["at-10.0.0.7/a"] == [*new.read(KeptServices.list_overrides)]
+    for _ in range(2):  # the halves of its lease
+        new.pass_time(5)
+    assert not instances(new, "kept")
 
 
 def test_a_secondary_index_follows_the_new_log_indexes():

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from catalog._cluster.config.agent import AgentConfig
 from catalog._node.local.persistence import (
     SavedCheck,
+    SavedInstance,
     SavedRegistrations,
+    Source,
     open_registration_files,
 )
+from catalog._registry.instance_rules import PLAIN, Claim, InstanceRecord
 from catalog._registry.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
 from catalog._registry.services.values import Service, Weights
 from catalog.errors import StartError
@@ -73,3 +77,16 @@ def test_a_file_of_another_agent_is_refused(config):
     open_registration_files(config).save(SAVED)
     with pytest.raises(StartError, match="belongs to agent 'n'"):
         open_registration_files(AgentConfig("m", data_dir=config.data_dir))
+
+
+@pytest.mark.parametrize(("owner", "token"), [(PLAIN, "first"), ("block", "second")])
+def test_stale_claims_do_not_override_the_owner_or_the_token(owner, token):
+    """An agent of 0.11 leaves the file `claims` as it is, and so may a power failure."""
+    (web,) = SAVED.services
+    stale = SavedInstance(InstanceRecord((Claim(web, "block"),)), {"block": Source("first")})
+    saved = evolve(SAVED, owners={"web": owner} if owner else {}, tokens={"web": token})
+
+    restored = saved.completed_by({"web": stale})["web"]
+
+    assert [owner] == [claim.owner for claim in restored.record.claims]
+    assert {owner: Source(token)} == restored.sources
