@@ -84,6 +84,14 @@ class SavedInstance:
         claims = tuple(claim for claim in record.claims if claim.owner in kept)
         return cls(evolve(record, claims=claims), kept)
 
+    def is_defined_by(self, claim: Claim, source: Source) -> bool:
+        """Return whether the newest claim has this definition, this owner and this token."""
+        return (
+            self.record.service == claim.service
+            and self.record.claims[-1].owner == claim.owner
+            and self.sources[claim.owner].token == source.token
+        )
+
 
 @frozen
 class SavedCheck:
@@ -129,9 +137,9 @@ class SavedRegistrations:
                 instance = SavedInstance(InstanceRecord(revoked=instance.record.revoked))
             else:
                 overrides = evolve(overrides, service_name=service.name)
-                if instance.record.service != service:
-                    claim = claim_of(service, self.owners.get(key, PLAIN))
-                    source = Source(self.tokens.get(key, ""), accepted=key in accepted)
+                claim = claim_of(service, self.owners.get(key, PLAIN))
+                source = Source(self.tokens.get(key, ""), accepted=key in accepted)
+                if not instance.is_defined_by(claim, source):
                     instance = SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
             reason = self.vacated.get(key, "")
             record = evolve(instance.record, overrides=overrides, down_reason=reason)
