@@ -97,6 +97,7 @@ def test_consumers_see_the_same_instance_with_a_node_id(store):
     assert ("primary",) == before.service.tags
 
     convert(store)
+    wait(store, 1)
     (after,) = instances(store)
     assert (before.service, before.checks) == (after.service, after.checks)
     assert after.node.id
@@ -145,6 +146,18 @@ def test_a_refused_command_leaves_the_old_rows(store):
     with pytest.raises(Refused, match="is not registered"):
         store.do(KeptServices.deregister, "unknown/unknown")
     assert heartbeat(store, FIRST, created)
+
+
+def test_an_instance_that_the_catalog_refuses_holds_up_no_other(store):
+    """The block's new check takes an ID that another instance on its node has."""
+    register_old(store, WEB, FIRST)
+    rival = evolve(WEB, id="web-2", checks=[TtlCheck(10, id="service:web-1")])
+    register_old(store, rival, SECOND)
+    for _ in range(15):
+        assert heartbeat(store, FIRST)
+        assert store.do(KeptServices.heartbeat, f"{NODE}/web-2", Report())
+        wait(store, 1)
+    assert ["web-1", "web-2"] == [instance.service.id for instance in instances(store)]
 
 
 @define

@@ -430,7 +430,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             for holder, block in blocks:
                 self._put_block(holder, block)
             for instance in instances:
-                self._put(instance)
+                self._store(instance)
+                # If the catalog refused one instance here, no command of this part could succeed.
+                if instance.record.is_running:
+                    self.reviews.start(instance.key, REPAIR_SECONDS)
         return False
 
 
