@@ -56,7 +56,7 @@ class Member:
         while not (agent.server and check(agent.server.statistics()).ready):  # noqa: ASYNC110 - as a probe does
             await trio.sleep(PAUSE_SECONDS)
 
-    async def library_version(self) -> int:
+    async def library_version(self) -> int | None:
         assert self._agent.server is not None
         return self._agent.server.library_version
 
@@ -227,4 +227,4 @@ async def main(name: str, members: str, agent_address: str) -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    trio.run(main, *sys.argv[1:])
+    trio.run(main, sys.argv[1], sys.argv[2], sys.argv[3])
