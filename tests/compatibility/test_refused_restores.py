@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partialmethod
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ import trio
 import catalog
 from quorum.batteries import Counter
 from quorum.errors import WrongCluster
+from quorum.lowlevel import Replicated
 from quorumkit import free_ports
 from tests.compatibility.releases import NEW
 from tests.quorum.net.helpers import wait_until
@@ -25,6 +27,15 @@ _, path, seed = sys.argv
 with open_catalog(AgentConfig("spare", server=True, bind="127.0.0.1:0", data_dir=path, join=seed)):
     pass
 """
+
+
+@pytest.fixture(autouse=True)
+def library_version_of_0_9(monkeypatch):
+    """Keep the clusters in this process at version 3, so that 0.9 can restore their backups."""
+    for module in ("_replica.releases", "_server.lifecycle.upgrade"):
+        monkeypatch.setattr(f"quorum.{module}.NEWEST_LIBRARY_VERSION", 3)
+    activation = partialmethod(Replicated.encode_library_version, version=3)
+    monkeypatch.setattr(Replicated, "encode_library_version", activation)
 
 
 async def python(library, *arguments):
