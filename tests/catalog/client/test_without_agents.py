@@ -452,7 +452,7 @@ async def test_a_default_id_does_not_reach_another_programs_instance(autojump_cl
         for call in (script.deregister, script.drain, script.maintain):
             with pytest.raises(NotRegistered, match=KEY):
                 await call("web")
-        with pytest.raises(NotRegistered):
+        with pytest.raises(NotRegistered, match=KEY if route == SERVERS else "this agent"):
             await script.heartbeat("web", Status.CRITICAL)
         assert [WEB.address] == await healthy(script)
 
@@ -470,20 +470,51 @@ async def test_a_program_without_an_agent_has_no_node_to_maintain(autojump_clock
         assert len(SERVERS) == len((await client.lookup("consul")).instances)
 
 
-@pytest.mark.parametrize("in_block", [False, True])
-async def test_register_moves_an_instance_to_its_new_address(autojump_clock, in_block):
+async def test_register_moves_a_block_to_its_new_address(autojump_clock):
     """With the default ID, only the port can change."""
     named = evolve(WEB, id="web-1")
     moves = [(WEB, evolve(WEB, port=81)), (named, evolve(named, address="10.0.0.8"))]
     async with open_site() as (_, programs), programs.connect() as client:
         for old, new in moves:
-            async with client.registered(old) if in_block else nullcontext():
+            async with client.registered(old):
                 await client.register(old)
                 await client.register(new)
                 await trio.sleep(5)
                 assert [new] == [instance.service for instance in await listed(client)]
                 await client.deregister(new.id)
         assert len(SERVERS) == len(await client.nodes())
+
+
+@pytest.mark.parametrize("change", ["address", "port"])
+async def test_a_tool_can_update_all_instances_that_share_an_id(autojump_clock, change):
+    """Outside a block, another address or port means another instance."""
+    places = {
+        "address": [evolve(pod(number, WEB), id="web-80") for number in range(3)],
+        "port": [evolve(WEB, port=port) for port in (81, 82, 83)],
+    }
+    async with open_site() as (_, programs), programs.connect() as tool:
+        for service in places[change]:
+            await programs.provide(service)
+        canaries = [evolve(service, tags=["canary"]) for service in places[change]]
+        for service in canaries:
+            await tool.register(service)
+        assert canaries == [instance.service for instance in await listed(tool)]
+
+
+async def test_a_deregistered_instance_does_not_cost_its_siblings_their_heartbeats(autojump_clock):
+    """One program serves the default ID at two ports."""
+    other = evolve(CHECKED, port=81)
+    async with (
+        open_site() as (cluster, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+        client.registered(other),
+    ):
+        await cluster.nodes["s1"].deregister(KEY)
+        for _ in range(5):
+            await client.heartbeat("web")
+            await trio.sleep(3)
+        assert [other] == [instance.service for instance in await listed(client)]
 
 
 async def test_an_instance_ends_with_its_last_block_although_a_script_registered_it(autojump_clock):
