@@ -175,7 +175,7 @@ def decided_before_the_log_is_applied(patch):
 )
 def agent_lends_its_token(patch):
     """An agent writes with its own token what only a revoked token has asked for."""
-    source = Registration.source.fget
+    source = vars(Registration)["source"].fget
     patch.setattr(Registration, "source", property(lambda it: evolve(source(it), accepted=True)))
 
 

@@ -261,7 +261,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if self._follows_old_rules():
             self._old_extend(seconds)
         else:
-            self.extended_until = max(self.extended_until, now().time + seconds)
+            self.extended_until: float = max(self.extended_until, now().time + seconds)
 
     @quorum.command
     def end_ttl(self, name: str) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from tempfile import TemporaryDirectory
 from threading import Thread
+from typing import Any
 from unittest.mock import patch
 
 import outcome
@@ -56,7 +57,7 @@ definitions = st.fixed_dictionaries(
 )
 
 
-def service_of(route: str, **definition: object) -> Service:
+def service_of(route: str, **definition: Any) -> Service:
     return Service(route, f"{route}-1", ADDRESSES[route], enable_tag_override=True, **definition)
 
 
@@ -106,7 +107,7 @@ class Site:
         return not errors
 
     async def open(self, name: str, define: Callable[[str], Service]) -> Block:
-        exits = {}
+        exits: dict[str, Callable[[], Awaitable[None]]] = {}
 
         async def hold(client: Client, route: str, task_status) -> None:
             leaving, left = trio.Event(), trio.Event()
@@ -170,7 +171,7 @@ class Site:
 
     async def _view(self, route: str) -> list[object]:
         """Return what consumers see. A dead instance may be critical or absent."""
-        view = []
+        view: list[object] = []
         instances = (await self.cluster.nodes["s1"].lookup(route, healthy=False)).instances
         if route == "agent":
             outputs = (check.output for instance in instances for check in instance.checks)
@@ -201,7 +202,8 @@ class SiteThread:
     def __init__(self) -> None:
         self._steps, self._outcomes = SimpleQueue(), SimpleQueue()
         clock = trio.testing.MockClock(autojump_threshold=0)
-        run = lambda: self._outcomes.put(outcome.capture(trio.run, self._serve, clock=clock))
+        serve = lambda: trio.run(self._serve, clock=clock)
+        run = lambda: self._outcomes.put(outcome.capture(serve))
         self._thread = Thread(target=run, daemon=True)
         self._thread.start()
         self.site: Site = self._outcomes.get().unwrap()
@@ -322,7 +324,7 @@ class BothRoutes(RuleBasedStateMachine):
         self.run(self.site.compare)
         self.run(lambda: self.site.send_heartbeats(as_sidecar=True))
 
-    def _call(self, name, action) -> bool:
+    def _call(self, name, action):
         return self.run(self.site.call, name, action)
 
 

@@ -142,8 +142,8 @@ async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock,
     await user(cluster, "c1", "web").register(Service("web"), keep=True)
     local = cluster.nodes["c1"].node.registrar.local
     restarted = LocalState(local.node)
-    restarted.restore(local.saved(), {}, now=0.0)
-    assert restarted.registrations["web"].accepted
+    restarted.restore(local.saved(), {}, {}, now=0.0)
+    assert restarted.registrations["web"].source.accepted
 
 
 @pytest.mark.long
