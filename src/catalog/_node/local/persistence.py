@@ -137,7 +137,7 @@ class SavedRegistrations:
                 instance = SavedInstance(InstanceRecord(revoked=instance.record.revoked))
             else:
                 overrides = evolve(overrides, service_name=service.name)
-                claim = claim_of(service, self.owners.get(key, PLAIN))
+                claim = unranked_claim(service, self.owners.get(key, PLAIN))
                 source = Source(self.tokens.get(key, ""), accepted=key in accepted)
                 if not instance.is_defined_by(claim, source):
                     instance = SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
@@ -155,7 +155,7 @@ class Claims:
     instances: Mapping[str, SavedInstance] = field(factory=dict, hash=False)
 
 
-def claim_of(service: Service, owner: str) -> Claim:
+def unranked_claim(service: Service, owner: str) -> Claim:
     """Return the claim of an owner that has named no rank. Its ID begins with its start time."""
     digits = owner.partition("-")[0]
     rank = int(digits[:20].ljust(20, "0")) if digits.isdecimal() else 0
