@@ -436,7 +436,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 self._store(instance)
                 # If the catalog refused one instance here, no command of this part could succeed.
                 if instance.record.is_running:
-                    self.reviews.start(instance.key, REPAIR_SECONDS)
+                    self.repairs.start(instance.key, REPAIR_SECONDS)
         return False
 
 
