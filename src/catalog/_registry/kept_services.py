@@ -318,7 +318,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if self._follows_old_rules():
             self._old_extend(seconds)
         else:
-            self.extended_until = max(self.extended_until, now().time + seconds)
+            self.extended_until: float = max(self.extended_until, now().time + seconds)
 
     @quorum.command
     def end_ttl(self, name: str) -> None:
@@ -493,7 +493,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             for holder, block in blocks:
                 self._put_block(holder, block)
             for instance in instances:
-                self._put(instance)
+                self._store(instance)
+                # If the catalog refused one instance here, no command of this part could succeed.
+                if instance.record.is_running:
+                    self.repairs.start(instance.key, REPAIR_SECONDS)
         return False
 
 
