@@ -1,9 +1,10 @@
 """Providers that send a client's frames over TLS, at a fraction of a real client's CPU time.
 
 Thousands of real clients would leave the servers no room on a small machine. A light provider has
-one connection, registers with `Relay.begin`, and renews with `Relay.renew`. After any failure, it
-dials the next server. Unlike a real client, it never dials several at once, does not poll for the
-servers' addresses, and does not register again once it has expired.
+one connection, registers with `Relay.begin`, and renews with `Relay.renew`. If that connection
+fails, it dials the next server. Unlike a real client, it never dials several at once, does not poll
+for the servers' addresses, and does not register again once it has expired. Its process also limits
+the concurrent handshakes, or they would all time out for lack of its own CPU time.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ from quorumkit import parse_address
 
 T = TypeVar("T")
 
-TIMEOUT_SECONDS = 7.0
+TIMEOUT_SECONDS = 11.0
+"""A real client closes the connection to a silent server after this time at the latest."""
+DIALS = trio.Semaphore(32)
 
 
 class LightProvider:
@@ -66,19 +69,20 @@ class LightProvider:
     async def _call(self, call: AgentCall, body: bytes) -> Any:
         try:
             if self._socket is None:
-                with trio.fail_after(DIAL_SECONDS_MAX):
-                    await self._connect()
+                async with DIALS:
+                    with trio.fail_after(DIAL_SECONDS_MAX):
+                        await self._connect()
             with trio.fail_after(TIMEOUT_SECONDS):
                 self._send(Frame(CALL, 1, call.offer.name, body))
                 while (frame := await self._receive()).kind not in (RESULT, FAILURE):
                     pass
-            if frame.kind == FAILURE:
-                raise ConnectionError(frame.body.decode())
         except (OSError, trio.TooSlowError) as error:
             if self._socket is not None:
                 self._socket.close()
             self._socket = None
             raise catalog.Unavailable(str(error)) from error
+        if frame.kind == FAILURE:
+            raise catalog.Unavailable(frame.body.decode())
         return codec.decode_result(call.offer, frame.body)
 
     async def _connect(self) -> None:

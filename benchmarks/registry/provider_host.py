@@ -29,6 +29,7 @@ TTL_SECONDS: Final = 10
 HEARTBEAT_SECONDS: Final = TTL_SECONDS / 3
 STARTING_MAX: Final = 4
 """The number of providers that start at the same time."""
+RETRY_SECONDS: Final = 1.0
 FILES_MAX: Final = 65_536
 
 Step: TypeAlias = Callable[[], Awaitable[None]]
@@ -86,8 +87,11 @@ class Providers:
     async def _run(self, number: int, register: Step, heartbeat: Step) -> None:
         async with self._starting:
             while number not in self._heard_at:
-                with suppress(catalog.Unavailable, catalog.Indeterminate):
+                try:
                     await register()
+                except (catalog.Unavailable, catalog.Indeterminate):
+                    await trio.sleep(RETRY_SECONDS)
+                else:
                     self._heard_at[number] = monotonic()
         await trio.sleep(random.uniform(0, HEARTBEAT_SECONDS))
         while True:
