@@ -149,6 +149,12 @@ FAULTS = st.builds(
 @example(
     weights=[1, 1], faults=[Fault(0, "abandoned", 0, 1), Fault(1, "slow", 0, inf)], nearby=0, seed=0
 )
+@example(
+    weights=[2, 1, 2],
+    faults=[Fault(1, "status 404", 0, 68), Fault(2, "status 404", 3, inf)],
+    nearby=0,
+    seed=651,
+)
 def test_every_healthy_instance_gets_half_of_its_share(
     policy, traffic, *, weights, faults, nearby, seed
 ):
@@ -173,6 +179,17 @@ def test_every_healthy_instance_gets_half_of_its_share(
         assert instance in excused or requests[instance] >= share * requests.total() / 2
     if healthy == zone:
         assert zone >= set(requests)
+
+
+def test_old_errors_do_not_give_a_busy_instances_turns_to_one_that_still_fails():
+    """No stream ends, so no result shows that the first instance has recovered."""
+    faults = [Fault(0, "status 404", 10, 10), Fault(1, "status 404", 0, inf)]
+    consumer = Consumer([1, 1], "least_loaded", faults, BODY_SECONDS["endless streams"], seed=0)
+    consumer.run(RECOVERY_SECONDS)
+
+    requests = consumer.run(MEASURED_SECONDS)
+
+    assert requests[0] >= 0.49 * requests.total()
 
 
 @pytest.mark.parametrize("policy", ["round_robin", "least_loaded"])

@@ -504,6 +504,23 @@ def test_requests_stay_in_their_zone_while_one_of_its_instances_works():
     assert "z" not in answer(zoned("ab", "z"), 2000, {"a": 1})
 
 
+@pytest.mark.parametrize("nearby", ["a", "abc"])
+def test_requests_stay_in_a_zone_whose_few_errors_arrive_before_its_slow_successes(nearby):
+    errors = dict.fromkeys([*nearby, "z"], 0.05)
+
+    assert "z" not in answer(zoned(nearby, "z"), 3000, errors, latency=lambda _: 10)
+
+
+def test_requests_leave_a_failing_zone_that_holds_many_streams():
+    """One request has failed before those began, and none of them has ended."""
+    pool = zoned("a", "z", ejection=600, ejection_max=600)
+    answer(pool, 1, {"a": 1})
+    for _ in range(500):
+        stream(pool, now=0)
+
+    assert 5 == answer(pool, 200, {"a": 1})["a"]
+
+
 def test_an_error_of_all_zones_keeps_requests_in_theirs_until_another_recovers():
     """The other zone is tried again from time to time, because nothing else shows its recovery."""
     pool = zoned("abc", "z", ejection_max=2)

@@ -97,10 +97,17 @@ class Tier(NamedTuple):
 
 @define
 class _Streak:
-    """The failures in a tier since its last success."""
+    """The failures in a tier since its last success or good head."""
 
     failures: int = 0
+    attempts: int = 0
+    """The attempts that have begun since the first of these failures."""
     last_at: float = 0.0
+
+    @property
+    def is_outage(self) -> bool:
+        """Errors often arrive long before successes, so most attempts must have failed."""
+        return self.failures >= CONSECUTIVE_FAILURES and 2 * self.failures > self.attempts
 
 
 @define(eq=False)
@@ -159,11 +166,20 @@ class OutlierDetector:
         }
         self._limit_ejections()
 
+    def count_attempt(self, tier: Tier) -> None:
+        """Record that an attempt has begun."""
+        if streak := self._streaks.get(tier):
+            streak.attempts += 1
+
+    def end_streak(self, tier: Tier) -> None:
+        """Record that a tier does not fail every request."""
+        self._streaks.pop(tier, None)
+
     def succeeded(self, health: Health, *, now: float) -> None:
         """Record a success, which ends an ejection."""
         self._count_result(health, SUCCESS)
         self._last_error_at.clear()
-        self._streaks.pop(health.tier, None)
+        self.end_streak(health.tier)
         health.consecutive = 0
         health.unanswered -= health.unanswered / REQUEST_VOLUME
         if health.ejected:
@@ -268,11 +284,7 @@ class OutlierDetector:
 
     def _bypassed_tiers(self) -> set[Tier]:
         """Return the tiers that are down, and whose requests a later tier can take."""
-        down = {
-            tier
-            for tier, streak in self._streaks.items()
-            if streak.failures >= CONSECUTIVE_FAILURES
-        }
+        down = {tier for tier, streak in self._streaks.items() if streak.is_outage}
         working = {health.tier for health in self.instances if not health.ejected} - down
         return {tier for tier in down if any(other > tier for other in working)}
 

@@ -147,6 +147,7 @@ class _State:
     measured_at: float = -inf
     error_rate: float = 0.0
     """The moving average, with client errors."""
+    error_rate_at: float = -inf
     health: Health = field(factory=Health)
     failure: str = ""
     """The reason of its last failure."""
@@ -291,7 +292,11 @@ class Pool:
         """
         health = attempt.state.health
         attempt.has_good_head = not failure
-        if not health.ejected or attempt.epoch != health.epoch:
+        if attempt.epoch != health.epoch:
+            return
+        if not health.ejected:
+            if not failure:
+                self._outliers.end_streak(health.tier)
             return
         self._rotation_until = -inf
         if failure:
@@ -332,6 +337,7 @@ class Pool:
                 self._rotation_until = -inf
             return
         state.error_rate += ERROR_WEIGHT * (bool(failure) - state.error_rate)
+        state.error_rate_at = now
         self._judge(attempt, failure, kind, now)
 
     def changes_to_log(self, *, now: float) -> list[tuple[Endpoint, str]]:
@@ -444,6 +450,7 @@ class Pool:
                 state = self._better_of_two(state, rotation, now)
         state.requests += 1
         state.in_flight += 1
+        self._outliers.count_attempt(state.health.tier)
         is_probe = state.health.ejected is not None and state.health.probe_at <= now
         if is_probe:  # the next one is due only if this one takes very long
             state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
@@ -459,7 +466,9 @@ class Pool:
         if len(rotation.choices) == 1 or first.health.ejected:  # nothing must prevent a probe
             return first
         second = rotation.other_than(first, self._random)
-        if second.error_rate > first.error_rate + ERROR_WEIGHT / 2:
+        # An instance whose streams do not end has no results that would replace its old errors.
+        is_rate_current = now - first.error_rate_at < LATENCY_SECONDS
+        if second.error_rate > (first.error_rate if is_rate_current else 0.0) + ERROR_WEIGHT / 2:
             return first  # an instance that fails at once has few requests in flight
         ratio = second.endpoint.weight / first.endpoint.weight
         fast, slow = sorted((first.latency, second.latency))
