@@ -12,6 +12,7 @@ from itertools import count
 import pytest
 import trio
 from attrs import evolve
+from starlette.applications import Starlette
 
 from apps.balancer.tests.conftest import TEST_TIMEOUT, event_loop, wait_until
 from catalog import (
@@ -98,6 +99,25 @@ def test_an_exception_in_the_startup_is_logged(agent, port, caplog):
 
     with serving(Registered(failing, Service("web", port=port), agent=agent.address)):
         wait_until(lambda: "OSError: no database" in caplog.text)
+
+
+async def test_an_invalid_environment_fails_the_startup(monkeypatch, tmp_path):
+    """Starlette creates its middleware in the lifespan, where servers ignore an exception."""
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(tmp_path / "missing"))
+    app = Starlette()
+    app.add_middleware(Registered, service=Service("web", port=80))
+    sent = []
+
+    async def receive():
+        return {"type": "lifespan.startup"}
+
+    async def send(message):
+        sent.append(message)
+
+    await app({"type": "lifespan"}, receive, send)
+
+    assert ["lifespan.startup.failed"] == [message["type"] for message in sent]
+    assert "$CATALOG_TOKEN_FILE cannot be read" in sent[0]["message"]
 
 
 def test_an_invalid_drain_time_is_refused():
@@ -333,15 +353,45 @@ def test_an_instance_that_was_unhealthy_for_long_returns(agent, port, monkeypatc
         wait_until(lambda: agent.lookup("web").instances)
 
 
-def test_an_instance_is_not_healthy_before_the_application_says_so(agent, port, monkeypatch):
+@pytest.mark.long
+def test_each_worker_holds_the_registration_again_after_a_removal(agent, port, monkeypatch):
+    """Only one of them notices the removal, because it registers the instance again at once."""
+    is_ready = threading.Event()
+    statuses = []
+    heartbeat = Catalog.heartbeat
+
+    async def noting(client, service_id, status, output):
+        await heartbeat(client, service_id, status, output)
+        statuses.append((threading.current_thread(), status))
+
+    def workers_with(status):
+        return {worker for worker, reported in list(statuses) if reported is status}
+
+    monkeypatch.setattr(Catalog, "heartbeat", noting)
+    with serving(checked(agent, port, is_ready.is_set, ttl=15)):
+        wait_until(lambda: statuses)
+        with serving(checked(agent, port, is_ready.is_set)):
+            wait_until(lambda: len(workers_with(Status.CRITICAL)) == 2)
+            agent.deregister(f"web-{port}")
+            wait_until(lambda: agent.lookup("web", healthy=False).instances)
+            is_ready.set()
+            wait_until(lambda: len(workers_with(Status.PASSING)) == 2)
+
+        assert agent.lookup("web", healthy=False).instances
+
+
+@pytest.mark.parametrize("checks", [[], [TtlCheck(10, status=Status.PASSING)]])
+def test_an_instance_is_not_healthy_before_the_application_says_so(
+    agent, port, monkeypatch, checks
+):
     """Its model is still loading. Here the first heartbeat is lost."""
 
     async def lost(*_):
         pass
 
     monkeypatch.setattr(Catalog, "heartbeat", lost)
-    app = Registered(nothing, Service("web", port=port), healthy=lambda: False, agent=agent.address)
-    with serving(app):
+    service = Service("web", port=port, checks=checks)
+    with serving(Registered(nothing, service, healthy=lambda: False, agent=agent.address)):
         wait_until(lambda: agent.lookup("web", healthy=False).instances)
 
         assert not agent.lookup("web").instances
@@ -363,6 +413,29 @@ def test_a_function_that_hangs_is_not_called_again_until_it_returns(agent, port)
         assert 1 == len(calls)
         released.set()
         wait_for_check(agent, Status.PASSING)
+
+
+@pytest.mark.long
+def test_a_new_token_does_not_make_a_slow_function_time_out(
+    agent, port, monkeypatch, tmp_path, caplog
+):
+    """The heartbeats with the old and the new token overlap, and their calls take turns."""
+    calls = []
+
+    def healthy():
+        calls.append(None)
+        if len(calls) == 2:
+            file.write_text("new")
+        if len(calls) in (2, 3):
+            time.sleep(3.5)
+        return True
+
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(file := tmp_path / "token"))
+    file.write_text("old")
+    with serving(checked(agent, port, healthy, ttl=15)):
+        wait_until(lambda: len(calls) > 3)
+
+    assert "did not return" not in caplog.text
 
 
 @pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])

@@ -63,7 +63,8 @@ class Registered:
 
     The instance is registered as soon as its port accepts connections, even if the agent starts
     later. A server's workers share the registration until the last one exits or closes its port.
-    The server must support the lifespan protocol, but `app` need not.
+    The server must support the lifespan protocol, but `app` need not. Invalid connection settings,
+    such as a missing token file, fail the server's startup.
 
     Args:
         app: the application.
@@ -109,16 +110,15 @@ class Registered:
             parts = (service.name, service.address, str(service.port))
             service = evolve(service, id="-".join(filter(None, parts)))
         if not any(isinstance(check, catalog.TtlCheck) for check in service.checks):
-            status = catalog.Status.PASSING if healthy is None else catalog.Status.CRITICAL
             check = catalog.TtlCheck(
-                TTL_SECONDS, status=status, deregister_critical_after=REMOVE_SECONDS
+                TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
             )
             service = evolve(service, checks=[*service.checks, check])
+        if healthy is not None:
+            service = _starting_as_critical(service)
         self.app: Application = app
         self.service = service
-        self._access = AgentAccess(agent, tls, token, secret)
-        if not service.address:  # it gets the first agent's, so the others are of no use
-            self._access.address = self._access.address.partition(",")[0]
+        self._read_access = partial(AgentAccess, agent, tls, token, secret)
         self._healthy = healthy
         self._drain = drain
         self._expects_lifespan = True
@@ -136,7 +136,7 @@ class Registered:
         if self._registration is not None:
             self._registration.keep_sigterm()
         if scope["type"] == "lifespan":
-            await self._run_lifespan(scope, receive, send)
+            await self._start(scope, receive, send)
         elif scope["type"] == "http" and scope.get("http_version") == "1.1":
             await self.app(scope, receive, partial(self._send_response, send))
         else:
@@ -154,7 +154,26 @@ class Registered:
             message = {**message, "headers": [*kept, (b"connection", b"close")]}
         await send(message)
 
-    async def _run_lifespan(self, scope: Message, receive: Receive, send: Send) -> None:
+    async def _start(self, scope: Message, receive: Receive, send: Send) -> None:
+        """Run the lifespan, or fail the startup if the connection's settings are invalid.
+
+        `__init__` cannot report that. Starlette calls it in the lifespan, and a server takes an
+        exception there for a lack of support, and continues.
+        """
+        try:
+            access = self._read_access()
+        except catalog.ConfigError as error:
+            await receive()
+            text = f"service {self.service.name!r} cannot be registered: {error}"
+            await send({"type": "lifespan.startup.failed", "message": text})
+            return
+        if not self.service.address:  # it gets the first agent's, so the others are of no use
+            access.address = access.address.partition(",")[0]
+        await self._run_lifespan(access, scope, receive, send)
+
+    async def _run_lifespan(
+        self, access: AgentAccess, scope: Message, receive: Receive, send: Send
+    ) -> None:
         registration: _Registration | None = None
         received = answered = is_ending = False
 
@@ -173,7 +192,7 @@ class Registered:
                 raise RuntimeError("the application does not support the lifespan protocol")
             answered, is_ending = True, message["type"] != "lifespan.startup.complete"
             if not is_ending:
-                registration = _Registration(self.service, self._access, self._healthy, self._drain)
+                registration = _Registration(self.service, access, self._healthy, self._drain)
                 self._registration = registration
             await send(message)
 
@@ -313,6 +332,18 @@ class _Registration:
                     await client.heartbeat(service.id, status, problem)
                 await trio.sleep(interval)
                 problem = await self._ask_application(interval)
+                has_recovered = status is catalog.Status.CRITICAL and not problem
+                if has_recovered:
+                    await self._register_again(client, interval)
+
+    async def _register_again(self, client: catalog.Catalog, timeout: float) -> None:
+        """Restore this worker's hold, in case the agent has removed the critical instance.
+
+        Only one worker learns of a removal, because it registers the instance again at once. The
+        instance would then leave the list together with that worker.
+        """
+        with trio.move_on_after(timeout), suppress(catalog.Unavailable, catalog.Indeterminate):
+            await client.register(self._service)
 
     async def _wait_closed(self, host: str) -> None:
         """Wait until the server closes its port. Open streams can delay its shutdown for hours."""
@@ -456,6 +487,17 @@ class _Listeners:
                 for sock in server.sockets or ():
                     loop.remove_reader(sock.fileno())
             loop.call_soon(server.close)
+
+
+def _starting_as_critical(service: catalog.Service) -> catalog.Service:
+    """Return the service with TTL checks that are critical until their first heartbeat."""
+    checks = [
+        evolve(check, status=catalog.Status.CRITICAL)
+        if isinstance(check, catalog.TtlCheck)
+        else check
+        for check in service.checks
+    ]
+    return evolve(service, checks=checks)
 
 
 async def _wait_listening(host: str, port: int) -> None:

@@ -28,7 +28,10 @@ class HealthCheck:
     async def problem(self, timeout: float) -> str:
         """Return why the application is unhealthy, or an empty string. Log each change."""
         problem = f"`healthy` did not return within {timeout:.3g} s"
-        with trio.move_on_after(timeout):
+        with trio.move_on_after(timeout) as scope:
+            # While a token is replaced there are two callers. The wait for a turn does not count.
+            async with self._one_thread:
+                scope.deadline = trio.current_time() + timeout
             try:
                 result = await self._call()
                 problem = "" if result else f"`healthy` returned {result!r:.100}"
