@@ -287,7 +287,7 @@ async def measure_etcd(options: argparse.Namespace) -> dict[str, Any]:
 
 def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__)
-    parser.add_argument("--providers", type=int, default=1000, help="tested with up to 5000")
+    parser.add_argument("--providers", type=int, default=1000, help="such as 5000")
     parser.add_argument("--seconds", type=float, default=30, help="of the measurement")
     parser.add_argument(
         "--tokens",
