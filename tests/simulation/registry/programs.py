@@ -8,7 +8,8 @@ Besides those of `invariants`, these properties are checked after every command:
 
 ``Doubled``      No instance is listed twice, or on another node than that of its address.
 ``Maintenance``  Maintenance and draining are as an operator last set them, even for a new provider.
-``Returned``     Once a stopped or killed provider is removed, it never returns.
+``Returned``     Once a provider has released its claim, it never returns. One that has ended
+                 otherwise may return once, by a call that was still under way after its TTL.
 
 ``Uncommitted`` is checked after each heartbeat: a command with it was applied before it returned.
 
@@ -37,6 +38,7 @@ from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
+from catalog._registry.kept import Holders
 from catalog._registry.kept_services import KeptServices
 from quorumkit._net.addresses import parse_address
 from quorumkit._tasks.nursery import background_tasks
@@ -68,7 +70,9 @@ class Block:
     has_begun: bool = False
     has_ended: bool = False
     is_removed: bool = False
-    """True once the servers have removed its claim after its end."""
+    """True once the servers have removed its claim for good."""
+    has_expired: bool = False
+    """True once its TTL has expired after its end."""
 
     @property
     def is_open(self) -> bool:
@@ -102,7 +106,7 @@ class ProgramInvariants(Invariants):
         self._was_known = {instance.service_id: instance.record.is_known for instance in instances}
         self._note_heartbeats(call)
         self._check_overrides()
-        self._check_ended_blocks()
+        self._check_ended_blocks(is_release=call.method is Holders.release)
         if self.is_tolerable:
             self.check_running_providers()
             self._check_definitions()
@@ -153,7 +157,7 @@ class ProgramInvariants(Invariants):
                 if is_on != self._overrides.get((service_id, name), False):
                     raise Violation("Maintenance", f"{name} of {service_id} has become {is_on}")
 
-    def _check_ended_blocks(self) -> None:
+    def _check_ended_blocks(self, *, is_release: bool) -> None:
         records = (instance.record for instance in self.truth.kept_services.instances.values())
         claims = (claim for record in records if record.is_running for claim in record.claims)
         rows = *claims, *self.listed().values()
@@ -162,7 +166,8 @@ class ProgramInvariants(Invariants):
             if block.is_removed and self.has_claim(block):
                 raise Violation("Returned", f"{block} is back at {self.index}")
             if block.has_ended and block.number in before - self._claimed:
-                block.is_removed = True
+                block.is_removed = is_release or block.has_expired
+                block.has_expired = True
                 self.counts["providers removed"] += 1
 
     def _check_definitions(self) -> None:
