@@ -11,6 +11,7 @@ but never lose the last one.
 3. A watch that has read topics is skipped until one of them changes; see `objects.listeners`.
 4. A caller that comes late, such as a slow reader, needs a run although nothing has changed. Those
    runs have a smaller budget of their own, so they never throttle the results of other callers.
+   It is divided by rule 2 as well.
 """
 
 from __future__ import annotations
@@ -136,6 +137,7 @@ class _SharedWatch:
     """The duration of the last run. It is rounded down, so that cheap watches run in the order of
     their creation, and the results for one client are ready together."""
     budget: _TimeBudget = field(factory=_TimeBudget)
+    late_budget: _TimeBudget = field(factory=_TimeBudget)
     callers: dict[Watcher, None] = field(factory=dict)
     new_callers: dict[Watcher, None] = field(factory=dict)
     """The callers that are not known to have the `last` result."""
@@ -283,6 +285,8 @@ class _WatchGroup:
         """The watches whose callers need a run even without a change, oldest first."""
         self._late_budget = _TimeBudget()
         """Limits the runs that only such callers need."""
+        self._recently_late: set[_SharedWatch] = set()
+        """The watches that have needed such runs since that budget last had time to spare."""
         self._planning_budget = _TimeBudget()
         """Limits the time for finding the outdated watches, which is needed after each entry."""
         self._recently_due: set[_SharedWatch] = set()
@@ -314,6 +318,7 @@ class _WatchGroup:
                     self._wake(watch)
                     self._active_watches.remove(watch)
                     self._recently_due.discard(watch)
+                    self._recently_late.discard(watch)
                     self._awaited_watches.pop(watch, None)
                     del self.watches[key]
 
@@ -349,15 +354,23 @@ class _WatchGroup:
 
     async def _serve_late_callers(self, idle: trio.CancelScope) -> None:
         """Run the unchanged watches that callers wait for, or let `idle` end when that is due."""
-        for watch in list(self._awaited_watches):
-            if self._late_budget.throttled_until > self._now():
-                idle.deadline = min(idle.deadline, self._late_budget.throttled_until)
-                return
-            if watch.callers and not self._is_outdated(watch):
-                started_at = self._now()
-                self._wake(watch)
-                await self._refresh_or_release(watch)
-                self._late_budget.spend(started_at, self._now(), self._time_share() / 2)
+        slice_ends = self._now() + SLICE_SECONDS
+        if self._late_budget.throttled_until <= self._now():
+            self._recently_late.clear()
+        late = [
+            watch
+            for watch in self._awaited_watches
+            if watch.callers and not self._is_outdated(watch)
+        ]
+        self._recently_late.update(late)
+        for watch in sorted(late, key=attrgetter("milliseconds")):
+            throttled_until = min(
+                watch.late_budget.throttled_until, self._late_budget.throttled_until
+            )
+            if throttled_until > self._now() or self._now() >= slice_ends:
+                idle.deadline = min(idle.deadline, throttled_until)
+            else:
+                await self._run_late(watch)
 
     async def _find_due_watches(self) -> list[_SharedWatch]:
         """Return the outdated watches, the cheapest first."""
@@ -396,6 +409,16 @@ class _WatchGroup:
         watch.milliseconds = int((ended_at - started_at) * 1000)
         watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
         self.budget.spend(started_at, ended_at, share)
+
+    async def _run_late(self, watch: _SharedWatch) -> None:
+        """Like `_run`, but charge the time to the budgets for late callers."""
+        started_at = self._now()
+        self._wake(watch)
+        await self._refresh_or_release(watch)
+        ended_at = self._now()
+        share = self._time_share() / 2
+        watch.late_budget.spend(started_at, ended_at, share / len(self._recently_late))
+        self._late_budget.spend(started_at, ended_at, share)
 
     async def _refresh_or_release(self, watch: _SharedWatch) -> None:
         try:

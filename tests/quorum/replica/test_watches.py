@@ -215,6 +215,31 @@ async def test_a_costly_watch_delays_only_itself(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
+async def test_a_late_caller_of_a_costly_watch_delays_no_other_late_caller(autojump_clock):
+    """Each asks again after another caller has got the result, so it needs a run of its own."""
+
+    def query(shop, name):
+        autojump_clock.jump(1 if name == "web" else 0.0001)
+        return shop.orders
+
+    async with open_cluster(Shop, names=["a"]) as cluster, trio.open_nursery() as nursery:
+        shop = cluster.replicas["a"]
+        watchers = Watchers(shop, nursery)
+        costly = shop.watch(query, "web")
+        cheap = shop.watch(query, "db")
+        for late_watch, name in ((costly, "web"), (cheap, "db")):
+            watchers.follow(shop.watch(query, name))
+            await anext(late_watch)
+        await trio.sleep(20)
+        await shop.do(Shop.order)
+        await trio.sleep(20)
+
+        assert 1 == await anext(costly)
+        with trio.fail_after(0.5):
+            assert 1 == await anext(cheap)
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_new_watch_never_gets_the_result_of_an_older_one(open_shop):
     """The query reads a clock, so its result has changed without a command."""
     CLOCK.clear()
