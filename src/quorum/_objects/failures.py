@@ -227,7 +227,7 @@ def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
     if [Denied.__module__, Denied.__qualname__] in map(list, classes):
         exception_classes.append(Denied)  # the one error of ours that a method is meant to raise
     for module, name in reversed(classes):
-        exception_classes += [
+        matches = [
             kind
             for base in exception_classes
             for kind in base.__subclasses__()
@@ -235,6 +235,8 @@ def _find_exception_classes(classes: Sequence[Sequence[str]]) -> list[Any]:
             and (kind.__module__ == module or SCRIPT_MODULES & {kind.__module__, module})
             and not issubclass(kind, _NEVER_RERAISED)
         ]
+        # A script has another name where it is imported, so that match is only a guess.
+        exception_classes += [kind for kind in matches if kind.__module__ == module] or matches
     return exception_classes[1:]
 
 

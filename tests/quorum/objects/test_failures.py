@@ -34,6 +34,11 @@ class Refused(Exception):
     code: object
 
 
+@frozen
+class RaisedInScript(Exception):
+    code: object
+
+
 class Reason(Enum):
     FROZEN = "frozen"
 
@@ -165,12 +170,22 @@ def test_a_caller_that_lacks_the_class_of_an_attribute_gets_the_exception():
 
 @pytest.mark.parametrize("script", ["__main__", "__mp_main__"])
 def test_an_exception_from_a_script_reaches_a_caller_that_imports_the_script(script):
-    details = failure_of(Refused(Reason.FROZEN)).details
+    """Only its name identifies the class, so no other loaded module may use that name."""
+    details = failure_of(RaisedInScript(Reason.FROZEN)).details
     details = details.replace(cbor2.dumps(__name__), cbor2.dumps(script))
     arrived = as_original_type(CommandFailed("no", details=details))
 
-    assert isinstance(arrived, Refused)
+    assert isinstance(arrived, RaisedInScript)
     assert arrived.code is Reason.FROZEN
+
+
+@pytest.mark.parametrize("modules", [("__main__", "library"), ("library", "__main__")])
+def test_an_exception_is_not_mistaken_for_one_with_its_name_in_another_module(modules):
+    """A script's class matches that of any module, and the one defined last used to win."""
+    kind, other = (type(f"In_{modules[0]}", (Exception,), {"__module__": it}) for it in modules)
+
+    assert isinstance(at_caller(kind()), kind)
+    assert isinstance(at_caller(other()), other)
 
 
 def test_a_caller_of_the_previous_release_can_read_the_details():
