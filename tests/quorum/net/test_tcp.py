@@ -503,6 +503,40 @@ async def test_a_stalled_snapshot_transfer_times_out(pair, monkeypatch):
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(bytes(64 << 20)))
 
 
+@pytest.mark.parametrize("is_resumed", [False, True])
+async def test_the_timeouts_of_a_transfer_grow_with_the_snapshot(
+    autojump_clock, monkeypatch, is_resumed
+):
+    """Before it resumes, the sender reads what has arrived. The receiver saves the whole."""
+    monkeypatch.setattr(transfer, "DISK_BYTES_PER_SECOND", 1)
+    data = bytes(1000)
+    mailbox = Mailbox()
+    cache = transfer.ResumeCache()
+    snapshot = MemorySnapshot(data)
+    read = MemorySnapshot.read
+    save = mailbox.snapshot_received
+
+    async def read_slowly(self, offset, size):
+        await trio.sleep(500 if is_resumed and offset == 0 else 0)
+        return await read(self, offset, size)
+
+    async def save_slowly(*arguments):
+        await trio.sleep(1000)
+        await save(*arguments)
+
+    monkeypatch.setattr(MemorySnapshot, "read", read_slowly)
+    monkeypatch.setattr(mailbox, "snapshot_received", save_slowly)
+    if is_resumed:
+        await (await cache.open("ann", MARK, mailbox)).add(data[:500])
+    ours, theirs = trio.testing.memory_stream_pair()
+    message = InstallSnapshot(3, 9, MARK)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(transfer.receive, theirs, FrameReader(), "ann", mailbox, cache)
+        await transfer.send(ours, FrameReader(), message, snapshot)
+
+    assert [("ann", message, data)] == mailbox.snapshots
+
+
 async def test_a_mismatched_snapshot_acknowledgement_is_rejected(nursery, pair):
     """Only a receipt for the whole snapshot confirms the transfer."""
     ours, theirs = pair

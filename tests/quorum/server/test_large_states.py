@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import threading
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import pytest
@@ -11,6 +13,7 @@ import trio
 import quorum
 from quorum import backup
 from quorum._server.applying.applier import SLICE_GROWTH_MAX
+from quorum._server.server import loop_of
 from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated, open_replica
 from quorum.testing import open_cluster
@@ -67,6 +70,59 @@ async def test_a_backup_times_out_if_its_server_falls_silent(autojump_clock, mon
             with pytest.raises(quorum.Unavailable, match="no success within 15 s"):
                 await client.backup(tmp_path / "backup")
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("has_majority", [True, False])
+async def test_a_backup_waits_for_a_follower_that_lags_because_of_its_snapshot(
+    autojump_clock, monkeypatch, tmp_path, has_majority
+):
+    """Without a fork, it applies nothing meanwhile. It must still be a part of its cluster."""
+
+    async def take_without_a_fork(server):
+        async with loop_of(server).applier.paused():
+            for _ in range(100):
+                await cluster.replicas[leader].do(Counter.add, 1)
+                await trio.sleep(1)
+            for name in () if has_majority else (leader, other):
+                await cluster.stop(name)
+            await trio.sleep(100)
+        return await take_snapshot(server)
+
+    async with open_cluster(Counter) as cluster:
+        leader = (await cluster.leader()).name
+        follower, other = (name for name in cluster.servers if name != leader)
+        take_snapshot = type(cluster.servers[follower]).take_snapshot
+        monkeypatch.setattr(type(cluster.servers[follower]), "take_snapshot", take_without_a_fork)
+        async with client_of(cluster.replicas[follower]) as (client, _):
+            with nullcontext() if has_majority else pytest.raises(quorum.Unavailable):
+                assert await client.backup(tmp_path / "backup") > 0
+            assert trio.current_time() > 100
+
+
+async def test_a_backup_says_what_it_waits_for(autojump_clock, monkeypatch, tmp_path):
+    steps: list[str] = []
+    monkeypatch.setattr("quorum._client.client.note_progress", steps.append)
+    async with serve(Counter(), MemoryStorage(members=ALONE)) as counter:
+        await counter.do(Counter.add, 1)
+        delay_snapshots(counter.server, monkeypatch, 100)
+        async with client_of(counter) as (client, _):
+            with trio.move_on_after(50):
+                await client.backup(tmp_path / "backup")
+
+    assert ["waiting for a server to take a snapshot of its state"] == steps
+
+
+async def test_a_server_logs_that_it_saves_or_loads_a_large_state(monkeypatch, caplog):
+    caplog.set_level(logging.INFO)
+    monkeypatch.setattr(Replicated, "is_large", lambda _: True)
+    monkeypatch.setattr("quorum._server.applying.applier.LARGE_SNAPSHOT_BYTES", 1)
+    storage = MemoryStorage(members=ALONE)
+    async with serve(Counter(), storage) as counter:
+        await counter.do(Counter.add, 1)
+    assert "n1 saves its state before it stops" in caplog.text
+
+    async with serve(Counter(), storage):
+        assert "loading a snapshot of 0 MB" in caplog.text
 
 
 @dataclass

@@ -27,6 +27,8 @@ class Administration:
         self._server, self._authorizer = server, authorizer
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
+        self.awaiting_snapshot: set[Connection] = set()
+        """The clients for whose backup a snapshot is being taken."""
 
     async def perform(self, request: list[Any], connection: Connection) -> Any:
         """Check the token of a request, and return its result."""
@@ -51,7 +53,11 @@ class Administration:
 
     async def _begin_backup(self, connection: Connection) -> tuple[bytes, int]:
         """Open a new snapshot for this client, and return its mark and its size."""
-        mark, snapshot = await open_current_snapshot(self._server)
+        self.awaiting_snapshot.add(connection)
+        try:
+            mark, snapshot = await open_current_snapshot(self._server)
+        finally:
+            self.awaiting_snapshot.discard(connection)
         self.end_backup(connection)
         self._backups[connection] = mark.index, snapshot
         return pack_mark(mark), snapshot.size

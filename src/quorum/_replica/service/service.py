@@ -246,6 +246,8 @@ class Service:
                     client=Versions(oldest, newest), server=protocol.VERSIONS
                 )
                 self._count_refusals(refused)
+                if connection in self._administration.awaiting_snapshot:
+                    return self._health.hello_reply_during_backup()
                 return self._health.hello_reply()
             case ["open_session", *authorization]:
                 await self._authorizer.check_session(

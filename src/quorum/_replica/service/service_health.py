@@ -12,6 +12,7 @@ import trio
 from attrs import evolve
 
 from quorum._calls import protocol
+from quorum._core.messages import NodeId
 from quorum._core.raft import Statistics
 from quorum._machine.command_code import command_code_of
 from quorum._machine.state_machine import StateMachine
@@ -103,9 +104,7 @@ class ServiceHealth:
     def _lag_reason(self) -> str:
         """Return why this server cannot show new entries; an empty string if it can."""
         statistics = self._server.statistics()
-        is_behind = statistics.leader is None or statistics.removed or statistics.stalled
-        is_diverged = statistics.divergence is not None and statistics.divergence.is_decided
-        if is_behind or is_diverged or not statistics.caught_up:
+        if _is_out_of_service(statistics):
             return check(statistics).why
         is_late = self._late_checks > LATE_CHECKS_MAX and not statistics.keeps_up
         if is_late and self._runner and self._runner.slow_query_lock.locked():
@@ -119,14 +118,22 @@ class ServiceHealth:
             or trio.current_time() >= self._hello_reply_expires_at
         ):
             statistics = self._server.statistics()
-            self._cached_hello_reply = self._build_hello_reply(statistics)
+            leader = None if self._lag_reason() else self._server.leader
+            self._cached_hello_reply = self._build_hello_reply(statistics, leader)
             if statistics.cluster_id:  # clients must learn a new cluster's ID without delay
                 self._hello_reply_expires_at = trio.current_time() + HELLO_CACHE_SECONDS
         return self._cached_hello_reply
 
-    def _build_hello_reply(self, statistics: Statistics) -> list[Any]:
-        server = self._server
-        leader = None if self._lag_reason() else server.leader
+    def hello_reply_during_backup(self) -> list[Any]:
+        """Return the reply for a client that waits for a snapshot, and gives up if we are behind.
+
+        Applying entries late does not count, because without a fork the snapshot itself causes it.
+        """
+        statistics = self._server.statistics()
+        leader = None if _is_out_of_service(statistics) else self._server.leader
+        return self._build_hello_reply(statistics, leader)
+
+    def _build_hello_reply(self, statistics: Statistics, leader: NodeId | None) -> list[Any]:
         has_capacity = self.client_count <= min(LEADER_CLIENTS_MAX, clients_max() // 2)
         snapshot_error = self._authorizer.redact(statistics.why_not_saved)
         status = (
@@ -140,7 +147,7 @@ class ServiceHealth:
         return [
             *protocol.VERSIONS,
             self.encode_members(),
-            server.name,
+            self._server.name,
             leader,
             has_capacity,
             *status,
@@ -171,6 +178,12 @@ class ServiceHealth:
         if self._runner is None:
             return protocol.NO_RELEASE
         return describe_release(self._runner.machine)
+
+
+def _is_out_of_service(statistics: Statistics) -> bool:
+    is_behind = statistics.leader is None or statistics.removed or statistics.stalled
+    is_diverged = statistics.divergence is not None and statistics.divergence.is_decided
+    return bool(is_behind or is_diverged or not statistics.caught_up)
 
 
 def describe_release(machine: StateMachine) -> str:
