@@ -22,6 +22,7 @@ import trio
 from outcome import Error, Outcome
 
 from quorumkit._errors import InterruptedRequest
+from quorumkit._exit_delays import is_exit_delayed
 from quorumkit._system import PerProcess, explain_failed_start, require_real_threads
 
 T = TypeVar("T")
@@ -32,7 +33,10 @@ Start: TypeAlias = Callable[[Reply[T]], object]
 """Starts a call in the trio thread without waiting. It raises, or calls the reply exactly once."""
 
 EXIT_SECONDS: Final = 10.0
-"""The time that an exiting interpreter waits for context managers that are still open."""
+"""The time that an exiting interpreter waits for context managers that are still open.
+
+It waits longer while a server saves its state, because that time grows with the state.
+"""
 
 PROBE_SECONDS: Final = 0.05
 """If a cached worker thread of trio has not begun a job after this time, it counts as lost."""
@@ -304,6 +308,8 @@ class TrioThread:
         if portal and thread and not portal.ended:
             portal.call_soon(lambda: portal.nursery.start_soon(portal.exit_blocks))
             thread.join(EXIT_SECONDS)
+            while thread.is_alive() and is_exit_delayed():
+                thread.join(EXIT_SECONDS)
 
 
 def _end_if_running(started: Future[Portal]) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import subprocess
+import sys
 import threading
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -142,6 +144,31 @@ async def test_a_stop_waits_for_a_slow_disk_as_long_as_the_state_needs(
         await archive.do(Archive.fill, 1 << 20)
 
     assert "could not save its state" not in caplog.text
+
+
+EXITS_WITHOUT_CLOSING = """
+import sys, time
+from quorum.batteries import Counter
+from quorum.blocking import serve
+from quorum.lowlevel import Replicated
+from quorumkit._bridge import portal
+
+def snapshot_slowly(self, snapshot=Replicated.snapshot):
+    time.sleep(2 * portal.EXIT_SECONDS)
+    print("saving")
+    return snapshot(self)
+
+serve(Counter(), data_dir=sys.argv[1], bind="127.0.0.1:0").open().do(Counter.add, 1)
+portal.EXIT_SECONDS = 2
+Replicated.snapshot = snapshot_slowly
+"""
+
+
+@pytest.mark.long
+def test_an_exiting_interpreter_waits_until_a_server_has_saved_its_state(tmp_path):
+    command = [sys.executable, "-c", EXITS_WITHOUT_CLOSING, tmp_path]
+
+    assert "saving\n" == subprocess.check_output(command, text=True, timeout=120)
 
 
 async def test_the_restore_of_a_large_state_is_completed_in_a_thread(tmp_path, monkeypatch):

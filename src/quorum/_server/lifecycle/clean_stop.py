@@ -24,6 +24,7 @@ from quorum._machine.state_machine import SnapshotData
 from quorum._server.loop import Loop
 from quorum._timing import DISK_BYTES_PER_SECOND
 from quorum.errors import QuorumError
+from quorumkit._exit_delays import delaying_exit
 
 TRANSFER_TIMEOUTS: Final = 2
 """Election timeouts for which a stopping leader tries to transfer its leadership."""
@@ -74,7 +75,8 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
     if index == stored_mark.index:
         return
     try:
-        await _replace_log(loop, loop.core.mark_at(index), await _snapshot(loop))
+        with delaying_exit():
+            await _replace_log(loop, loop.core.mark_at(index), await _snapshot(loop))
     except Exception as error:  # noqa: BLE001 - the machine may raise anything
         log_event(
             WARNING,
