@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import logging
+import subprocess
+import sys
 import threading
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import pytest
@@ -11,6 +15,7 @@ import trio
 import quorum
 from quorum import backup
 from quorum._server.applying.applier import SLICE_GROWTH_MAX
+from quorum._server.server import loop_of
 from quorum.batteries import Counter
 from quorum.lowlevel import Members, MemoryNetwork, MemoryStorage, Replicated, open_replica
 from quorum.testing import open_cluster
@@ -69,6 +74,59 @@ async def test_a_backup_times_out_if_its_server_falls_silent(autojump_clock, mon
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("has_majority", [True, False])
+async def test_a_backup_waits_for_a_follower_that_lags_because_of_its_snapshot(
+    autojump_clock, monkeypatch, tmp_path, has_majority
+):
+    """Without a fork, it applies nothing meanwhile. It must still be a part of its cluster."""
+
+    async def take_without_a_fork(server):
+        async with loop_of(server).applier.paused():
+            for _ in range(100):
+                await cluster.replicas[leader].do(Counter.add, 1)
+                await trio.sleep(1)
+            for name in () if has_majority else (leader, other):
+                await cluster.stop(name)
+            await trio.sleep(100)
+        return await take_snapshot(server)
+
+    async with open_cluster(Counter) as cluster:
+        leader = (await cluster.leader()).name
+        follower, other = (name for name in cluster.servers if name != leader)
+        take_snapshot = type(cluster.servers[follower]).take_snapshot
+        monkeypatch.setattr(type(cluster.servers[follower]), "take_snapshot", take_without_a_fork)
+        async with client_of(cluster.replicas[follower]) as (client, _):
+            with nullcontext() if has_majority else pytest.raises(quorum.Unavailable):
+                assert await client.backup(tmp_path / "backup") > 0
+            assert trio.current_time() > 100
+
+
+async def test_a_backup_says_what_it_waits_for(autojump_clock, monkeypatch, tmp_path):
+    steps: list[str] = []
+    monkeypatch.setattr("quorum._client.client.note_progress", steps.append)
+    async with serve(Counter(), MemoryStorage(members=ALONE)) as counter:
+        await counter.do(Counter.add, 1)
+        delay_snapshots(counter.server, monkeypatch, 100)
+        async with client_of(counter) as (client, _):
+            with trio.move_on_after(50):
+                await client.backup(tmp_path / "backup")
+
+    assert ["waiting for a server to take a snapshot of its state"] == steps
+
+
+async def test_a_server_logs_that_it_saves_or_loads_a_large_state(monkeypatch, caplog):
+    caplog.set_level(logging.INFO)
+    monkeypatch.setattr(Replicated, "is_large", lambda _: True)
+    monkeypatch.setattr("quorum._server.applying.applier.LARGE_SNAPSHOT_BYTES", 1)
+    storage = MemoryStorage(members=ALONE)
+    async with serve(Counter(), storage) as counter:
+        await counter.do(Counter.add, 1)
+    assert "n1 saves its state before it stops" in caplog.text
+
+    async with serve(Counter(), storage):
+        assert "loading a snapshot of 0 MB" in caplog.text
+
+
 @dataclass
 class Archive:
     content: bytes = b""
@@ -86,6 +144,31 @@ async def test_a_stop_waits_for_a_slow_disk_as_long_as_the_state_needs(
         await archive.do(Archive.fill, 1 << 20)
 
     assert "could not save its state" not in caplog.text
+
+
+EXITS_WITHOUT_CLOSING = """
+import sys, time
+from quorum.batteries import Counter
+from quorum.blocking import serve
+from quorum.lowlevel import Replicated
+from quorumkit._bridge import portal
+
+def snapshot_slowly(self, snapshot=Replicated.snapshot):
+    time.sleep(2 * portal.EXIT_SECONDS)
+    print("saving")
+    return snapshot(self)
+
+serve(Counter(), data_dir=sys.argv[1], bind="127.0.0.1:0").open().do(Counter.add, 1)
+portal.EXIT_SECONDS = 2
+Replicated.snapshot = snapshot_slowly
+"""
+
+
+@pytest.mark.long
+def test_an_exiting_interpreter_waits_until_a_server_has_saved_its_state(tmp_path):
+    command = [sys.executable, "-c", EXITS_WITHOUT_CLOSING, tmp_path]
+
+    assert "saving\n" == subprocess.check_output(command, text=True, timeout=120)
 
 
 async def test_the_restore_of_a_large_state_is_completed_in_a_thread(tmp_path, monkeypatch):
