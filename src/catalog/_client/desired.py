@@ -6,10 +6,12 @@ The loop decides *when* to write. Its user knows *how* to write, and how to noti
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
+from itertools import count
 from logging import WARNING
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 import trio
+from attrs import frozen
 
 from catalog._cluster.log import log_event
 from catalog.errors import Indeterminate, Unavailable
@@ -28,6 +30,14 @@ class Write(Protocol[V_contra]):
 
     async def __call__(self, value: V_contra, /, *, is_update: bool) -> None:
         """`is_update` is true if the program has just asked for this write, and awaits it."""
+
+
+@frozen(eq=False)
+class _Version(Generic[V]):
+    """One request for a value. A program may ask for the same value again after another one."""
+
+    number: int
+    value: V
 
 
 class Desired(Generic[V]):
@@ -53,11 +63,11 @@ class Desired(Generic[V]):
         transient: Errors = OUTAGE_ERRORS,
         before_retry: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        self.value = value
-        """The newest value that was not refused."""
+        self._numbers = count()
+        self._wanted = _Version(next(self._numbers), value)
         self.problem = "it has not been written yet"
         """The last loss or failure, or an empty string if a write has succeeded since."""
-        self._accepted = value
+        self._accepted = self._wanted
         """The last value that was written, or else the first one. It stands in after a refusal."""
         self._subject = subject
         self._write = write
@@ -71,27 +81,37 @@ class Desired(Generic[V]):
         self._outage = Outage()
 
     @property
+    def value(self) -> V:
+        """The newest value that was not refused. An update counts once its call has ended."""
+        return self._wanted.value
+
+    @property
     def is_due(self) -> bool:
         """True while the registry may lack `value`."""
-        return bool(self.problem) or self.value is not self._accepted
+        return bool(self.problem) or self._wanted is not self._accepted
 
     async def update(self, value: V) -> None:
         """Write a new value now, or raise. Unless it is refused, `run` then writes it later."""
-        former = self.value
-        self.value = value
+        version = _Version(next(self._numbers), value)
+        is_refused = False
         try:
             async with self._lock:
-                await self._store(value, is_update=True)
+                await self._store(version, is_update=True)
         except self._transient as error:
             self.problem = reason_of(error)
             raise
         except Exception:
-            if self.value is value:
-                self.value = former
+            is_refused = True
             raise
         finally:
+            if not is_refused and version.number > self._wanted.number:
+                self._wanted = version
             if self.is_due:
                 self._wakeup.set()
+
+    def defer(self, value: V) -> None:
+        """While there is a `problem`, leave a new value to the next attempt of `run`."""
+        self._wanted = _Version(next(self._numbers), value)
 
     def doubt(self, reason: str) -> None:
         """Note that the registry may have lost the value, so that `run` writes it at once."""
@@ -132,27 +152,27 @@ class Desired(Generic[V]):
         async with self._lock:
             if not self.is_due:  # an update has come first
                 return
-            value = self.value
+            version = self._wanted
             try:
-                await self._store(value, is_update=False)
+                await self._store(version, is_update=False)
             except self._transient:
                 raise
             except Exception as refusal:
-                if value is self._accepted:
+                if version is self._accepted:
                     raise
                 # A bad update must not cost the block its place. But if the former value is refused
                 # too, as for a token that is not valid yet, the update is not to blame, and stays.
                 await self._store(self._accepted, is_update=False)
-                if self.value is value:
-                    self.value = self._accepted
+                if self._wanted is version:
+                    self._wanted = self._accepted
                 text = "an update of %(subject)s was refused, so the former value stays: %(error)s"
                 error = reason_of(refusal)
                 log_event(WARNING, "update_refused", text, subject=self._subject, error=error)
 
-    async def _store(self, value: V, *, is_update: bool) -> None:
+    async def _store(self, version: _Version[V], *, is_update: bool) -> None:
         doubts = self._doubts
-        await self._write(value, is_update=is_update)
-        self._accepted = value
+        await self._write(version.value, is_update=is_update)
+        self._accepted = version
         if self._doubts == doubts:
             self.problem = ""
 

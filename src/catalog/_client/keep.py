@@ -137,7 +137,7 @@ class KeptRow(Generic[Row]):
         if self.lost and not self._desired.problem:
             self._desired.doubt(self.lost)
         if self._desired.problem:  # the caller need not wait for one more attempt to fail
-            self._desired.value = row
+            self._desired.defer(row)
             await trio.lowlevel.checkpoint()
             return False
         with suppress(*TRANSIENT_ERRORS):

@@ -117,6 +117,42 @@ async def test_a_cancelled_put_is_written_later(autojump_clock, cluster):
         assert [load(1)] == await listed(cluster)
 
 
+async def test_a_cancelled_put_does_not_outlast_a_return_to_the_former_row(autojump_clock, cluster):
+    """A job marks its worker as busy, and is cancelled at any point of that write."""
+
+    async def job(kept):
+        try:
+            await kept.put(load(1))
+        finally:
+            await kept.put(LLAMA)
+
+    async with cluster.connect("s1") as client, client.keep(Models.announce, LLAMA) as kept:
+        for steps in range(1, 10):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(job, kept)
+                for _ in range(steps):
+                    await trio.lowlevel.checkpoint()
+                nursery.cancel_scope.cancel()
+            await trio.sleep(1)
+            assert [LLAMA] == await listed(cluster)
+
+
+async def test_concurrent_puts_that_are_refused_are_never_written(autojump_clock, cluster):
+    async def put(kept, row):
+        with pytest.raises(Refused, match="closed"):
+            await kept.put(row)
+
+    async with cluster.connect("c1") as client, client.keep(Models.announce, LLAMA) as kept:
+        await client.do(Models.close, is_closed=True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(put, kept, load(1))
+            nursery.start_soon(put, kept, load(2))
+        await trio.sleep(1)
+        await client.do(Models.close, is_closed=False)
+        await trio.sleep(TTL)
+        assert [LLAMA] == await listed(cluster)
+
+
 async def test_a_row_that_is_refused_later_leaves_the_former_one(autojump_clock, cluster, caplog):
     """The former row is also the one that returns after a removal."""
     async with cluster.connect("c1") as client, client.keep(Models.announce, LLAMA) as kept:
