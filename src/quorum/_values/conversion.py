@@ -14,6 +14,8 @@ from quorum._values.custom_types import CUSTOM_TYPES, CustomType
 from quorum._values.object_graph import SCALARS
 from quorum._values.pydantic_models import is_model
 from quorum._values.records import field_hints, is_typeddict
+from quorum._values.schema import Schema
+from quorum._values.translation import read_answer
 from quorum._values.tuples import dumps_with_tuples, loads_with_tuples
 from quorum._values.unions import NATIVE_TYPES, members_of, wrappers_of
 from quorum.errors import ConfigError
@@ -42,6 +44,7 @@ class Form:
         parameters = getattr(kind, "__parameters__", ())
         if parameters and not is_model(kind):  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
+        self._kind = kind
         members = get_args(kind) if get_origin(kind) in (Union, UnionType) else ()
         is_optional = len(members) == 2 and NoneType in members
         self._classes = members if is_optional else (NoneType if kind is None else kind,)
@@ -69,9 +72,13 @@ class Form:
         return dumps_with_tuples(self.plain(value))
 
     def loads(self, data: bytes) -> Any:
-        """Decode trusted data from `dumps`; raise an error if it no longer fits this type."""
+        """Decode trusted data from `dumps`, as a client reads the answer of another release.
+
+        Raise an error if it no longer fits this type.
+        """
         plain = loads_with_tuples(data)
-        value = self.typed(plain)  # this alone would turn anything into a `str`
+        value = read_answer(plain, self.typed, lambda: Schema.of_type(self._kind))
+        # The conversion alone would turn anything into a `str`.
         check_same_types(plain, loads_with_tuples(self.dumps(value)))
         return value
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime
+from enum import Enum
 from functools import partial
 from uuid import UUID
 
@@ -12,6 +13,7 @@ import trio
 from attrs import define, evolve, frozen
 
 import catalog
+import quorum
 from catalog import AccessConfig, Denied, Holder, Refused, Status
 from catalog.testing import open_cluster
 from tests.catalog.client.models import LLAMA, Model, Models, crash, events, restart
@@ -182,6 +184,29 @@ class Extended(Model):
     zone: str = "east"
 
 
+@frozen
+class Reduced:
+    name: str
+
+
+@quorum.former_fields(name="title")
+@frozen
+class Declared:
+    title: str = ""
+    load: int = 0
+
+
+class OldName(Enum):
+    QWEN = "qwen"
+
+
+@frozen
+class Older:
+    """The row of a client that does not know a member that the servers have added to an enum."""
+
+    name: OldName
+
+
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [
@@ -190,8 +215,10 @@ class Extended(Model):
         (dict[str, Model], NOTHING),
         (list[str], NOTHING),
         (list[Extended], [Extended("llama")]),
+        (list[Reduced], [Reduced("llama")]),
+        (list[Declared], [Declared("llama")]),
     ],
-    ids=["renamed", "retyped", "mapping", "strings", "new field"],
+    ids=["renamed", "retyped", "mapping", "strings", "new field", "removed field", "former name"],
 )
 async def test_a_result_that_no_longer_fits_its_type_is_ignored(
     autojump_clock, cluster, tmp_path, monkeypatch, caplog, kind, expected
@@ -201,6 +228,21 @@ async def test_a_result_that_no_longer_fits_its_type_is_ignored(
     async with cluster.connect("s1", cache_dir=tmp_path) as client:
         assert expected == await first(client.watch_saved(Models.listed))
     assert (expected == NOTHING) == ("no longer fits its type" in caplog.text)
+
+
+async def test_a_saved_result_may_have_an_enum_member_of_newer_servers(
+    autojump_clock, cluster, tmp_path
+):
+    def listed(_self, prefix: str = "") -> list[Older]: ...
+
+    async with (
+        cluster.connect("s1", cache_dir=tmp_path) as client,
+        client.keep(Models.announce, LLAMA),
+    ):
+        answer = await anext(client.watch_saved(listed))
+    await cluster.crash("s1")
+    async with cluster.connect("s1", cache_dir=tmp_path) as client:
+        assert answer == await first(client.watch_saved(listed))
 
 
 async def test_a_denial_deletes_the_saved_result(autojump_clock, tmp_path):
