@@ -16,6 +16,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import cache, partial
 from hashlib import sha256
 from logging import WARNING
 from pathlib import Path
@@ -93,11 +94,14 @@ class SavedList(Generic[T]):
         self._answer: T | None = None
         self._load_at: float | None = None
         """When the first read is overdue; `None` until it begins."""
+        self._load_once = cache(partial(directory.load, self._key, codec))
+        self._load_lock = threading.Lock()
 
     async def stand_in(self, read: Callable[[], Awaitable[None]], reader: str) -> T | None:
         """Run the first `read`. If it is overdue, cancel it and return the saved answer, if any.
 
-        After a cancellation, call this again: the time that has passed counts.
+        After a cancellation, call this again: the time that has passed counts, and so does a load
+        that has begun.
         """
         if self._load_at is None:
             self._load_at = trio.current_time() + FIRST_ANSWER_SECONDS
@@ -123,7 +127,12 @@ class SavedList(Generic[T]):
 
     async def load(self) -> T | None:
         """Return the saved answer, or `None` if it is not usable or a new one has arrived."""
-        saved = await self._directory.load(self._key, self._codec)
+
+        def load_in_turn() -> T | None:
+            with self._load_lock:  # the thread of a cancelled call may still be loading
+                return self._load_once()
+
+        saved = await trio.to_thread.run_sync(load_in_turn, abandon_on_cancel=True)
         return None if self._has_answer else saved
 
     def save(self, answer: T | None) -> None:
@@ -148,10 +157,10 @@ class ListDirectory:
         """Keeps an abandoned thread from overwriting a later list."""
         self._has_warned = False
 
-    async def load(self, key: bytes, codec: Codec[T]) -> T | None:
+    def load(self, key: bytes, codec: Codec[T]) -> T | None:
         """Return a list, unless it is missing, damaged, from another cluster or of another type."""
         try:
-            return await trio.to_thread.run_sync(self._read, key, codec, abandon_on_cancel=True)
+            return self._read(key, codec)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from enum import Enum
 from functools import partial
+from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -312,3 +315,28 @@ def test_asyncio_and_threads_save_a_result_and_start_from_it(tmp_path, monkeypat
         assert ([LLAMA], False, True) == asyncio.run(with_asyncio("l")) == in_thread("ll")
     monkeypatch.setattr("catalog._client.saved_lists.FIRST_ANSWER_SECONDS", 0.05)
     assert ([LLAMA], True, False) == asyncio.run(with_asyncio("ll")) == in_thread("l")
+
+
+def test_a_reader_whose_timeout_is_shorter_than_the_load_gets_the_result(tmp_path, monkeypatch):
+    """A large result takes as long to decode as a slow disk takes to read."""
+    read_bytes = Path.read_bytes
+
+    def read_slowly(path):
+        time.sleep(0.2)
+        return read_bytes(path)
+
+    async def poll():
+        async with catalog.aio.connect(address, Models, cache_dir=tmp_path) as client:
+            watch = client.watch_saved(Models.listed)
+            for _ in range(200):
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(anext(watch), 0.05), watch.from_disk
+        return NOTHING
+
+    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+    with catalog.blocking.open_catalog(config, Models()) as server:
+        address = server.address
+        assert ([], False) == asyncio.run(poll())
+    monkeypatch.setattr("catalog._client.saved_lists.FIRST_ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr(Path, "read_bytes", read_slowly)
+    assert ([], True) == asyncio.run(poll())
