@@ -26,6 +26,8 @@ LONG_TESTS = {
         "tests/networks/",
         # The library's slowest tests, for which the gate has no time.
         "tests/catalog/client/test_deltas.py::test_a_cache_built_from_deltas",
+        "tests/catalog/client/test_relay.py::test_providers_and_rows_leave_a_failed_server",
+        "tests/catalog/client/test_relay.py::test_providers_do_not_keep_dialing",
         "tests/catalog/client/test_outages.py::test_a_failed_update",
         "tests/catalog/client/test_without_agents.py::test_no_fault_of_one_server",
         "tests/catalog/cluster/test_dead_voters.py",

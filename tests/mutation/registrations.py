@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from catalog._client.kept_services import OwnClaim
 from catalog._client.remote import RemoteAgent
 from catalog._node import providers
 from catalog._node.local import registrations
 from catalog._node.local.owners import Owners
 from catalog._node.local.registrations import LocalState
+from catalog._node.relay import Relay
 from catalog._registry import kept_services
 from catalog._registry.instance_rules import InstanceRecord, Overrides
 from catalog._registry.kept_instance import KeptInstance
@@ -19,6 +21,7 @@ from tests.mutation.registry_runs import AgentlessRuns
 DIRECT = "tests/catalog/client/test_without_agents.py::test_"
 ROUTES = "tests/catalog/client/test_both_routes.py::test_"
 MACHINE = "tests/catalog/client/test_equal_routes.py::test_both_routes_agree"
+RELAY = "tests/catalog/client/test_relay.py::test_"
 OWNERS = "tests/catalog/node/local/test_owners.py::test_"
 
 
@@ -147,3 +150,53 @@ def server_counts_as_agent(patch):
         return True
 
     patch.setattr(RemoteAgent, "has_agent", has_agent)
+
+
+@caught_by(
+    AgentlessRuns("Uncommitted"),
+    NamedTest(f"{RELAY}an_isolated_server_acknowledges_no_renewal[leader]"),
+)
+def fold_answers_before_its_commit(patch):
+    """A provider stays with an isolated server, and expires while it believes in its renewals."""
+    write_fold = Relay._write_fold
+
+    async def answer_first(self, fold):
+        fold.renewed_claims += [True] * len(fold.claims)
+        fold.renewed_holders += [True] * len(fold.holders)
+        fold.ended.set()
+        await write_fold(self, fold)
+
+    patch.setattr(Relay, "_write_fold", answer_first)
+
+
+@caught_by(NamedTest(f"{RELAY}all_but_a_renewal_takes_the_ordinary_command[registered]"))
+def fold_ignores_the_status(patch):
+    """An instance stays critical although its provider reports that it is passing."""
+    renew = KeptServices._renew_if_unchanged
+
+    def renew_with_stored_status(self, renewal):
+        for report in self._instance(renewal.key).reports.values():
+            renewal = renewal._replace(status=report.status)
+        return renew(self, renewal)
+
+    patch.setattr(KeptServices, "_renew_if_unchanged", renew_with_stored_status)
+
+
+@caught_by(NamedTest(f"{RELAY}a_late_first_write_does_not_bring_a_stopped_provider_back"))
+def late_first_write_counts(patch):
+    """A server that resumes lists a provider that has stopped."""
+    patch.setattr(kept_services, "SUPERSEDED_SECONDS", 0.01)
+
+
+@caught_by(NamedTest(f"{RELAY}a_late_status_does_not_undo_a_newer_one"))
+def late_status_counts(patch):
+    """A server that resumes writes a status that its provider has replaced."""
+    relay_report = OwnClaim._relay_report
+
+    async def keep_written_at(self, report):
+        written_at = self._written_at
+        is_taken = await relay_report(self, report)
+        self._written_at = written_at
+        return is_taken
+
+    patch.setattr(OwnClaim, "_relay_report", keep_written_at)

@@ -22,6 +22,7 @@ from attrs import evolve
 import quorum
 from catalog._client.desired import OUTAGE_ERRORS, Desired
 from catalog._client.late_start import LateStart
+from catalog._client.relay import RelayClient
 from catalog._client.renewal import (
     PAUSE_SECONDS,
     PAUSED_REASON,
@@ -64,13 +65,20 @@ class KeptRow(Generic[Row]):
     """An ephemeral row held by this program, as yielded by `keep`."""
 
     def __init__(
-        self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row, random: Random
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        random: Random,
+        relay: RelayClient | None,
     ) -> None:
         self.key: str = ""
         """The key of the row in its table; empty until the row is first written."""
         self._name = f"a row of {command.__qualname__}"
         self._servers = servers
         self._command = command
+        self._relay = relay
+        """`None` if the agent runs in this process, or the row is in another data centre."""
         self._holder = Holder(uuid4().hex)
         self._desired = Desired(
             self._name,
@@ -170,10 +178,19 @@ class KeptRow(Generic[Row]):
                 await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
     def _start_lease(self, ttl: float, sent_at: float) -> None:
-        renew = partial(self._change_hold, Holders.renew)
+        renew = partial(self._renew, ttl)
         self._renewal = new_lease_holder(
             self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
         )
+        if self._relay is not None:
+            self._renewal.sleep_until_due = self._relay.sleep_until_due
+
+    async def _renew(self, ttl: float) -> object:
+        """Renew the hold in a fold, or else with the ordinary command."""
+        token = self._servers().token or ""
+        if self._relay is not None and await self._relay.renew_hold(token, self._holder.id, ttl):
+            return True
+        return await self._change_hold(Holders.renew)
 
     def _end(self, reason: str) -> None:
         """Lose the row for good."""
@@ -287,10 +304,15 @@ class ExclusiveRow(Leased, KeptRow[Row]):
     """A row with one holder. Its loss is final, and cancels the block."""
 
     def __init__(
-        self, servers: Callable[[], Servers], command: KeepCommand[Row], row: Row, random: Random
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        random: Random,
+        relay: RelayClient | None,
     ) -> None:
         Leased.__init__(self, inf)
-        KeptRow.__init__(self, servers, command, row, random)
+        KeptRow.__init__(self, servers, command, row, random, relay)
         self._holder = evolve(self._holder, exclusive=True)
 
     async def put(self, row: Row) -> bool:

@@ -26,6 +26,7 @@ from catalog._registry.instance_rules import (
     Claim,
     InstanceRecord,
     Overrides,
+    Receipt,
     place_of,
     process_of,
     takes_address,
@@ -39,6 +40,7 @@ from catalog._registry.kept_instance import (
     STATUS,
     Block,
     KeptInstance,
+    Renewal,
     Report,
     key_of,
     node_name_of,
@@ -61,6 +63,8 @@ REPAIR_SECONDS: Final = 1.0
 """The time after which a foreign write to a kept instance is undone, as anti-entropy would."""
 REMEMBERED_MAX: Final = 20_000
 """How many instances that do not run are remembered; the next one to be forgotten is evicted."""
+SUPERSEDED_SECONDS: Final = 600.0
+"""How long after a block's `register` its delayed `begin` is ignored, even if it has ended."""
 
 
 @define
@@ -81,6 +85,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     """When each instance is written to the catalog again, after somebody else has changed it."""
     absences: Timers = Factory(Timers)
     """When each instance that does not run is forgotten."""
+    superseded: Timers = Factory(Timers)
+    """The owners whose first write was `register`, and not `begin`; see `SUPERSEDED_SECONDS`."""
 
     # Queries.
 
@@ -134,6 +140,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         row = self._old_instance(key)
         return ANY_WRITE if row is None else need_to_change(row.node, row.service.name)
 
+    def _permissions_to_renew_all(self, renewals: list[Renewal]) -> Iterable[Need]:
+        needed = dict.fromkeys(self._permissions_to_change(renewal.key) for renewal in renewals)
+        return needed or [ANY_WRITE]
+
     # What providers call.
 
     @needs(_permissions_to_register)
@@ -163,6 +173,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if holder is not None:
             owner = quorum.caller_of(holder.id)
             claim = Claim(service, owner, holder.attempt, process_of(holder.id))
+            if owner not in self.blocks:
+                self.superseded.start(owner, SUPERSEDED_SECONDS)
             self._put_block(holder, Block(owner, key_of(service), now().index))
         before = self._instance(key_of(service))
         is_repetition = holder is not None and not holder.begins
@@ -212,10 +224,55 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     ) -> bool:
         if owner in instance.record.revoked:
             raise not_registered(instance.key)
-        claim = instance.record.claim_of(owner)
-        if claim is None or written_at not in (0, self.blocks[owner].written_at):
+        if (claim := self._current_claim(instance, owner, written_at)) is None:
             return False
         self._renew(instance, [owner], report if claim.has_ttl_check else None)
+        return True
+
+    def _current_claim(self, instance: KeptInstance, owner: str, written_at: int) -> Claim | None:
+        """Return a block's claim, unless it is gone or is not the one that the block last wrote."""
+        claim = instance.record.claim_of(owner)
+        return claim if claim and written_at in (0, self.blocks[owner].written_at) else None
+
+    # What a server writes for providers; see `catalog._node.relay`. No session orders these
+    # commands among the provider's own, so each must be harmless if it arrives late.
+
+    @needs(_permissions_to_register)
+    @quorum.command
+    def begin(self, service: Service, datacenter: str, holder: Holder) -> Receipt | None:
+        """Write a block's first claim, as `register` does. Return `None` if nothing was done."""
+        owner = quorum.caller_of(holder.id)
+        if self._follows_old_rules() or owner in self.blocks or owner in self.superseded.by_name:
+            return None
+        index = self.register(service, datacenter, holder, None)
+        self.superseded.stop(owner)
+        return Receipt(index, self.instances[key_of(service)].record.overrides)
+
+    @needs(_permissions_to_renew_all)
+    @quorum.command
+    @urgent
+    def renew_all(self, renewals: list[Renewal]) -> list[bool]:
+        """Take each heartbeat that only restarts TTLs. Return false for those that would do more.
+
+        Under the rules of 0.11, and until its rows are converted, it finds no instance to renew.
+        """
+        return [self._renew_if_unchanged(renewal) for renewal in renewals]
+
+    def _renew_if_unchanged(self, renewal: Renewal) -> bool:
+        instance = self.instances.get(renewal.key)
+        if instance is None or not instance.record.is_running:
+            return False
+        if renewal.owner == PLAIN:
+            claims = [claim for claim in instance.record.claims if claim.has_ttl_check]
+        else:
+            claim = self._current_claim(instance, renewal.owner, renewal.written_at)
+            claims = [claim] if claim else []
+        if not claims:
+            return False
+        report = Report(renewal.status, renewal.output) if claims[0].has_ttl_check else None
+        if report is not None and instance.with_report(report) is not instance:
+            return False
+        self._renew(instance, [claim.owner for claim in claims], report)
         return True
 
     # What operators call.
@@ -286,7 +343,9 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def next_expiry(self) -> float | None:
         """See `quorum.lowlevel.Expiring.next_expiry`."""
-        deadlines = self.ttls.earliest(), self.repairs.earliest(), self.absences.earliest()
+        deadlines = (
+            it.earliest() for it in (self.ttls, self.repairs, self.absences, self.superseded)
+        )
         return min((due for due in deadlines if due is not None), default=None)
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
@@ -295,6 +354,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         expire_due_timers(self.repairs, self.repair, describe)
         for key in self.absences.take_due():
             self._store(KeptInstance(key))
+        self.superseded.take_due()
 
     # Reactions.
 

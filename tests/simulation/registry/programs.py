@@ -10,6 +10,8 @@ Besides those of `invariants`, these properties are checked after every command:
 ``Maintenance``  Maintenance and draining are as an operator last set them, even for a new provider.
 ``Returned``     Once a stopped or killed provider is removed, it never returns.
 
+``Uncommitted`` is checked after each heartbeat: a command with it was applied before it returned.
+
 These hold only while the faults are *tolerable*; see `agentless`:
 
 ``Hidden``       An instance with a running provider is listed, and only an operator can make it
@@ -61,6 +63,8 @@ class Block:
     service: Service
     defined_at: int = 0
     """The index at which `service` was acknowledged, or 0 while that is awaited."""
+    renewed_at: int = 0
+    """The index of the last command that has carried a heartbeat of this block."""
     has_begun: bool = False
     has_ended: bool = False
     is_removed: bool = False
@@ -96,6 +100,7 @@ class ProgramInvariants(Invariants):
                 self._overrides[service_id, call.method.__name__] = bool(is_on)
         instances = self.truth.kept_services.instances.values()
         self._was_known = {instance.service_id: instance.record.is_known for instance in instances}
+        self._note_heartbeats(call)
         self._check_overrides()
         self._check_ended_blocks()
         if self.is_tolerable:
@@ -125,6 +130,22 @@ class ProgramInvariants(Invariants):
 
     def _open_blocks(self) -> list[Block]:
         return [block for block in self.blocks if block.is_open]
+
+    def _note_heartbeats(self, call: quorum.Call) -> None:
+        if call.method is KeptServices.register:
+            self.blocks[block_of(call.arguments["service"])].renewed_at = self.index
+            return
+        if call.method is KeptServices.renew_all:
+            owners = {renewal.owner for renewal in call.arguments["renewals"]}
+            self.counts["folds"] += 1
+        elif call.method is KeptServices.heartbeat:
+            owners = {call.arguments["claim"]}
+        else:
+            return
+        for instance in self.truth.kept_services.instances.values():
+            for claim in instance.record.claims:
+                if claim.owner in owners:
+                    self.blocks[block_of(claim.service)].renewed_at = self.index
 
     def _check_overrides(self) -> None:
         for service_id, instance in self.listed().items():
@@ -240,7 +261,7 @@ class Program(Site):
             ):
                 block.defined_at, block.has_begun = int(listing), True
                 self.watch.counts["providers started"] += 1
-                nursery.start_soon(self._send_heartbeats, client)
+                nursery.start_soon(self._send_heartbeats, client, block)
                 nursery.start_soon(self._redefine, client, block)
                 nursery.start_soon(self._take_locks, client)
                 await self._is_stopping.wait()
@@ -249,11 +270,14 @@ class Program(Site):
         finally:  # also after a kill or a failed start
             block.has_ended = True
 
-    async def _send_heartbeats(self, client: Client) -> None:
+    async def _send_heartbeats(self, client: Client, block: Block) -> None:
         while self.service.checks:
             await trio.sleep(HEARTBEAT_SECONDS)
+            sent_at = self.watch.index
             with suppress(QuorumError):
                 await client.heartbeat(self.service.id)
+                if block.renewed_at <= sent_at:
+                    raise Violation("Uncommitted", f"{block} has sent a heartbeat at {sent_at}")
 
     async def _redefine(self, client: Client, block: Block) -> None:
         while True:
