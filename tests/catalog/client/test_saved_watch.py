@@ -236,7 +236,8 @@ async def test_a_result_that_no_longer_fits_its_type_is_ignored(
 async def test_a_saved_result_may_have_an_enum_member_of_newer_servers(
     autojump_clock, cluster, tmp_path
 ):
-    def listed(_self, prefix: str = "") -> list[Older]: ...
+    def listed(_self, prefix: str = "") -> list[Older]:
+        raise NotImplementedError(prefix)  # the servers run their own method of this name
 
     async with (
         cluster.connect("s1", cache_dir=tmp_path) as client,
