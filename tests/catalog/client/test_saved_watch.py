@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from contextlib import suppress
 from datetime import UTC, datetime
+from enum import Enum
 from functools import partial
+from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -12,6 +16,7 @@ import trio
 from attrs import define, evolve, frozen
 
 import catalog
+import quorum
 from catalog import AccessConfig, Denied, Holder, Refused, Status
 from catalog.testing import open_cluster
 from tests.catalog.client.models import LLAMA, Model, Models, crash, events, restart
@@ -182,6 +187,29 @@ class Extended(Model):
     zone: str = "east"
 
 
+@frozen
+class Reduced:
+    name: str
+
+
+@quorum.former_fields(name="title")
+@frozen
+class Declared:
+    title: str = ""
+    load: int = 0
+
+
+class OldName(Enum):
+    QWEN = "qwen"
+
+
+@frozen
+class Older:
+    """The row of a client that does not know a member that the servers have added to an enum."""
+
+    name: OldName
+
+
 @pytest.mark.parametrize(
     ("kind", "expected"),
     [
@@ -190,8 +218,10 @@ class Extended(Model):
         (dict[str, Model], NOTHING),
         (list[str], NOTHING),
         (list[Extended], [Extended("llama")]),
+        (list[Reduced], [Reduced("llama")]),
+        (list[Declared], [Declared("llama")]),
     ],
-    ids=["renamed", "retyped", "mapping", "strings", "new field"],
+    ids=["renamed", "retyped", "mapping", "strings", "new field", "removed field", "former name"],
 )
 async def test_a_result_that_no_longer_fits_its_type_is_ignored(
     autojump_clock, cluster, tmp_path, monkeypatch, caplog, kind, expected
@@ -201,6 +231,22 @@ async def test_a_result_that_no_longer_fits_its_type_is_ignored(
     async with cluster.connect("s1", cache_dir=tmp_path) as client:
         assert expected == await first(client.watch_saved(Models.listed))
     assert (expected == NOTHING) == ("no longer fits its type" in caplog.text)
+
+
+async def test_a_saved_result_may_have_an_enum_member_of_newer_servers(
+    autojump_clock, cluster, tmp_path
+):
+    def listed(_self, prefix: str = "") -> list[Older]:
+        raise NotImplementedError(prefix)  # the servers run their own method of this name
+
+    async with (
+        cluster.connect("s1", cache_dir=tmp_path) as client,
+        client.keep(Models.announce, LLAMA),
+    ):
+        answer = await anext(client.watch_saved(listed))
+    await cluster.crash("s1")
+    async with cluster.connect("s1", cache_dir=tmp_path) as client:
+        assert answer == await first(client.watch_saved(listed))
 
 
 async def test_a_denial_deletes_the_saved_result(autojump_clock, tmp_path):
@@ -270,3 +316,28 @@ def test_asyncio_and_threads_save_a_result_and_start_from_it(tmp_path, monkeypat
         assert ([LLAMA], False, True) == asyncio.run(with_asyncio("l")) == in_thread("ll")
     monkeypatch.setattr("catalog._client.saved_lists.FIRST_ANSWER_SECONDS", 0.05)
     assert ([LLAMA], True, False) == asyncio.run(with_asyncio("ll")) == in_thread("l")
+
+
+def test_a_reader_whose_timeout_is_shorter_than_the_load_gets_the_result(tmp_path, monkeypatch):
+    """A large result takes as long to decode as a slow disk takes to read."""
+    read_bytes = Path.read_bytes
+
+    def read_slowly(path):
+        time.sleep(0.2)
+        return read_bytes(path)
+
+    async def poll():
+        async with catalog.aio.connect(address, Models, cache_dir=tmp_path) as client:
+            watch = client.watch_saved(Models.listed)
+            for _ in range(200):
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(anext(watch), 0.05), watch.from_disk
+        return NOTHING
+
+    config = catalog.AgentConfig.dev(bind="127.0.0.1:0")
+    with catalog.blocking.open_catalog(config, Models()) as server:
+        address = server.address
+        assert ([], False) == asyncio.run(poll())
+    monkeypatch.setattr("catalog._client.saved_lists.FIRST_ANSWER_SECONDS", 0.05)
+    monkeypatch.setattr(Path, "read_bytes", read_slowly)
+    assert ([], True) == asyncio.run(poll())
