@@ -11,7 +11,8 @@ Besides those of `invariants`, a run checks these properties:
 ``Backwards``  A block's row never returns to an older value.
 ``Stored``     If `put` returns true, the servers have applied it.
 ``Holders``    While a block may rely on the exclusive row, the row is its own.
-``Newest``     Once the servers are back, each running program's row has its newest value.
+``Newest``     Once the servers are back, each running program's row has its newest value. The last
+               write to a shared row wins, so a killed predecessor's late one may have replaced it.
 ``Leftover``   After the end of the last program, no row is left.
 """
 
@@ -274,5 +275,13 @@ class Run:
             world.start(program)
         world.run(RECOVERY_SECONDS)
         for program in self._programs:
-            if (row := self._observer.truth.loads.get(program.name)) != program.newest:
-                raise Violation("Newest", f"the row is {row}, and not {program.newest}")
+            self._check_newest(program)
+
+    def _check_newest(self, program: Program) -> None:
+        row, newest = self._observer.truth.loads.get(program.name), program.newest
+        if row == newest:
+            return
+        was_stored = newest and self._observer.highest_values.get(newest.block) == newest.value
+        if not (row and newest and was_stored and row.block < newest.block):
+            raise Violation("Newest", f"the row is {row}, and not {newest}")
+        self._world.counts["rows replaced by a predecessor"] += 1
