@@ -55,6 +55,9 @@ RENEW_FRACTION: Final = 0.25
 SAFE_FRACTION: Final = 0.9
 """The fraction of the TTL for which a holder relies on a renewal. The rest allows for clocks
 that run at different speeds, and for the block to end."""
+FOLDED_TTL_SECONDS_MIN: Final = 10.0
+"""A row with a shorter TTL takes the ordinary command. A server needs 3 s to notice that it is
+isolated, so the row could expire while it waits for that server's fold."""
 REMOVED_REASON: Final = "it has expired, or a command has removed it"
 ENDED_REASON: Final = "its block or its connection has ended"
 TRANSIENT_ERRORS: Final = (RowHeld, *OUTAGE_ERRORS)
@@ -178,17 +181,18 @@ class KeptRow(Generic[Row]):
                 await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
 
     def _start_lease(self, ttl: float, sent_at: float) -> None:
-        renew = partial(self._renew, ttl)
+        relay = self._relay if ttl >= FOLDED_TTL_SECONDS_MIN else None
+        renew = partial(self._renew, relay, ttl)
         self._renewal = new_lease_holder(
             self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
         )
-        if self._relay is not None:
-            self._renewal.sleep_until_due = self._relay.sleep_until_due
+        if relay is not None:
+            self._renewal.sleep_until_due = relay.sleep_until_due
 
-    async def _renew(self, ttl: float) -> object:
+    async def _renew(self, relay: RelayClient | None, ttl: float) -> object:
         """Renew the hold in a fold, or else with the ordinary command."""
         token = self._servers().token or ""
-        if self._relay is not None and await self._relay.renew_hold(token, self._holder.id, ttl):
+        if relay is not None and await relay.renew_hold(token, self._holder.id, ttl):
             return True
         return await self._change_hold(Holders.renew)
 

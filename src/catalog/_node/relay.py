@@ -27,7 +27,7 @@ from catalog._registry.access.audit import RELAYED_HOST
 from catalog._registry.instance_rules import Receipt
 from catalog._registry.kept import Holder, Holders
 from catalog._registry.kept_instance import Renewal, Report
-from catalog._registry.kept_services import KeptServices
+from catalog._registry.kept_services import KeptServices, is_standard
 from catalog._registry.services.values import Service
 from catalog.errors import Indeterminate, NoLeader, QuorumError, Unavailable
 from quorumkit._tasks.nursery import background_tasks
@@ -39,6 +39,9 @@ TICK_SECONDS: Final = 0.5
 """The time between two folds of one server, unless a program cannot wait that long."""
 RENEWALS_MAX: Final = 1000
 """The most renewals in one request. A fold takes no further request once it has this many."""
+PENDING_RENEWALS_MAX: Final = 100_000
+"""The most renewals in all folds that wait or are being written. The limits on calls do not bound
+these, because a renewal stays in its fold if its caller gives up."""
 HEALTH_CHECK_SECONDS: Final = 0.25
 """The pause between two checks whether a write in progress can still succeed at this server."""
 
@@ -62,7 +65,9 @@ class Relay:
     def __init__(
         self, servers: Servers, server: Callable[[], RunningServer | None], registry: object
     ) -> None:
-        self._servers, self._server, self._registry = servers, server, registry
+        self._servers, self._server = servers, server
+        self._kept_services = getattr(registry, "kept_services", None)
+        self._pending_renewals = 0
         self._folds: list[_Fold] = []
         """The folds of the next tick."""
         self._open_folds: dict[str, _Fold] = {}
@@ -77,7 +82,7 @@ class Relay:
         self, caller: Caller, service: Service, datacenter: str, holder: Holder
     ) -> Receipt | None:
         """Write a block's first claim; see `KeptServices.begin`. `None` means nothing was done."""
-        if not self._has_standard("kept_services", KeptServices.register):
+        if not is_standard(self._kept_services, KeptServices.register):
             return None
         receipt: Receipt | None = await self._write_now(
             caller, KeptServices.begin, service, datacenter, holder
@@ -89,7 +94,7 @@ class Relay:
         self, caller: Caller, key: str, report: Report, owner: str, written_at: int
     ) -> bool:
         """Write a block's new status at once; return false if nothing was done."""
-        if not self._has_standard("kept_services", KeptServices.heartbeat):
+        if not is_standard(self._kept_services, KeptServices.heartbeat):
             return False
         arguments = key, report, owner, written_at
         return bool(await self._write_now(caller, KeptServices.heartbeat, *arguments))
@@ -102,7 +107,10 @@ class Relay:
 
         Return for each claim, and for each hold, whether it was renewed.
         """
-        if not self._has_standard("kept_services", KeptServices.heartbeat):
+        count = len(claims) + len(holders)
+        if count > RENEWALS_MAX or self._pending_renewals + count > PENDING_RENEWALS_MAX:
+            return [False] * len(claims), [False] * len(holders)
+        if not is_standard(self._kept_services, KeptServices.heartbeat):
             _, renewed = await self._fold(caller.token, [], holders, max_delay)
             return [False] * len(claims), renewed
         return await self._fold(caller.token, claims, holders, max_delay)
@@ -121,11 +129,6 @@ class Relay:
                 self._due_at = inf
                 self._timer = trio.CancelScope()
 
-    def _has_standard(self, part_name: str, command: Callable[..., object]) -> bool:
-        """Return false if a subclass overrides a command. It must see each call, with its needs."""
-        part = getattr(self._registry, part_name, None)
-        return getattr(type(part), command.__name__, None) is command
-
     # Folding.
 
     async def _fold(
@@ -141,6 +144,7 @@ class Relay:
         own_holders = slice(len(fold.holders), len(fold.holders) + len(holders))
         fold.claims += claims
         fold.holders += holders
+        self._pending_renewals += len(claims) + len(holders)
         due_at = min(self._last_tick_at + TICK_SECONDS, trio.current_time() + max_delay)
         if due_at < self._due_at:
             self._due_at = max(due_at, trio.current_time())
@@ -165,6 +169,7 @@ class Relay:
                 if not fold.ended.is_set():
                     fold.error = error
                     fold.ended.set()
+        self._pending_renewals -= sum(len(fold.claims) + len(fold.holders) for fold in folds)
         self._ticks_in_flight -= 1
         self._set_timer()
 

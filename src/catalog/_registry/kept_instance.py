@@ -64,7 +64,7 @@ class Renewal(NamedTuple):
     written_at: int
     status: Status
     output: str
-    """Empty while the status is passing, because it could not be news; see `is_news`."""
+    """Only whether it is empty matters, because a fold stores no output; see `is_news`."""
 
 
 @frozen

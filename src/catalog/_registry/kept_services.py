@@ -11,14 +11,14 @@ The provider's side is `catalog._client.kept_services`, and the servers' own wor
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
 from attrs import Factory, define, evolve
 
 import quorum
-from catalog._cluster.callers import ANY_WRITE, Need, needs
+from catalog._cluster.callers import ANY_WRITE, MANAGE, Need, needs
 from catalog._registry.calls import caller, now
 from catalog._registry.instance_rules import (
     BLOCK_TTL_SECONDS,
@@ -140,7 +140,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         row = self._old_instance(key)
         return ANY_WRITE if row is None else need_to_change(row.node, row.service.name)
 
+    def _permissions_to_begin(self, service: Service) -> list[Need]:
+        if not is_standard(self, KeptServices.register):
+            return [MANAGE]
+        return self._permissions_to_register(service)
+
     def _permissions_to_renew_all(self, renewals: list[Renewal]) -> Iterable[Need]:
+        if not is_standard(self, KeptServices.heartbeat):
+            return [MANAGE]
         needed = dict.fromkeys(self._permissions_to_change(renewal.key) for renewal in renewals)
         return needed or [ANY_WRITE]
 
@@ -237,7 +244,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     # What a server writes for providers; see `catalog._node.relay`. No session orders these
     # commands among the provider's own, so each must be harmless if it arrives late.
 
-    @needs(_permissions_to_register)
+    @needs(_permissions_to_begin)
     @quorum.command
     def begin(self, service: Service, datacenter: str, holder: Holder) -> Receipt | None:
         """Write a block's first claim, as `register` does. Return `None` if nothing was done."""
@@ -498,6 +505,15 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 if instance.record.is_running:
                     self.repairs.start(instance.key, REPAIR_SECONDS)
         return False
+
+
+def is_standard(part: object, command: Callable[..., object]) -> bool:
+    """Return whether a part has this very command of `KeptServices`.
+
+    An override must see each call, and may need more permissions. So no server uses `begin` or
+    `renew_all` in its place, and no provider may.
+    """
+    return getattr(type(part), command.__name__, None) is command
 
 
 def _owners_of(record: InstanceRecord) -> set[str]:

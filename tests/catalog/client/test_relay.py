@@ -31,7 +31,7 @@ from catalog import (
     needs,
 )
 from catalog._node.relay import Relay
-from catalog._registry.kept_instance import Report
+from catalog._registry.kept_instance import Renewal, Report
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Token, Tokens
 from catalog.testing import open_cluster
@@ -57,6 +57,10 @@ class Workers(BaseRegistry):
     @quorum.command
     def offer(self, name: str, holder: Holder) -> None:
         self.workers.hold(name, name, holder, ttl=TTL)
+
+    @quorum.command
+    def offer_briefly(self, name: str, holder: Holder) -> None:
+        self.workers.hold(name, name, holder, ttl=2)
 
     def names(self) -> list[str]:
         return sorted(self.workers)
@@ -384,6 +388,82 @@ async def test_a_subclass_that_overrides_the_heartbeat_sees_each_one(autojump_cl
         assert tuple("abcd") == await client.read(CountingServices.seen)
 
 
+@define
+class GuardedServices(KeptServices):
+    @needs(Need("operator", WRITE))
+    @quorum.command
+    def register(
+        self,
+        service: Service,
+        datacenter: str,
+        holder: Holder | None,
+        report: Report | None,
+        process: str = "",
+    ) -> int:
+        return KeptServices.register(self, service, datacenter, holder, report, process)
+
+    @needs(Need("operator", WRITE))
+    @quorum.command
+    def heartbeat(self, key: str, report: Report, claim: str = "", written_at: int = 0) -> bool:
+        return KeptServices.heartbeat(self, key, report, claim, written_at)
+
+
+@define
+class Guarded(Registry):
+    kept_services: GuardedServices = Factory(GuardedServices)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        (KeptServices.begin, CHECKED, "dc1", Holder("secret")),
+        (KeptServices.renew_all, [Renewal(KEY, "", 0, Status.PASSING, "")]),
+    ],
+    ids=["begin", "renew_all"],
+)
+async def test_the_needs_of_a_subclass_cannot_be_bypassed(autojump_clock, call):
+    async with open_site(Guarded, acl=ACL) as (cluster, programs):
+        await create_token(cluster, "web")
+        await programs.provide(CHECKED, "root")
+        async with programs.connect("web") as client:
+            with pytest.raises(Denied):
+                await client.do(*call)
+
+
+async def test_an_output_that_cannot_be_encoded_does_not_end_the_connection(autojump_clock):
+    """Python decodes a file name that is not UTF-8 to such a string."""
+    async with (
+        open_site() as (_, programs),
+        programs.connect() as client,
+        client.registered(CHECKED),
+    ):
+        await client.heartbeat("web", Status.CRITICAL, "cannot read a file")
+        await client.heartbeat("web", Status.CRITICAL, "cannot read \udcff")
+        await client.heartbeat("web")
+        assert [CHECKED.address] == await healthy(client)
+
+
+async def test_a_server_holds_a_limited_number_of_renewals(autojump_clock, monkeypatch):
+    """Those of a caller that has given up count until they are written."""
+    monkeypatch.setattr("catalog._node.relay.RENEWALS_MAX", 2)
+    monkeypatch.setattr("catalog._node.relay.PENDING_RENEWALS_MAX", 3)
+    async with open_site() as (cluster, programs):
+        await programs.provide(evolve(CHECKED, checks=[TtlCheck(60, status=Status.PASSING)]))
+        server, renewal = cluster.nodes["s1"], Renewal(KEY, "", 0, Status.PASSING, "")
+
+        async def renew(count):
+            renewed, _ = await server.call(Relay.renew, [renewal] * count, [], 1.0)
+            return renewed
+
+        assert [False] * 3 == await renew(3)
+        assert [True] * 2 == await renew(2)
+        with trio.move_on_after(0.01):
+            await renew(2)
+        assert [False] * 2 == await renew(2)
+        await trio.sleep(1)
+        assert [True] * 2 == await renew(2)
+
+
 async def test_a_revoked_token_ends_only_its_own_instances_and_rows(autojump_clock):
     async with open_site(Both, acl=ACL) as (cluster, programs), AsyncExitStack() as stack:
         root, clients = cluster.nodes["s1"].with_token("root"), []
@@ -399,6 +479,20 @@ async def test_a_revoked_token_ends_only_its_own_instances_and_rows(autojump_clo
         await trio.sleep(TTL + 1)
         assert [pod(1).address, pod(3).address] == await healthy(root)
         assert ["1", "3"] == await root.read(Workers.names)
+
+
+async def test_a_denied_provider_stays_out_of_the_fold_of_its_token(autojump_clock, commands):
+    """It would send all the others to the ordinary command, for as long as it runs."""
+    async with open_site(acl=ACL) as (cluster, programs):
+        (policy_id,) = (await create_token(cluster, "shared")).policies
+        await programs.provide(CHECKED, "shared")
+        policy = Policy(policy_id, "shared", 'service "other" { policy = "write" }')
+        await cluster.nodes["s1"].with_token("root").do(Tokens.set_policy, policy)
+        await trio.sleep(TTL)
+        commands.clear()
+        await trio.sleep(TTL)
+        assert "heartbeat" in dict(commands)
+        assert "renew_all" not in dict(commands)
 
 
 async def test_servers_that_cannot_relay_get_the_ordinary_commands(autojump_clock, monkeypatch):
@@ -509,6 +603,21 @@ async def test_providers_and_rows_leave_a_failed_server_in_time(
             await trio.sleep(3 * TTL)
         assert 6 == len(await another(cluster, name).read(Workers.names))
         assert not {"heartbeat", "register", "renew", "offer"} & dict(commands).keys()
+
+
+async def test_an_exclusive_row_with_a_short_ttl_outlasts_an_isolated_follower(autojump_clock):
+    async with open_site(Workers) as (cluster, programs), AsyncExitStack() as stack:
+        rows = []
+        for name in "abcdef":
+            client = await stack.enter_async_context(programs.connect())
+            block = client.keep(Workers.offer_briefly, name, exclusive=True)
+            rows.append(await stack.enter_async_context(block))
+        await trio.sleep(1)
+        leader = await cluster.leader()
+        followers = [name for name in SERVERS if name != leader.name]
+        programs.isolate(max(followers, key=programs.connections.__getitem__))
+        await trio.sleep(5)
+        assert not any(row.lost for row in rows)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
