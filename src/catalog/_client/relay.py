@@ -22,7 +22,7 @@ from attrs import Factory, define
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.errors import AgentSilent, Unreachable
 from catalog._cluster.rpc.offers import AgentCall, call_of
-from catalog._node.relay import RENEWALS_MAX, Relay
+from catalog._node.relay import RENEWALS_MAX, STAY_SECONDS_MAX, Relay
 from catalog._registry.instance_rules import BLOCK_TTL_SECONDS, Receipt
 from catalog._registry.kept import Holder
 from catalog._registry.kept_instance import Renewal, Report
@@ -52,7 +52,7 @@ DELAY_TIMEOUT_FRACTION: Final = 1 / 4
 SILENCE_TTL_FRACTION: Final = 1 / 3
 SILENCE_SECONDS: Final = (1.0, BLOCK_TTL_SECONDS * SILENCE_TTL_FRACTION)
 """A renewal leaves a server that is silent for that fraction of its TTL, within these bounds."""
-STAY_SECONDS: Final = (2.0, 30.0)
+STAY_SECONDS: Final = (2.0, STAY_SECONDS_MAX)
 """The first and the longest time between two moves without a success in between. If all servers
 are overloaded or leaderless, further handshakes would only delay their recovery."""
 AVOID_SECONDS: Final = 60.0
@@ -99,7 +99,7 @@ class RelayClient:
     ) -> None:
         self._connections, self._addresses, self._demote = connections, addresses, demote
         self._nursery, self._timeout, self._random = nursery, timeout, random
-        self.answered_at = -inf
+        self.answered_at: float = -inf
         """When a server last answered a renewal."""
         self._open_requests: dict[str, _Request] = {}
         self._nearly_due = trio.lowlevel.ParkingLot()

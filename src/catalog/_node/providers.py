@@ -11,6 +11,7 @@ from typing import Final
 from catalog._cluster.agent_info import MemberHealth
 from catalog._cluster.members import KnownAgents
 from catalog._node.raft_server import RunningServer
+from catalog._node.relay import STAY_SECONDS_MAX
 from catalog._registry.kept_services import KeptServices
 
 RECONNECT_SECONDS: Final = 0.01
@@ -43,6 +44,8 @@ class Providers:
             )
             if count:
                 seconds = RECONNECT_SECONDS if server.knows_all_members else RESTART_SECONDS
-                seconds = min(seconds * count, EXTENSION_SECONDS_MAX)
+                # The longer there was no leader, the longer a provider stays at an isolated server.
+                stay_seconds = min(server.recent_lag, STAY_SECONDS_MAX)
+                seconds = min(seconds * count + stay_seconds, EXTENSION_SECONDS_MAX)
                 await server.servers.do(KeptServices.extend, seconds)
         self._term, self._servers = term, servers

@@ -63,6 +63,8 @@ class RunningServer:
         self.is_behind: bool = False
         """True if the server may miss changes: it has no leader, is catching up, has left, or its
         disk has stalled."""
+        self._last_lag = (-inf, -inf)
+        """When this server last began to be behind, and when it was last seen to be."""
         self._config, self._agents = membership.config, membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
         self._started_at, self._last_up_to_date_at = trio.current_time(), -inf
@@ -82,6 +84,13 @@ class RunningServer:
     def knows_all_members(self) -> bool:
         """False during the server's first minute, when gossip may not know all live members."""
         return self._clock.current_time() - self._started_at >= GRACE_SECONDS
+
+    @property
+    def recent_lag(self) -> float:
+        """The seconds for which the server has been behind, until now or just now; otherwise 0."""
+        began_at, seen_at = self._last_lag
+        is_recent = trio.current_time() < seen_at + BEHIND_SECONDS
+        return seen_at - began_at if is_recent else 0.0
 
     def begin_serving(self) -> None:
         """Let users call this server from now on."""
@@ -157,6 +166,9 @@ class RunningServer:
             lagging_checks = (
                 lagging_checks + 1 if lag >= limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS else 0
             )
+            if is_unusable or is_late:
+                began_at = self._last_lag[0] if self.is_behind else trio.current_time()
+                self._last_lag = began_at, trio.current_time()
             if self.is_behind != (is_unusable or is_late):
                 self.is_behind = not self.is_behind
                 self._log_lag()

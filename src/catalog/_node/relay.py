@@ -42,6 +42,8 @@ RENEWALS_MAX: Final = 1000
 PENDING_RENEWALS_MAX: Final = 100_000
 """The most renewals in all folds that wait or are being written. The limits on calls do not bound
 these, because a renewal stays in its fold if its caller gives up."""
+STAY_SECONDS_MAX: Final = 30.0
+"""The longest time for which a program stays with a server that has no leader."""
 HEALTH_CHECK_SECONDS: Final = 0.25
 """The pause between two checks whether a write in progress can still succeed at this server."""
 

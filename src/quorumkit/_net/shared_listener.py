@@ -99,9 +99,13 @@ class ProtocolListener(trio.abc.Listener[trio.SocketStream]):
         """Close the listener, and the connections that were not accepted."""
         self._is_closed = True
         self._acceptors.unpark_all()
+        self.close_waiting()
+        await trio.lowlevel.checkpoint()
+
+    def close_waiting(self) -> None:
+        """Close the connections that were not accepted."""
         while self._waiting:
             self._waiting.pop().socket.close()
-        await trio.lowlevel.checkpoint()
 
 
 class SharedListener:
@@ -143,10 +147,15 @@ class SharedListener:
         return self._protocols[magic]
 
     async def run(self) -> None:
-        """Accept and sort connections until cancelled. Then close the port and its queues."""
+        """Accept and sort connections until cancelled. Then close the port and empty the queues.
+
+        A protocol's `accept` keeps waiting, because its server may still be stopping cleanly.
+        """
         async with AsyncExitStack() as stack:
-            for resource in (*self._protocols.values(), *self._listeners):
-                stack.push_async_callback(trio.aclose_forcefully, resource)
+            for protocol in self._protocols.values():
+                stack.callback(protocol.close_waiting)
+            for listener in self._listeners:
+                stack.push_async_callback(trio.aclose_forcefully, listener)
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
                     nursery.start_soon(self._accept, listener, nursery)

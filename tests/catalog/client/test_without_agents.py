@@ -202,6 +202,22 @@ async def test_an_outage_expires_nobody_who_reconnects_slowly(
         assert 10 == len(before.instances)
 
 
+@pytest.mark.long
+async def test_providers_have_time_to_leave_a_server_that_stays_isolated(autojump_clock):
+    """After a long time without any leader, they try another server only rarely."""
+    async with open_site() as (cluster, programs):
+        for number in range(9):
+            await programs.provide(pod(number))
+        before = await cluster.nodes["s1"].lookup("web")
+        for name in SERVERS:
+            programs.isolate(name)
+        await trio.sleep(45)
+        cluster.heal()
+        programs.isolate("s3")
+        await trio.sleep(50)
+        assert before == await cluster.nodes["s1"].lookup("web")
+
+
 async def test_a_provider_that_is_back_stays_while_the_others_reconnect(
     autojump_clock, monkeypatch
 ):
