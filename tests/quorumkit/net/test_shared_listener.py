@@ -171,11 +171,14 @@ async def test_a_flood_leaves_most_files_of_a_low_hard_limit_free(file_limits):
             assert await is_closed(oldest)
 
 
-async def test_closing_the_listener_closes_its_protocol_listeners():
-    """Pending accepts raise, and the port is free again."""
+async def test_closing_the_listener_frees_the_port_and_fails_no_protocol():
+    """A protocol's server may still be stopping cleanly, and closes its own listener."""
     async with open_listener() as shared_listener:
         protocol_listener = shared_listener.protocol(b"AAA1")
         address = shared_listener.address
+    with trio.move_on_after(0.01):
+        await protocol_listener.accept()
+    await protocol_listener.aclose()
     with pytest.raises(trio.ClosedResourceError):
         await protocol_listener.accept()
     async with open_listener(port=address[1]) as shared_listener:

@@ -434,11 +434,13 @@ class LocalState:
         """
         self._saved_results = dict(results)
         for key, instance in saved.completed_by(instances).items():
+            if (service := instance.record.service) is None:
+                # That is no change to write: the agent's own process may register it again soon.
+                self._remember_absent(key, instance.record)
+                continue
             with _logged_errors(key):
-                if (service := instance.record.service) is not None:
-                    self._require_free_ids(service)
-                    known = Registration(instance.record, dict(instance.sources))
-                    self.registrations[key] = known
+                self._require_free_ids(service)
+                self.registrations[key] = Registration(instance.record, dict(instance.sources))
                 self.update(key, instance.record, now=now)
         for saved_check in saved.checks:
             with _logged_errors(saved_check.check.id):

@@ -271,3 +271,15 @@ async def test_a_service_stays_unhealthy_if_its_owner_outlives_a_deregistration(
     await agent.deregister("web")
     await agent.call(Registrar.register, OLD, owner="2")
     assert [] == await ports(agent)
+
+
+async def test_a_service_of_the_agents_own_process_has_time_to_return(agents):
+    """Its removal after a restart would end the sessions that depend on its checks."""
+    server = await agents.start_server("s1", bootstrap_expect=1)
+    await server.wait_leader()
+    await server.register(OLD)
+    await agents.crash("s1")
+    server = await agents.start_server("s1", bootstrap_expect=1)
+    await server.wait_leader()
+    await server.register(Service("other"))  # this waits for the first comparison
+    assert [OLD.port] == await ports(server)
