@@ -29,7 +29,7 @@ MUST_HAPPEN = (
 def test_invariants_hold_and_all_faults_occur():
     """The seeds exercise every checked property."""
     counts: Counter[str] = Counter()
-    for seed in range(3):
+    for seed in range(5):
         report = agentless.run(seed)
         counts += report.counts
 

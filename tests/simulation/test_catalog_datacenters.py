@@ -43,11 +43,18 @@ def test_fresh_seeds_find_no_violation(fresh_seeds):
 
 @pytest.mark.long
 def test_client_agents_cause_no_wan_traffic() -> None:
-    """An idle server's WAN traffic is the same with and without client agents."""
-    alone, crowded = (measure(2, 1, clients, seconds=600.0) for clients in (0, 4))
+    """An idle server's WAN traffic is the same with and without client agents.
 
-    assert alone.packets == pytest.approx(crowded.packets, rel=0.1)
-    assert alone.bytes == pytest.approx(crowded.bytes, rel=0.1)
+    One run varies by about a tenth, so several are added up.
+    """
+    alone, crowded = (
+        [measure(2, 1, clients, seconds=600.0, seed=seed) for seed in range(3)]
+        for clients in (0, 4)
+    )
+
+    for field in ("packets", "bytes"):
+        totals = [sum(getattr(run, field) for run in runs) for runs in (alone, crowded)]
+        assert totals[0] == pytest.approx(totals[1], rel=0.1)
 
 
 def test_a_false_server_failure_is_detected() -> None:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import cache
 from random import Random
 from types import NoneType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin
+from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import attrs
 
@@ -118,6 +118,10 @@ class Extremes:
             lengths = sorted({longest, random.randint(0, 3), 1, 0}, reverse=True)
             values = [self.draw(arguments[0]) for _ in range(lengths[0])]
             return [tuple(values[:length]) for length in lengths]
+        if origin is list:
+            return [list(values) for values in self._candidates(tuple[arguments[0], ...])]  # type: ignore[valid-type]
+        if isinstance(kind, type) and issubclass(kind, tuple):  # a named tuple
+            return [kind(*map(self.draw, get_type_hints(kind).values()))]
         if origin in (Mapping, dict):
             pairs = [(f"{self.draw(str)[:100]}{n}", self.draw(arguments[1])) for n in range(3)]
             return [dict(pairs[:length]) for length in (3, 1, 0)]
