@@ -22,6 +22,7 @@ import rumor
 from catalog.operator import KeyAction, Membership
 from quorum.batteries import Dict
 from rumor._trio.memory import MemoryNetwork
+from tests.compatibility.exceptions import EXCEPTIONS, lines_of
 from tests.compatibility.messages import WIRE
 
 WIRE_SAMPLES = Path(__file__).with_name("wire")
@@ -115,10 +116,12 @@ async def write_gossip(folder: Path) -> None:
 
 
 def write_wire() -> None:
-    """Write the messages of all protocols."""
+    """Write the messages and the exceptions of all protocols."""
     for name, samples in WIRE.items():
         lines = [samples.encode(value).hex() + "\n" for value in samples.values]
         (WIRE_SAMPLES / name).write_text("".join(lines))
+    for name, errors in EXCEPTIONS.items():
+        (WIRE_SAMPLES / name).write_text("".join(f"{line}\n" for line in lines_of(errors)))
 
 
 def shrink(folder: Path) -> None:
