@@ -28,7 +28,7 @@ import trio
 import rumor
 from benchmarks.gossip.membership import loopback
 from catalog import Agent, AgentConfig, Service, TtlCheck, open_catalog
-from catalog._node.gossip_services.records import Published
+from catalog._agent.gossip_services.records import Published
 
 INSTANCES = 5
 TIMEOUT = 60.0

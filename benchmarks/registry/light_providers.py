@@ -20,13 +20,13 @@ import trio
 
 import catalog
 import quorum
+from catalog._agent.relay import TICK_SECONDS, Relay
 from catalog._cluster.config.tls import SecretTls
 from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.channel import CALL, FAILURE, LENGTH_BYTES, RESULT, Frame, decode
 from catalog._cluster.rpc.connections import DIAL_SECONDS_MAX
 from catalog._cluster.rpc.handshake import MAGIC, Hello
 from catalog._cluster.rpc.offers import AgentCall, call_of
-from catalog._node.relay import TICK_SECONDS, Relay
 from catalog._registry.kept_instance import Renewal, key_of
 from quorumkit import parse_address
 

@@ -4,17 +4,19 @@ __all__: list[str]  # noqa: PYI035 - all names below
 
 from catalog import aio as aio
 from catalog import blocking as blocking
-from catalog._client.agent import Agent as Agent
+from catalog._agent.agent import Agent as Agent
+from catalog._agent.open_catalog import open_catalog as open_catalog
+from catalog._calls.read_options import Consistency as Consistency
+from catalog._calls.read_options import ReadOptions as ReadOptions
 from catalog._client.api import Catalog as Catalog
 from catalog._client.api import Client as Client
 from catalog._client.api import SessionSettings as SessionSettings
 from catalog._client.api import connect as connect
 from catalog._client.base import BaseCatalog as BaseCatalog
-from catalog._client.keep import KeptRow as KeptRow
+from catalog._client.kept_rows import KeptRow as KeptRow
 from catalog._client.key_subscription import KeySubscription as KeySubscription
 from catalog._client.locks import Held as Held
 from catalog._client.locks import LiveSession as LiveSession
-from catalog._client.open_catalog import open_catalog as open_catalog
 from catalog._client.registered import Listing as Listing
 from catalog._client.saved_watch import SavedWatch as SavedWatch
 from catalog._client.subscriptions import Subscribing as Subscribing
@@ -32,12 +34,10 @@ from catalog._cluster.config.agent import AgentConfig as AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig as AutopilotConfig
 from catalog._cluster.open_replica import open_replica as open_replica
 from catalog._cluster.rpc.offers import offered as offered
-from catalog._node.servers.options import Consistency as Consistency
-from catalog._node.servers.options import ReadOptions as ReadOptions
 from catalog._registry.base import BaseRegistry as BaseRegistry
 from catalog._registry.calls import Reply as Reply
-from catalog._registry.kept import Holder as Holder
-from catalog._registry.kept import KeptTable as KeptTable
+from catalog._registry.kept_rows import Holder as Holder
+from catalog._registry.kept_rows import KeptTable as KeptTable
 from catalog._registry.keys.values import FencingToken as FencingToken
 from catalog._registry.keys.values import KeyValue as KeyValue
 from catalog._registry.services.checks import HttpCheck as HttpCheck

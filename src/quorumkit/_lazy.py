@@ -17,7 +17,7 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[st
     """Return `__getattr__`, `__dir__` (PEP 562) and `__all__` for a package or a module.
 
     The names and their modules are those in its `.pyi` file, which type checkers read, too:
-    `from catalog._client.agent import Agent as Agent`.
+    `from catalog._agent.agent import Agent as Agent`.
     """
     modules = {
         alias.name: str(node.module)

@@ -19,8 +19,8 @@ from catalog import (
     View,
     connect,
 )
-from catalog._node.lookups import Lookups
-from catalog._node.servers.options import ReadOptions
+from catalog._agent.lookups import Lookups
+from catalog._calls.read_options import ReadOptions
 
 TEST_TIMEOUT = 40.0
 

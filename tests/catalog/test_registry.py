@@ -21,8 +21,8 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog._node.local.registrar import Registrar
-from catalog._node.lookups import Lookups
+from catalog._agent.local.registrar import Registrar
+from catalog._agent.lookups import Lookups
 from catalog._registry.keys.part import LOCKED, Keys
 from catalog._registry.keys.values import KeyChange
 from catalog._registry.services.checks import AliasCheck

@@ -17,7 +17,7 @@ from catalog import Outcome
 from catalog._cluster.rpc import channel
 from catalog._cluster.rpc import errors as agent_errors
 from catalog._registry.access.rules import RulesError
-from catalog._registry.kept import RowHeld
+from catalog._registry.kept_rows import RowHeld
 from catalog._registry.transactions import Aborted
 from quorum._calls import protocol
 from quorum._objects.failures import as_original_type, details_of

@@ -13,8 +13,8 @@ from attrs import define, evolve
 import quorum
 from catalog import Holder, Refused, Registry, Service, Status, TtlCheck
 from catalog._registry.instance_rules import Overrides
-from catalog._registry.kept import Holders
 from catalog._registry.kept_instance import Report
+from catalog._registry.kept_rows import Holders
 from catalog.parts import KeptServices, Services
 from quorum._objects.commands import command_of
 from quorum.backup import Backup

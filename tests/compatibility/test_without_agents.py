@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from catalog._node.local.owners import REREGISTER_SECONDS
+from catalog._agent.local.owners import REREGISTER_SECONDS
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret
 from tests.compatibility.agentless import AGENT, ALL_SERVERS

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from catalog._agent.access import buckets, server
+from catalog._agent.access.enforcement import EnforcementFollower
+from catalog._agent.access.known_tokens import KnownTokens
+from catalog._agent.access.replication import Replication
+from catalog._agent.local.registrations import Registration
+from catalog._agent.raft_server import RunningServer
 from catalog._cluster.callers import UNRESTRICTED, needs_of
 from catalog._cluster.rpc import handshake
-from catalog._node.access import buckets, server
-from catalog._node.access.enforcement import EnforcementFollower
-from catalog._node.access.known_tokens import KnownTokens
-from catalog._node.access.replication import Replication
-from catalog._node.local.registrations import Registration
-from catalog._node.raft_server import RunningServer
 from catalog._registry import transactions
 from catalog._registry.access.authorizer import CheckedCaller
 from catalog._registry.access.part import Tokens
@@ -22,7 +22,7 @@ from quorum._objects.replicated_object import Replicated
 from quorum._replica.service.gate import Authorizer
 from tests.mutation.framework import NamedTest, caught_by
 
-ACCESS = "tests/catalog/node/access/"
+ACCESS = "tests/catalog/agent/access/"
 AUTHORIZER = f"{ACCESS}test_authorizer.py::test_"
 CUSTOM = f"{ACCESS}test_custom_features.py::test_"
 REVOCATION = f"{ACCESS}test_revocation.py::test_"
@@ -74,7 +74,7 @@ def resolved_token_outlives_an_entry(patch):
     patch.setattr(KnownTokens, "_local_version", lambda _: "always the same")
 
 
-@caught_by(NamedTest(f"{ACCESS}test_repeated_lookups.py::test_the_token_expires_without_an_entry"))
+@caught_by(NamedTest(f"{ACCESS}test_lookup_cache.py::test_the_token_expires_without_an_entry"))
 def reused_lookup_outlives_its_token(patch):
     """A server reuses the reply to a lookup after its token has expired."""
     patch.setattr(KnownTokens, "is_valid_at", lambda *_: True)
@@ -146,7 +146,7 @@ def _keep_first_permissions(patch):
 
 @caught_by(
     NamedTest(
-        "tests/catalog/node/test_running.py::test_the_first_call_waits_until_access_control_is_in_force"
+        "tests/catalog/agent/test_running.py::test_the_first_call_waits_until_access_control_is_in_force"
     )
 )
 def started_without_a_guard(patch):
@@ -169,7 +169,7 @@ def decided_before_the_log_is_applied(patch):
 
 @caught_by(
     NamedTest(
-        "tests/catalog/node/access/test_outages.py"
+        "tests/catalog/agent/access/test_outages.py"
         "::test_a_deleted_token_registers_nothing_after_a_failed_write"
     )
 )
@@ -182,7 +182,7 @@ def agent_lends_its_token(patch):
 @caught_by(NamedTest(f"{ACCESS}test_renewals.py::test_a_worker_loses_its_row_with_its_permission"))
 def renewal_needs_nothing(patch):
     """A worker without any policy keeps its exclusive row."""
-    patch.setattr("catalog._registry.kept._permissions_to_keep", lambda _holder: ())
+    patch.setattr("catalog._registry.kept_rows._permissions_to_keep", lambda _holder: ())
 
 
 @caught_by(

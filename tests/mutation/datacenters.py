@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from catalog import AgentConfig, Indeterminate
-from catalog._node.servers.servers import Servers
-from catalog._node.wan.pool import Pool
+from catalog._agent.wan.pool import Pool
+from catalog._calls.servers import Servers
 from catalog._registry.keys.part import Keys
 from catalog.errors import NoServers
 from catalog.lowlevel import RunningNode
@@ -25,7 +25,7 @@ def across(promises: str) -> RegistryRuns:
 # --- isolation between data centres ---
 
 
-@caught_by(named("node/wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
+@caught_by(named("agent/wan/test_datacenters.py::test_agents_of_two_data_centres_do_not_gossip"))
 def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
     """Binds gossip to the cluster's name alone, so that one wrong address mixes the pools."""
     for name in ("pool", "pool_wan"):
@@ -35,7 +35,7 @@ def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
 @caught_by(
     across("Crosstalk|Once|Copy|Fencing|Linearizability|Order|Index|Age"),
     named(
-        "node/wan/test_datacenters.py::test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down"
+        "agent/wan/test_datacenters.py::test_calls_do_not_keep_waiting_for_a_data_centre_that_is_down"
     ),
 )
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
@@ -75,7 +75,7 @@ def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Servers, "do", mutated)
 
 
-@caught_by(named("node/wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
+@caught_by(named("agent/wan/test_datacenters.py::test_unreachable_data_centres_delay_nothing"))
 def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
     """Each write depends on a primary data centre, as Consul's tokens do."""
     do = Servers.do
@@ -91,7 +91,7 @@ def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
 # --- the pool of all servers ------------------------------------------------------------------
 
 
-@caught_by(named("node/wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
+@caught_by(named("agent/wan/test_datacenters.py::test_one_address_joins_all_servers_of_both"))
 def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
     """Servers do not bring their local peers into the WAN pool."""
 

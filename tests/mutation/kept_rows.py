@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import trio
 
-from catalog._client import keep
+from catalog._calls.query_cache import QueryCache
+from catalog._client import kept_rows as keep
 from catalog._client.desired import Desired
-from catalog._node.servers.copies import QueryCache
-from catalog._registry.kept import KeptTable
+from catalog._registry.kept_rows import KeptTable
 from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.registry_runs import KeptRowRuns
 
-KEEP = "tests/catalog/client/test_keep.py::test_"
+KEEP = "tests/catalog/client/test_kept_rows.py::test_"
 OUTAGES = "tests/catalog/client/test_outages.py::test_"
 
 
@@ -86,7 +86,7 @@ def exclusive_block_starts_in_an_outage(patch):
 
 @caught_by(
     NamedTest(
-        "tests/catalog/node/access/test_revocation.py::test_a_cache_entry_serves_only_its_own_token"
+        "tests/catalog/agent/access/test_revocation.py::test_a_cache_entry_serves_only_its_own_token"
     )
 )
 def copy_is_shared_across_tokens(patch):

@@ -11,7 +11,7 @@ from tests.mutation.framework import NamedTest, caught_by
 from tests.mutation.replicas import COMPARISON
 
 DIALER = "tests/quorumkit/test_dialer.py::test_"
-BEHIND = "tests/catalog/node/servers/test_lagging_server.py::test_"
+BEHIND = "tests/catalog/calls/test_lagging_server.py::test_"
 CONFLICTS = "tests/rumor/core/test_conflicts.py::test_"
 SLOW = "tests/catalog/cluster/rpc/test_unresponsive.py::test_a_slow_"
 LISTENING = "test_only_a_host_name_in_members_lets_a_server_listen_on_all_addresses"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from catalog._agent import kept_services as providers
+from catalog._agent.local import registrations
+from catalog._agent.local.owners import Owners
+from catalog._agent.local.registrations import LocalState
+from catalog._agent.relay import Relay
 from catalog._client.kept_services import OwnClaim
 from catalog._client.remote import RemoteAgent
-from catalog._node import providers
-from catalog._node.local import registrations
-from catalog._node.local.owners import Owners
-from catalog._node.local.registrations import LocalState
-from catalog._node.relay import Relay
 from catalog._registry import kept_services
 from catalog._registry.instance_rules import InstanceRecord, Overrides
 from catalog._registry.kept_instance import KeptInstance
@@ -22,7 +22,7 @@ DIRECT = "tests/catalog/client/test_without_agents.py::test_"
 ROUTES = "tests/catalog/client/test_both_routes.py::test_"
 MACHINE = "tests/catalog/client/test_equal_routes.py::test_both_routes_agree"
 RELAY = "tests/catalog/client/test_relay.py::test_"
-OWNERS = "tests/catalog/node/local/test_owners.py::test_"
+OWNERS = "tests/catalog/agent/local/test_owners.py::test_"
 
 
 async def do_nothing(*_):
@@ -116,7 +116,7 @@ def only_the_servers_reset_checks_with_each_call(patch):
 @caught_by(NamedTest(f"{DIRECT}an_outage_expires_nobody_who_reconnects_slowly"))
 def outage_leaves_no_time_to_reconnect(patch):
     """Providers expire while they wait for the servers that have just returned."""
-    patch.setattr(providers.Providers, "extend_claims", do_nothing)
+    patch.setattr(providers.TtlExtender, "extend_claims", do_nothing)
 
 
 @caught_by(NamedTest(f"{DIRECT}a_provider_that_is_back_stays_while_the_others_reconnect"))

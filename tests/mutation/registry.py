@@ -17,17 +17,17 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog._agent import reconcile
+from catalog._agent.local import anti_entropy
+from catalog._agent.local.anti_entropy import AntiEntropy
+from catalog._agent.local.sync_interval import SyncInterval
+from catalog._agent.reconciler import Reconciler
+from catalog._calls.query_cache import CacheEntry
+from catalog._calls.read_options import Consistency
+from catalog._calls.servers import Results, Servers, nothing
 from catalog._client.locks import Lease, LiveSession
 from catalog._client.subscriptions import BaseSubscription
 from catalog._cluster import leader_task
-from catalog._node import reconcile
-from catalog._node.local import anti_entropy
-from catalog._node.local.anti_entropy import AntiEntropy
-from catalog._node.local.sync_interval import SyncInterval
-from catalog._node.reconciler import Reconciler
-from catalog._node.servers.copies import CacheEntry
-from catalog._node.servers.options import Consistency
-from catalog._node.servers.servers import Results, Servers, nothing
 from catalog._registry import calls
 from catalog._registry.keys.part import Keys
 from catalog._registry.services import tables
@@ -185,9 +185,7 @@ def failed_transaction_not_undone(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@caught_by(
-    named("node/servers/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]")
-)
+@caught_by(named("calls/test_queries.py::test_a_server_runs_the_validators_of_the_arguments[c1]"))
 def arguments_not_validated(patch: pytest.MonkeyPatch) -> None:
     """A server logs values that no constructor would accept."""
     patch.setattr("catalog._registry.base.validate", lambda _: None)
@@ -236,7 +234,7 @@ def work_outlives_its_term(patch: pytest.MonkeyPatch) -> None:
 
 
 @caught_by(
-    named("node/servers/test_copies.py::test_a_reader_confirms_the_leader_before_it_shares_a_watch")
+    named("calls/test_query_cache.py::test_a_reader_confirms_the_leader_before_it_shares_a_watch")
 )
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
@@ -247,9 +245,7 @@ def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Servers, "read", mutated)
 
 
-@caught_by(
-    named("node/servers/test_lagging_server.py::test_readers_learn_that_no_server_is_current")
-)
+@caught_by(named("calls/test_lagging_server.py::test_readers_learn_that_no_server_is_current"))
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
     """Stale results report an age of zero."""
     look = Servers.read_stale_with_age
@@ -299,16 +295,16 @@ def ended_topic_loses_its_index(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tables, "note_end", forget)
 
 
-@caught_by(named("node/servers/test_copies.py::test_readers_share_one_watch_and_wake_in_batches"))
+@caught_by(named("calls/test_query_cache.py::test_readers_share_one_watch_and_wake_in_batches"))
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog._cluster.turns.TURNS_MAX", sys.maxsize)
+    patch.setattr("catalog._cluster.fairness.TURNS_MAX", sys.maxsize)
 
 
-@caught_by(named("cluster/test_turns.py::test_rounds_are_short_only_while_the_process_is_slow"))
+@caught_by(named("cluster/test_fairness.py::test_rounds_are_short_only_while_the_process_is_slow"))
 def slow_rounds_keep_their_size(patch: pytest.MonkeyPatch) -> None:
     """A server that is short of CPU time serves its clients instead of answering Raft."""
-    patch.setattr("catalog._cluster.turns.SLOW_ROUND_SECONDS", sys.maxsize)
+    patch.setattr("catalog._cluster.fairness.SLOW_ROUND_SECONDS", sys.maxsize)
 
 
 @caught_by(named("cluster/rpc/test_codec.py::test_tags_are_refused_before_they_are_decoded"))
@@ -329,9 +325,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@caught_by(
-    named("node/servers/test_lagging_server.py::test_a_subscription_fails_over_to_another_server")
-)
+@caught_by(named("calls/test_lagging_server.py::test_a_subscription_fails_over_to_another_server"))
 def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
     """A copy stays with its server while that is behind, and takes its silence for no change."""
     patch.setattr(
@@ -342,7 +336,7 @@ def copy_misses_a_change(patch: pytest.MonkeyPatch) -> None:
 
 @caught_by(
     named(
-        "node/servers/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
+        "calls/test_watches.py::test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_up"
     )
 )
 def watch_returns_to_a_lagging_replica(patch: pytest.MonkeyPatch) -> None:
@@ -369,7 +363,7 @@ def copy_keeps_an_old_value(patch: pytest.MonkeyPatch) -> None:
 
 # --- registrations and gossip -----------------------------------------------------------------
 
-ANTI_ENTROPY = "node/local/test_anti_entropy.py::test_"
+ANTI_ENTROPY = "agent/local/test_anti_entropy.py::test_"
 
 
 @caught_by(named(f"{ANTI_ENTROPY}a_crash_between_disk_and_catalog_leaves_no_zombie"))
@@ -402,7 +396,7 @@ def sync_keeps_removed_checks(patch: pytest.MonkeyPatch) -> None:
 
 
 @caught_by(
-    named("node/test_reconcile.py::test_a_failed_member_turns_critical_and_keeps_its_services")
+    named("agent/test_reconcile.py::test_a_failed_member_turns_critical_and_keeps_its_services")
 )
 def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
     """A server leaves a node critical that gossip has found alive again."""

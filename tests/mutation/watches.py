@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from catalog._agent.access.control import AccessControl
+from catalog._calls.lookup_deltas import SentLookups
 from catalog._cluster.rpc.shared_calls import SharedCalls
-from catalog._node.access.control import AccessControl
-from catalog._node.lookup_codec.deltas import SentLookups
 from quorum._client.core.client import ClientCore
 from quorum._objects.rows import Patch
 from quorum._replica.queries import QueryRunner

@@ -29,9 +29,9 @@ from catalog.parts import Keys, PutKey, ScriptCheck, Tokens
 from quorum.batteries import Counter
 from quorumkit import log_event
 from quorumkit._tls.secret import new_secret
+from tests.catalog.agent.access.conftest import QUICK, ROOT, create
 from tests.catalog.cluster.config.test_tls import tls_of
 from tests.catalog.conftest import agents, eventually, issue, registry_type, unused_address
-from tests.catalog.node.access.conftest import QUICK, ROOT, create
 from tests.project.test_credentials import CLUSTER, completes_handshake
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.net.test_tls import ROLE, Issuer

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog._node.lookups import Lookups
+from catalog._agent.lookups import Lookups
 from catalog._registry.services.checks import Status
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from catalog import Consistency
-from catalog._node import lookups
-from catalog._node.local.writer import NodeWriter
+from catalog._agent import lookups
+from catalog._agent.local.writer import NodeWriter
 from catalog._registry.access.authorizer import CheckedCaller
 from tests.simulation.registry import outages
 

@@ -27,7 +27,7 @@ ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
 
 
 def http_check() -> object:
-    probes = import_module("catalog._node.local.probes")
+    probes = import_module("catalog._agent.local.probes")
     return trio.run(probes.get, probes.HttpCheck("http://127.0.0.1/"), None)
 
 
@@ -43,7 +43,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("metrics", lambda: import_module("quorum.metrics")),
     ("metrics", lambda: import_module("quorum.program._monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
-    ("metrics", lambda: import_module("catalog._node.metrics")),
+    ("metrics", lambda: import_module("catalog._agent.metrics")),
     ("plot", lambda: import_module("quorum._cli.bench_harness.show").plot_file("rates.png")),
 ]
 

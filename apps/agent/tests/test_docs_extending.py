@@ -21,7 +21,7 @@ from random import Random
 
 import trio
 from catalog import AgentConfig, Service, open_catalog
-from catalog._node.local.probes import PROBES
+from catalog._agent.local.probes import PROBES
 from catalog._registry.services.checks import UnixCheck
 from catalog_agent.cli import main
 from catalog_agent.cli.config_file import CHECKS
@@ -61,9 +61,9 @@ def edits() -> list[tuple[str, str, str]]:
         ("../quorum/_core/election.py", "    state.role = Role.FOLLOWER if pre_vote", rule),
         ("_registry/services/checks.py", "Check: TypeAlias", f"{check}\n\n"),
         ("_registry/services/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
-        ("_node/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
-        ("_node/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
-        ("_node/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
+        ("_agent/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
+        ("_agent/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
+        ("_agent/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
         ("../catalog_agent/http/status.py", "async def leader(", f"{endpoint}\n\n"),
         ("../catalog_agent/http/app.py", '    "status/leader"', route),
         ("../catalog_agent/cli/queries.py", "async def members(", f"{command}\n\n"),

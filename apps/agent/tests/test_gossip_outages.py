@@ -14,7 +14,7 @@ from catalog_agent.dns.server import DnsServer
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
-from tests.catalog.node.gossip_services.test_outages import WEB, cluster, pair
+from tests.catalog.agent.gossip_services.test_outages import WEB, cluster, pair
 
 __all__ = ["cluster", "pair"]  # fixtures
 

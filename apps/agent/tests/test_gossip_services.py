@@ -11,8 +11,8 @@ import httpx
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
+from tests.catalog.agent.gossip_services.test_gossip_services import finds, pair
 from tests.catalog.conftest import TEST_TIMEOUT
-from tests.catalog.node.gossip_services.test_gossip_services import finds, pair
 
 __all__ = ["pair"]  # fixtures
 

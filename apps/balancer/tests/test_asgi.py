@@ -25,7 +25,7 @@ from catalog import (
     TtlCheck,
     blocking,
 )
-from catalog._node.local.persistence import REGISTRATIONS
+from catalog._agent.local.persistence import REGISTRATIONS
 from catalog.lowlevel import Registrar
 from catalog_balancer import Registered, asgi
 from quorumkit import free_ports

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from catalog._calls.read_options import Following, ReadOptions
 from catalog._client.base import BaseCatalog
 from catalog._client.subscriptions import BaseSubscription
-from catalog._node.servers.options import Following, ReadOptions
 from catalog._registry.calls import Reply
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyChange, KeyValue

@@ -1,6 +1,6 @@
 """A program's renewals and first registration, over the connection that `connect` has opened.
 
-A server writes them for the program; see `catalog._node.relay`. If it answers that it has done
+A server writes them for the program; see `catalog._agent.relay`. If it answers that it has done
 nothing, the caller sends the ordinary command, for which `quorum` opens a second connection.
 
 Slowness is never a reason for that. A renewal waits as long as its server answers pings and has a
@@ -19,13 +19,13 @@ from typing import Any, Final
 import trio
 from attrs import Factory, define
 
+from catalog._calls.protocol import RENEWALS_MAX, STAY_SECONDS_MAX, Relay
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.errors import AgentSilent, Unreachable
 from catalog._cluster.rpc.offers import AgentCall, call_of
-from catalog._node.relay import RENEWALS_MAX, STAY_SECONDS_MAX, Relay
 from catalog._registry.instance_rules import BLOCK_TTL_SECONDS, Receipt
-from catalog._registry.kept import Holder
 from catalog._registry.kept_instance import Renewal, Report
+from catalog._registry.kept_rows import Holder
 from catalog._registry.services.values import Service
 from catalog.errors import (
     Indeterminate,

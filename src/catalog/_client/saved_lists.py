@@ -28,7 +28,7 @@ import trio
 import quorum
 from catalog._cluster.log import log_event
 from catalog._cluster.rpc.identity import ClusterIdentity
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.values import Instance
 from quorumkit._durable_files import write_durably
 from quorumkit._net.strict_cbor import load_message

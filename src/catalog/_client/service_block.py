@@ -12,7 +12,7 @@ import trio
 from catalog._client.base import BaseCatalog
 from catalog._client.desired import Desired
 from catalog._client.late_start import LateStart
-from catalog._client.registered import Definition, Listing, new_listing, new_rank
+from catalog._client.registered import DesiredService, Listing, new_listing, new_rank
 from catalog._registry.services.values import Service
 from quorumkit._tasks.backoff import pauses
 from quorumkit._tasks.nursery import background_task
@@ -31,13 +31,13 @@ class BlockClaim(Protocol):
     is_revoked: bool
     """True once the registry has said that it was deregistered. Only `define` undoes that."""
 
-    async def define(self, definition: Definition) -> int:
+    async def define(self, definition: DesiredService) -> int:
         """Make the claim the newest, even after a deregistration, and return the index."""
 
-    async def repeat(self, definition: Definition) -> None:
+    async def repeat(self, definition: DesiredService) -> None:
         """Restore the claim if the registry lacks it. It keeps its rank."""
 
-    async def watch(self, desired: Desired[Definition]) -> None:
+    async def watch(self, desired: Desired[DesiredService]) -> None:
         """Until cancelled, tell `desired` whenever the claim must be repeated."""
 
     async def release(self) -> None:
@@ -58,7 +58,7 @@ class ServiceBlock:
         self,
         catalog: BaseCatalog,
         service: Service,
-        define_first: Callable[[ServiceBlock, Definition], Awaitable[int]],
+        define_first: Callable[[ServiceBlock, DesiredService], Awaitable[int]],
     ) -> None:
         self.claim: BlockClaim | None = None
         """`None` until an agent has said whether the service belongs to it."""
@@ -66,7 +66,7 @@ class ServiceBlock:
         self._define_first = define_first
         self._desired = Desired(
             f"service {service.id!r}",
-            Definition(catalog, service, new_rank()),
+            DesiredService(catalog, service, new_rank()),
             self._write,
             partial(pauses, *REGISTER_PAUSE_SECONDS, catalog.random),
         )
@@ -105,13 +105,13 @@ class ServiceBlock:
     async def define(self, catalog: BaseCatalog, service: Service) -> int:
         """Change the definition, and return the index. After an outage, it is written later."""
         rank = max(new_rank(), self._desired.value.rank + 1)  # the clock may have been set back
-        await self._desired.update(Definition(catalog, service, rank))
+        await self._desired.update(DesiredService(catalog, service, rank))
         return self._index
 
     def _is_connected(self) -> bool:
         return self.claim is not None and self.claim.was_written and self.claim.is_connected
 
-    async def _write(self, definition: Definition, /, *, is_update: bool) -> None:
+    async def _write(self, definition: DesiredService, /, *, is_update: bool) -> None:
         if self.claim is None or not self.claim.was_written:
             self._index = await self._define_first(self, definition)
         elif is_update:

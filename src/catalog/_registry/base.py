@@ -8,12 +8,12 @@ from attrs import Factory, define
 
 import quorum
 from catalog._cluster.callers import MANAGE, Need, needs_of
-from catalog._cluster.unchecked import validate
+from catalog._cluster.validation import validate
 from catalog._registry.access.part import Tokens
 from catalog._registry.indexes import Indexes
-from catalog._registry.kept import Holders, KeptTable
-from catalog._registry.listing import TableListing
+from catalog._registry.kept_rows import Holders, KeptTable
 from catalog._registry.settings import Settings
+from catalog._registry.table_listing import TableListing
 from catalog.errors import Denied
 from quorum.batteries import Table
 

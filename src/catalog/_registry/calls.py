@@ -11,7 +11,7 @@ from attrs import frozen
 
 import quorum
 from catalog._cluster.callers import Caller
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog.errors import ConfigError, Refusal, Refused
 
 T = TypeVar("T")

@@ -1,7 +1,7 @@
 """What each call does to an instance, and what consumers then see.
 
 These are the only rules for instances. An agent applies them to its own services
-(`catalog._node.local.registrations`), and the servers to those of providers without an agent
+(`catalog._agent.local.registrations`), and the servers to those of providers without an agent
 (`catalog._registry.kept_services`). Each side adds only its evidence of life, storage and tokens.
 
     record = InstanceRecord().define(Claim(web, owner="worker 1"))
@@ -24,7 +24,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.values import Service
 from catalog.errors import NotRegistered

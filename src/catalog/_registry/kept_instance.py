@@ -11,7 +11,7 @@ from uuid import UUID, uuid5
 
 from attrs import Factory, evolve, field, frozen
 
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import registry
 from catalog._registry.instance_rules import (
     BLOCK_TTL_SECONDS,
@@ -21,7 +21,7 @@ from catalog._registry.instance_rules import (
     place_of,
     resets_tags,
 )
-from catalog._registry.kept import PartRow
+from catalog._registry.kept_rows import PartRow
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import UNKNOWN_SERVICE, Services
 from catalog._registry.services.tables import InstanceRow

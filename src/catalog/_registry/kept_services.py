@@ -6,7 +6,7 @@ to `Services` like any other, on a node that stands for its address and has no g
 reader needs to know of this part, and no server's failure concerns the instance.
 
 The provider's side is `catalog._client.kept_services`, and the servers' own work is in
-`catalog._node.providers`.
+`catalog._agent.kept_services`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from catalog._registry.instance_rules import (
     process_of,
     takes_address,
 )
-from catalog._registry.kept import Holder, KeptTable, PartRow
 from catalog._registry.kept_instance import (
     DOWN_SECONDS,
     EXPIRED,
@@ -48,6 +47,7 @@ from catalog._registry.kept_instance import (
     services_part,
     ttl_name,
 )
+from catalog._registry.kept_rows import Holder, KeptTable, PartRow
 from catalog._registry.kept_services_0_11 import OldClaim, OldKeptServices
 from catalog._registry.services.part import UNKNOWN_CHECK, need_to_change
 from catalog._registry.services.tables import InstanceRow
@@ -241,7 +241,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         claim = instance.record.claim_of(owner)
         return claim if claim and written_at in (0, self.blocks[owner].written_at) else None
 
-    # What a server writes for providers; see `catalog._node.relay`. No session orders these
+    # What a server writes for providers; see `catalog._agent.relay`. No session orders these
     # commands among the provider's own, so each must be harmless if it arrives late.
 
     @needs(_permissions_to_begin)

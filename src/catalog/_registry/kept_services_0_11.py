@@ -15,7 +15,7 @@ from operator import attrgetter
 from attrs import Factory, define, evolve, frozen
 
 import quorum
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import now
 from catalog._registry.instance_rules import (
     BLOCK_TTL_SECONDS,
@@ -24,7 +24,6 @@ from catalog._registry.instance_rules import (
     InstanceRecord,
     Overrides,
 )
-from catalog._registry.kept import Holder, KeptTable, PartRow
 from catalog._registry.kept_instance import (
     OVERRIDES_SECONDS,
     Block,
@@ -38,6 +37,7 @@ from catalog._registry.kept_instance import (
     services_part,
     ttl_of,
 )
+from catalog._registry.kept_rows import Holder, KeptTable, PartRow
 from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.tables import InstanceRow
 from catalog._registry.services.values import CheckState, Service, maintenance_check

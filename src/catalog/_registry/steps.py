@@ -13,7 +13,7 @@ from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog._cluster.callers import ANY_WRITE, READ, Need, needs_of
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import check_cas, registry
 from catalog._registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write

@@ -24,7 +24,10 @@ from attrs import define, evolve, field
 import quorum
 import quorum.storage
 import rumor
-from catalog._client.agent import Agent, LeaderWork, for_node
+from catalog._agent.agent import Agent, LeaderWork, for_node
+from catalog._agent.compose import compose
+from catalog._agent.raft_server import RunningServer
+from catalog._agent.running import NodeOptions
 from catalog._client.api import Client, start_client
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.bootstrap import BootstrapState
@@ -32,12 +35,9 @@ from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig
 from catalog._cluster.data_directory import DataDirectory
 from catalog._cluster.rpc.handshake import Handshake
-from catalog._node.compose import compose
-from catalog._node.raft_server import RunningServer
-from catalog._node.running import NodeOptions
 from catalog._registry.base import BaseRegistry
 from catalog._registry.standard import Registry
-from catalog.testing._network import Network, Transports
+from catalog.testing._network import SimulatedNetwork, Transports
 from quorum.testing import simulate_crash
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._simulation.scheduling import without_threads
@@ -106,7 +106,7 @@ class Cluster:
         self._random = random
         self._configure = configure
         self._application = application
-        self._network = Network(Random(random.getrandbits(64)))
+        self._network = SimulatedNetwork(Random(random.getrandbits(64)))
         self._seeds = {name: self._network.add(name) for name in voters}
         self._machines: dict[str, _Machine] = {}
 

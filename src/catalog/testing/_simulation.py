@@ -11,7 +11,7 @@ import trio
 from attrs import frozen
 
 import quorum
-from catalog._client.agent import Agent, LeaderWork
+from catalog._agent.agent import Agent, LeaderWork
 from catalog._registry.standard import Registry
 from catalog.errors import Indeterminate, RowLost, SessionLost, Unavailable
 from catalog.testing._cluster import Cluster, Configure, MakeRegistry, open_cluster

@@ -12,11 +12,11 @@ import trio
 import trio.testing
 
 from catalog import Client, QuorumError, Service
+from catalog._calls.lookup_deltas import LOOKUP_DELTAS
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._cluster.rpc.network import join_streams
-from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
 from catalog.testing import Cluster
 from quorumkit import background_tasks, parse_address
 

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from catalog.testing import open_cluster
-from catalog.testing._network import Network
+from catalog.testing._network import SimulatedNetwork
 from tests.catalog.jobs import Jobs
 
 HANDSHAKE_SECONDS = 1.2
@@ -20,7 +20,7 @@ class Located(Jobs):
 async def test_callers_leave_an_isolated_near_server_and_its_program_returns(
     autojump_clock, monkeypatch
 ):
-    connect = Network._connect
+    connect = SimulatedNetwork._connect
 
     async def connect_slowly(network, source, address):
         await trio.sleep(0 if address == near_address else HANDSHAKE_SECONDS)
@@ -35,7 +35,7 @@ async def test_callers_leave_an_isolated_near_server_and_its_program_returns(
     async with open_cluster(Located) as cluster:
         near = next(name for name in ("s1", "s2") if not cluster.nodes[name].raft.is_leader)
         near_address = (await cluster.nodes[near].info())["address"]
-        monkeypatch.setattr(Network, "_connect", connect_slowly)
+        monkeypatch.setattr(SimulatedNetwork, "_connect", connect_slowly)
         agent = await cluster.start("c2")
         async with cluster.connect(near) as program:
             assert await settles_at_near_server()

@@ -44,8 +44,8 @@ async def test_a_lock_is_taken_over_after_its_holder_has_stopped(
 
 async def test_a_long_ttl_outlasts_a_node_that_gossip_has_forgotten(autojump_clock, monkeypatch):
     """The server restarts during the partition. It deregisters the node after the session's end."""
-    monkeypatch.setattr("catalog._node.raft_server.GRACE_SECONDS", 2)
-    monkeypatch.setattr("catalog._node.reconciler.RECONCILE_SECONDS", 2)
+    monkeypatch.setattr("catalog._agent.raft_server.GRACE_SECONDS", 2)
+    monkeypatch.setattr("catalog._agent.reconciler.RECONCILE_SECONDS", 2)
     async with open_site() as cluster, trio.open_nursery() as nursery:
         await nursery.start(hold, cluster.nodes["c1"].lock("job", ttl=20, lock_delay=0))
         cluster.partition("c1")

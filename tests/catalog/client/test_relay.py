@@ -30,7 +30,7 @@ from catalog import (
     Unavailable,
     needs,
 )
-from catalog._node.relay import Relay
+from catalog._agent.relay import Relay
 from catalog._registry.kept_instance import Renewal, Report
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Token, Tokens
@@ -445,8 +445,8 @@ async def test_an_output_that_cannot_be_encoded_does_not_end_the_connection(auto
 
 async def test_a_server_holds_a_limited_number_of_renewals(autojump_clock, monkeypatch):
     """Those of a caller that has given up count until they are written."""
-    monkeypatch.setattr("catalog._node.relay.RENEWALS_MAX", 2)
-    monkeypatch.setattr("catalog._node.relay.PENDING_RENEWALS_MAX", 3)
+    monkeypatch.setattr("catalog._agent.relay.RENEWALS_MAX", 2)
+    monkeypatch.setattr("catalog._agent.relay.PENDING_RENEWALS_MAX", 3)
     async with open_site() as (cluster, programs):
         await programs.provide(evolve(CHECKED, checks=[TtlCheck(60, status=Status.PASSING)]))
         server, renewal = cluster.nodes["s1"], Renewal(KEY, "", 0, Status.PASSING, "")

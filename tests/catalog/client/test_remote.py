@@ -10,9 +10,9 @@ import trio
 from attrs import evolve
 
 from catalog import Consistency, NoServers, Service
+from catalog._agent.local.registrar import Registrar
 from catalog._client.remote import WATCH_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
-from catalog._node.local.registrar import Registrar
 from catalog._registry.keys.part import Keys
 from catalog.errors import Denied
 from catalog.operator import AgentStatus, Operator

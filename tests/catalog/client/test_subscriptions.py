@@ -11,9 +11,9 @@ import trio
 from attrs import evolve
 from trio.testing import wait_all_tasks_blocked
 
+from catalog._calls.servers import Results, Servers
 from catalog._client import subscriptions
 from catalog._client.subscriptions import Subscribing, Subscription
-from catalog._node.servers.servers import Results, Servers
 from catalog._registry.calls import Reply
 from catalog._registry.keys.values import KeyChange
 from catalog._registry.services.part import Services

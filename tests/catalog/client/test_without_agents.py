@@ -31,7 +31,7 @@ from catalog import (
     TcpCheck,
     TtlCheck,
 )
-from catalog._node import providers
+from catalog._agent import kept_services as providers
 from catalog._registry import kept_services
 from catalog.lowlevel import Servers
 from catalog.parts import KeptServices, Policy, Services, Token, Tokens

@@ -171,7 +171,7 @@ def test_a_client_agent_does_not_load_raft():
         "quorum._calls.retry",
         "quorum._calls.session",
     }
-    code = "import sys, catalog._client.open_catalog; print(*sys.modules)"
+    code = "import sys, catalog._agent.open_catalog; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert needed >= {

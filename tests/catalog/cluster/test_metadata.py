@@ -7,9 +7,9 @@ from importlib.metadata import version
 import pytest
 from attrs import evolve
 
+from catalog._agent.reconcile import node_of
 from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
-from catalog._node.reconcile import node_of
 from catalog._registry.services.values import Node
 from catalog.errors import ProtocolError
 from catalog.operator import Membership

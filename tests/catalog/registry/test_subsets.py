@@ -110,7 +110,7 @@ async def test_a_bug_in_the_agents_own_work_is_not_taken_for_a_missing_part(
     def broken(*_, **__):
         raise TypeError("a bug")
 
-    monkeypatch.setattr("catalog._node.local.anti_entropy.difference", broken)
+    monkeypatch.setattr("catalog._agent.local.anti_entropy.difference", broken)
     with pytest.raises(TypeError, match="a bug"):
         async with open_cluster(OnlyServices, servers=1, clients=0):
             await trio.sleep(30)

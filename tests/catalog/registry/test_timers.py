@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 import quorum
 from catalog._registry.base import BaseRegistry
-from catalog._registry.kept import KeptTable
+from catalog._registry.kept_rows import KeptTable
 from tests.catalog.stores import Store
 
 

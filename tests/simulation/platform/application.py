@@ -9,7 +9,7 @@ from attrs import Factory, define, evolve, frozen
 
 import quorum
 from catalog import Agent, BaseRegistry
-from catalog._client.agent import LeaderWork
+from catalog._agent.agent import LeaderWork
 from quorum.batteries import Table
 
 PORT = 80

@@ -2,7 +2,7 @@
 
     python -m tests.simulation registry --seeds 20
 
-It runs the agents as `catalog._node.compose` assembles them, each in a trio loop with its own
+It runs the agents as `catalog._agent.compose` assembles them, each in a trio loop with its own
 clock, over a network in memory. `world` explains why. `invariants` and `chaos` list the properties
 that are checked. `agentless` is a second scenario, for programs that have no agent, and
 `kept_rows` a third, for rows that change during outages.

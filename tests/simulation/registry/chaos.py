@@ -34,9 +34,9 @@ from attrs import define, evolve, field
 import quorum
 import rumor
 from catalog import AgentConfig, Subscription
+from catalog._agent.local.difference import catalog_state_of, difference
 from catalog._cluster.config.agent import Tuning as AgentTuning
 from catalog._cluster.config.autopilot import AutopilotConfig
-from catalog._node.local.difference import catalog_state_of, difference
 from catalog._registry.services.checks import Status
 from quorum._config import Tuning
 from quorumkit._net.addresses import format_address

@@ -34,7 +34,7 @@ from typing import Any
 from attrs import define, field, frozen
 
 import quorum
-from catalog._node.servers.servers import OUTAGE_SECONDS
+from catalog._calls.servers import OUTAGE_SECONDS
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyValue
 from catalog._registry.services.part import Services

@@ -34,11 +34,11 @@ from attrs import define, evolve, field
 
 import quorum
 from catalog import Client, Instance, QuorumError, Registry, Service, SessionLost, Status, TtlCheck
+from catalog._calls.lookup_deltas import LOOKUP_DELTAS
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
-from catalog._node.lookup_codec.deltas import LOOKUP_DELTAS
-from catalog._registry.kept import Holders
+from catalog._registry.kept_rows import Holders
 from catalog._registry.kept_services import KeptServices
 from quorumkit._net.addresses import parse_address
 from quorumkit._tasks.nursery import background_tasks

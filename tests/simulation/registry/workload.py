@@ -18,9 +18,9 @@ import trio
 from attrs import define, field
 
 from catalog import Subscription
+from catalog._calls.read_options import CURRENT, Consistency, ReadOptions
+from catalog._calls.servers import OUTAGE_SECONDS
 from catalog._client.key_subscription import KeySubscription
-from catalog._node.servers.options import CURRENT, Consistency, ReadOptions
-from catalog._node.servers.servers import OUTAGE_SECONDS
 from catalog._registry.keys.part import Keys
 from catalog._registry.keys.values import KeyValue
 from catalog._registry.services.checks import TtlCheck

@@ -1,6 +1,6 @@
 """The agent's calls, HTTP endpoints and DNS names, with the permissions that they need.
 
-They continue `tests.catalog.node.access.cases`, which explains the notation.
+They continue `tests.catalog.agent.access.cases`, which explains the notation.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from catalog_agent.features.queries import (
     QueryService,
 )
 from catalog_agent.features.restores import Restores
-from tests.catalog.node.access.cases import (
+from tests.catalog.agent.access.cases import (
     ANONYMOUS,
     ID,
     NOBODY,

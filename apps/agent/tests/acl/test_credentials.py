@@ -7,8 +7,8 @@ from catalog_agent.features.queries import (
     PreparedQuery,
     QueryService,
 )
-from tests.catalog.node.access.conftest import ROOT
-from tests.catalog.node.access.test_credentials import SECRET, WEB
+from tests.catalog.agent.access.conftest import ROOT
+from tests.catalog.agent.access.test_credentials import SECRET, WEB
 
 
 async def test_a_reader_of_the_history_sees_no_credentials(agent, make_token, eventually):

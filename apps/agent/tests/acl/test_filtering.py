@@ -13,8 +13,8 @@ from catalog import Service, Status, TtlCheck
 from catalog._cluster.callers import MANAGE, needs_of
 from catalog_agent.registry import AgentRegistry
 from quorum.batteries import Table
-from tests.catalog.node.access.conftest import ROOT
-from tests.catalog.node.access.test_anonymous import parts_of
+from tests.catalog.agent.access.conftest import ROOT
+from tests.catalog.agent.access.test_anonymous import parts_of
 
 __all__ = ["root", "web"]
 

@@ -15,7 +15,7 @@ from attrs import define
 
 from apps.agent.tests.acl import cases
 from catalog import Registry, connect
-from catalog._node.access.agent_tokens import AgentToken, AgentTokens
+from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
 from catalog_agent.dns.server import serve_dns
 from catalog_agent.dns.token import for_dns
 from catalog_agent.features.events import UserEvents
@@ -26,8 +26,8 @@ from catalog_agent.http import disabled
 from catalog_agent.http.app import ROUTES, build_app, pattern_of
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import AgentRegistry
-from tests.catalog.node.access.test_anonymous import parts_of
-from tests.catalog.node.access.test_model import Model, World, leaks, start
+from tests.catalog.agent.access.test_anonymous import parts_of
+from tests.catalog.agent.access.test_model import Model, World, leaks, start
 
 CALLS = [(call, needs) for needs, some in cases.CALLS.items() for call in some]
 LINES = [

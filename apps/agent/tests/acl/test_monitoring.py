@@ -8,7 +8,7 @@ from catalog._registry.services.values import Node, Service
 from catalog._registry.sessions.part import Sessions
 from catalog._registry.sessions.values import SessionRecord
 from catalog_agent.features.history import History, Overviews, Problem
-from tests.catalog.node.access.cases import case
+from tests.catalog.agent.access.cases import case
 
 
 async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):

@@ -18,7 +18,7 @@ from catalog_agent import snapshots
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import AgentRegistry, add_features
-from tests.catalog.node.access.conftest import QUICK, ROOT
+from tests.catalog.agent.access.conftest import QUICK, ROOT
 
 
 @pytest.mark.long

@@ -25,7 +25,7 @@ from catalog_agent.features.queries import (
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import AgentRegistry, add_features
-from tests.catalog.node.access.test_outages import (
+from tests.catalog.agent.access.test_outages import (
     AGENT,
     OWN_NODE,
     READ_NODES,

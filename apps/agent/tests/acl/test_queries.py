@@ -17,9 +17,9 @@ from catalog_agent.features.queries import (
     QueryExecution,
     QueryService,
 )
-from tests.catalog.node.access.conftest import ROOT
-from tests.catalog.node.access.test_authorizer import INSTANCES
-from tests.catalog.node.access.test_operations import has_node
+from tests.catalog.agent.access.conftest import ROOT
+from tests.catalog.agent.access.test_authorizer import INSTANCES
+from tests.catalog.agent.access.test_operations import has_node
 
 
 async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):

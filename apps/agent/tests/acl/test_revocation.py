@@ -18,7 +18,7 @@ from catalog_agent.features.events import UserEvents
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import AgentRegistry, add_features
-from tests.catalog.node.access.test_revocation import POLICY, REVOCATIONS, TOKEN
+from tests.catalog.agent.access.test_revocation import POLICY, REVOCATIONS, TOKEN
 
 
 @pytest.fixture

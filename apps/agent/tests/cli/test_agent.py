@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck
-from catalog._node.reconcile import SERVERS
+from catalog._agent.reconcile import SERVERS
 from catalog_agent.cli import main
 from catalog_agent.registry import open_agent
 from quorumkit import free_ports

@@ -8,9 +8,9 @@ import pytest
 from attrs import evolve
 
 import rumor
+from catalog._agent.local.registrar import Registrar
 from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.config.autopilot import AutopilotConfig
-from catalog._node.local.registrar import Registrar
 from catalog._registry.services.checks import HttpCheck, TtlCheck
 from catalog._registry.services.values import Service
 from catalog.errors import ConfigError

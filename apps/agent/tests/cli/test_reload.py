@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog._node.reconcile import SERVERS
+from catalog._agent.reconcile import SERVERS
 from catalog.operator import AgentControl
 from quorumkit import free_ports
 from quorumkit._tls.secret import new_secret

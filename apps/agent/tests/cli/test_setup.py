@@ -106,7 +106,7 @@ def test_a_query_does_not_import_the_servers(unused_address):
         [*line, "--agent", unused_address], capture_output=True, text=True, check=False
     )
     modules = {row.rpartition("|")[2].strip() for row in done.stderr.splitlines()}
-    heavy = {"quorum._core.raft", "rumor._core.swim", "catalog._node.running"}
+    heavy = {"quorum._core.raft", "rumor._core.swim", "catalog._agent.running"}
     assert {"trio"} == modules & {"trio", *heavy}
 
 

@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from catalog import ReadOptions
+from catalog._agent.lookups import Lookups
 from catalog._cluster.config.agent import AgentConfig
-from catalog._node.lookups import Lookups
 from catalog_agent.http.app import build_app
 from catalog_agent.http.endpoint import Site
 from catalog_agent.registry import open_agent

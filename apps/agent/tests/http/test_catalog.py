@@ -7,8 +7,8 @@ from uuid import UUID
 import pytest
 import trio
 
-from catalog._node.lookups import Lookups
-from catalog._node.reconcile import SERVERS
+from catalog._agent.lookups import Lookups
+from catalog._agent.reconcile import SERVERS
 
 CATALOG_SERVICE = {
     "ID",

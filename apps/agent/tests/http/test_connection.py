@@ -9,7 +9,7 @@ import pytest
 import trio
 from starlette.responses import Response
 
-from catalog._cluster.turns import TURNS_MAX
+from catalog._cluster.fairness import TURNS_MAX
 from catalog_agent.http.connection import IDLE_SECONDS, Connection, DirectStream
 
 REQUEST = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"

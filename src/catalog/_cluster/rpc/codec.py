@@ -11,7 +11,7 @@ from attrs import frozen
 
 import quorum
 from catalog._cluster.rpc.offers import AgentCall, Offer, not_offered
-from catalog._cluster.unchecked import validate
+from catalog._cluster.validation import validate
 from catalog.errors import ProtocolError
 from quorumkit._net.strict_cbor import load_message
 

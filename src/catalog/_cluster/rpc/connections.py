@@ -19,6 +19,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import trio
 from attrs import Factory, define
 
+from catalog._cluster.fairness import take_turn
 from catalog._cluster.log import log_event
 from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.channel import (
@@ -36,7 +37,6 @@ from catalog._cluster.rpc.errors import AgentSilent, ConnectionLost, Unreachable
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
-from catalog._cluster.turns import take_turn
 from catalog.errors import NoServers, QuorumError
 from quorumkit._dialer import Dialer, DialError, on_trio
 from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN

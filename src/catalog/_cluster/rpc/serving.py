@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from catalog._cluster.config.tls import check_role
+from catalog._cluster.fairness import Turns, current_turns, take_turn
 from catalog._cluster.log import log_event
 from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.channel import (
@@ -35,7 +36,6 @@ from catalog._cluster.rpc.errors import failure_of
 from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, HandshakeAborted, Hello, refuse
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, Offers
 from catalog._cluster.rpc.shared_calls import Outcome, Result, SharedCall, SharedCalls
-from catalog._cluster.turns import Turns, current_turns, take_turn
 from catalog.errors import Overloaded, ProtocolError, QuorumError
 from quorumkit._errors import first_error
 from quorumkit._net.handshakes import Handshakes

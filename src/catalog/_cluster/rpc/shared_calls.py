@@ -12,9 +12,9 @@ from typing import Any, NamedTuple, TypeAlias
 import trio
 from attrs import Factory, define
 
+from catalog._cluster.fairness import take_turn
 from catalog._cluster.rpc.channel import Frame
 from catalog._cluster.rpc.offers import AgentCall
-from catalog._cluster.turns import take_turn
 
 
 class Result(NamedTuple):

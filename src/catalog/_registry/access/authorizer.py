@@ -14,7 +14,7 @@ from attrs import Factory, define, field
 
 from catalog._cluster.callers import ANY_WRITE, READ, Access, Caller, Need
 from catalog._cluster.log import log_event
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.access.audit import Audit, Request
 from catalog._registry.access.filtering import visible
 from catalog._registry.access.permissions import Permissions

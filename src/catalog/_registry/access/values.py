@@ -17,7 +17,7 @@ from attrs.validators import in_, instance_of, optional
 
 from catalog._cluster.callers import HIDDEN, WRITE, Access, Caller, Need
 from catalog._cluster.config.access import AccessConfig
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.access.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.limits import check_name, check_names, check_number, check_text, clip, seconds, strings
 from quorum import Immutable

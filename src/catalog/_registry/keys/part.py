@@ -22,7 +22,7 @@ from attrs import Factory, define, frozen
 
 import quorum
 from catalog._cluster.callers import READ, WRITE, Need, needs
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import Reply, announce, check_cas, now, reply
 from catalog._registry.indexes import index_of, note_change
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write

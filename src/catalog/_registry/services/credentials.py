@@ -10,7 +10,7 @@ from typing import Final
 
 from attrs import evolve
 
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import Check, HttpCheck, ScriptCheck
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")

@@ -14,7 +14,7 @@ from attrs import define
 
 import quorum
 from catalog._cluster.callers import ANY_WRITE, WRITE, Caller, Need, needs
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import Reply, caller, check_cas, now, reply
 from catalog._registry.coordinates import nearest_first
 from catalog._registry.indexes import index_of

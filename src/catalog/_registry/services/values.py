@@ -1,7 +1,7 @@
 """Nodes, services, the states of their checks, and views of them. All are immutable.
 
 Constructors reject invalid arguments with an error that names the field. Values that were accepted
-before are read without validation, see `catalog._cluster.unchecked`.
+before are read without validation, see `catalog._cluster.validation`.
 
 Durations are in seconds, and indexes are log indexes. An instance is a service together with its
 node and the results of their checks: everything that a consumer needs to choose one.
@@ -20,7 +20,7 @@ from attrs.validators import deep_mapping, instance_of
 import quorum
 from catalog._cluster.agent_info import Role
 from catalog._cluster.callers import WRITE, Caller, Need
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import GOSSIP_CHECK, Check, Status, worst
 from catalog._registry.services.credentials import public_check
 from catalog._registry.services.limits import (

@@ -13,7 +13,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog._cluster.callers import ANY_WRITE, WRITE, Need, needs
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import Reply, announce, now, registry, reply, written
 from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import Status

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.offers import call_of
-from catalog._cluster.unchecked import evolve_unchecked
+from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.checks import HttpCheck, TtlCheck
 from catalog._registry.services.values import Service
 from catalog.errors import ProtocolError

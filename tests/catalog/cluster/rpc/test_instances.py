@@ -3,10 +3,10 @@
 import pytest
 
 from catalog import Node, Reply, Service
+from catalog._agent.lookups import Lookups
+from catalog._calls import instance_codec as instances
+from catalog._calls.lookup_deltas import ReceivedLookups, SentLookups
 from catalog._cluster.rpc.offers import call_of
-from catalog._node.lookup_codec import instances
-from catalog._node.lookup_codec.deltas import ReceivedLookups, SentLookups
-from catalog._node.lookups import Lookups
 from catalog._registry.services.values import Instance, View
 
 CALL = call_of(Lookups.lookup, ("web",), {})

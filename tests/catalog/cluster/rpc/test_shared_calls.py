@@ -14,11 +14,11 @@ from attrs import evolve
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
 from catalog import AccessConfig, Denied, Reply, Service
+from catalog._calls.lookup_deltas import ReceivedLookups, SentLookups
 from catalog._cluster.rpc.connections import Connections
 from catalog._cluster.rpc.handshake import Handshake
 from catalog._cluster.rpc.serving import Serving
 from catalog._cluster.rpc.shared_calls import SharedCalls
-from catalog._node.lookup_codec.deltas import ReceivedLookups, SentLookups
 from catalog._registry.access.authorizer import Authorizer
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Policy, Token

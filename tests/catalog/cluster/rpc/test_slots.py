@@ -9,10 +9,10 @@ import trio
 from attrs import evolve
 
 from catalog import NoServers, Service
+from catalog._agent import raft_server
 from catalog._client.remote import IDLE_SECONDS
 from catalog._cluster.rpc import serving
 from catalog._cluster.rpc.handshake import Hello
-from catalog._node import raft_server
 from catalog._registry.keys.part import Keys
 from catalog.testing import open_cluster
 from quorum.net import _client_port

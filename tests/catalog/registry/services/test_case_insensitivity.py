@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from catalog._agent.reconcile import MemberView, reconcile
 from catalog._cluster.agent_info import MemberHealth
-from catalog._node.reconcile import MemberView, reconcile
 from catalog._registry.services.checks import Status
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import Node, Service

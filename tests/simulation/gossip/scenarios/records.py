@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from catalog._node.gossip_services.records import Published
+from catalog._agent.gossip_services.records import Published
 from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.values import CheckState, Service
 from rumor._core import records as rules

@@ -22,8 +22,8 @@ from attrs import define, evolve
 
 import rumor
 from catalog import AgentConfig, QuorumError
+from catalog._agent.wan.route import Wan
 from catalog._cluster.membership import Membership
-from catalog._node.wan.route import Wan
 from quorumkit._net.addresses import format_address
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation

@@ -1,7 +1,7 @@
 """`catalog table`: the rows of the tables that an application has declared.
 
 This program does not have the row classes, so it shows rows in their wire form, by field name. See
-`catalog._registry.listing` for the permissions.
+`catalog._registry.table_listing` for the permissions.
 """
 
 from __future__ import annotations

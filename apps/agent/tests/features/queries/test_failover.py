@@ -12,9 +12,9 @@ import trio
 from attrs import define, field
 
 from catalog import Consistency, ReadOptions
+from catalog._agent.wan.view import Datacenter, WanServer
 from catalog._cluster.agent_info import Member, MemberHealth, Role
 from catalog._cluster.callers import UNRESTRICTED
-from catalog._node.wan.view import Datacenter, WanServer
 from catalog._registry.calls import Reply
 from catalog._registry.services.values import Instance, Node, Service
 from catalog.errors import NoPath

@@ -1,0 +1,110 @@
+"""Finds the tokens, policies and roles in which a secondary data centre differs from its primary.
+
+The rows are divided into buckets by key. The secondary sends a digest of each bucket, and the
+primary returns the rows of the buckets that differ. A digest covers the contents of its rows, so
+the comparison needs no history: it also works after a deletion, an election or a restore.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from operator import attrgetter
+from typing import Any, Final, TypeAlias
+from zlib import crc32
+
+from attrs import fields_dict, frozen
+
+from catalog._cluster.callers import HIDDEN
+from catalog._cluster.validation import evolve_unchecked
+from catalog._registry.access.values import AccessRows
+from catalog._registry.base import BaseRegistry
+from catalog._registry.calls import Reply
+from catalog._registry.indexes import index_of
+
+BUCKETS: Final = 256
+"""The number of buckets for each table. It is part of the protocol between data centres."""
+
+Bucket: TypeAlias = tuple[str, int]
+"""A field of `AccessRows`, and a number below `BUCKETS`."""
+Digests: TypeAlias = Mapping[Bucket, bytes]
+"""The digest of each bucket that has rows."""
+Rows: TypeAlias = dict[str, Any]
+
+
+@frozen
+class Difference:
+    """The buckets in which a copy differs, and all rows that the primary has in them."""
+
+    buckets: tuple[Bucket, ...]
+    rows: AccessRows
+
+
+class Comparer:
+    """The queries that compare digests. A server runs them on its own replica."""
+
+    def __init__(self) -> None:
+        self._last_digests: dict[Bucket, tuple[Rows, bytes]] = {}
+        """The rows that each bucket had last time, and their digest."""
+
+    def digests(self, registry: BaseRegistry) -> Digests:
+        """Return the digests of a secondary's copy."""
+        return self._digests_of(_split(registry))
+
+    def difference(self, registry: BaseRegistry, theirs: Digests) -> Reply[Difference]:
+        """Return what the primary has in the buckets that do not match a secondary's digests."""
+        split = _split(registry)
+        ours = self._digests_of(split)
+        buckets = sorted(it for it in {*ours, *theirs} if ours.get(it) != theirs.get(it))
+        return Reply(Difference(tuple(buckets), _join(split, buckets)), last_change(registry).index)
+
+    def _digests_of(self, split: Mapping[Bucket, Rows]) -> Digests:
+        digests = {}
+        for bucket, rows in split.items():
+            last = self._last_digests.get(bucket)
+            if last is None or last[0] != rows:  # cheap, because unchanged rows are identical
+                last = self._last_digests[bucket] = rows, _digest_of(rows)
+            digests[bucket] = last[1]
+        return digests
+
+
+def last_change(_registry: BaseRegistry) -> Reply[None]:
+    """Return only the index of `Tokens.export`, for a blocking query."""
+    return Reply(None, max(index_of(f"acl/{table}") for table in fields_dict(AccessRows)))
+
+
+def rows_in(registry: BaseRegistry, buckets: Iterable[Bucket]) -> AccessRows:
+    """Return the part of `Tokens.export` that is in these buckets."""
+    return _join(_split(registry), buckets)
+
+
+def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
+    """Return the replicated rows by bucket, in key order."""
+    part, split = registry.tokens, defaultdict[Bucket, Rows](dict)
+    tables: dict[str, Rows] = {
+        "tokens": {key: token for key, token in part.token_rows.scan().items() if not token.local},
+        "policies": part.policy_rows.scan(),
+        "roles": part.role_rows.scan(),
+    }
+    for table, rows in tables.items():
+        for key, row in rows.items():
+            split[table, crc32(key.encode()) % BUCKETS][key] = row
+    return split
+
+
+def _join(split: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> AccessRows:
+    """Return the rows of some buckets, without secrets."""
+    tables = defaultdict[str, Rows](dict)
+    for table, number in buckets:
+        tables[table] |= split.get((table, number), {})
+    tokens = {key: evolve_unchecked(row, secret=HIDDEN) for key, row in tables["tokens"].items()}
+    return AccessRows(tokens, tables["policies"], tables["roles"])
+
+
+def _digest_of(rows: Rows) -> bytes:
+    """Hash all fields but the secret, which a copy lacks."""
+    row_type = type(next(iter(rows.values())))
+    values_of = attrgetter(*(name for name in fields_dict(row_type) if name != "secret"))
+    content = [(key, values_of(row)) for key, row in rows.items()]
+    return blake2b(ascii(content).encode(), digest_size=16).digest()

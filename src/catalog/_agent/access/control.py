@@ -1,0 +1,261 @@
+"""Access control for the methods that an agent offers.
+
+The steps are always the same:
+
+1. Find the caller by its token, and compare its permissions with the method's needs.
+2. Run the method. A read fails immediately if it loses its permissions while it waits.
+3. Remove from the result what the caller may not read by then.
+
+If the cluster changes its mode while a read waits, the read begins again with the first step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from hmac import compare_digest
+from math import inf
+from typing import Any, Final, TypeVar
+
+import trio
+
+from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
+from catalog._agent.access.enforcement import EnforcementFollower
+from catalog._agent.access.known_tokens import KnownTokens, SavedTokens
+from catalog._calls.servers import Servers
+from catalog._cluster.callers import READ, WRITE, Caller, Need
+from catalog._cluster.membership import Membership
+from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall
+from catalog._cluster.validation import evolve_unchecked
+from catalog._registry.access.audit import Request
+from catalog._registry.access.authorizer import Authorizer, CheckedCaller, permissions_of
+from catalog._registry.access.rules import Rule
+from catalog._registry.access.values import MANAGEMENT, Bearer
+from catalog._registry.base import BaseRegistry
+from catalog.errors import NO_TOKEN, AccessDisabled, QuorumError, TokenNotFound
+
+T = TypeVar("T")
+
+PREPARE_SECONDS: Final = 3.0
+"""The pause between two checks that the agent knows the tokens which an outage will need."""
+UNCHECKED: Final = Bearer("unchecked", ((MANAGEMENT.name, MANAGEMENT.rules),), WRITE)
+"""Any caller, once access control is off."""
+
+
+class AccessControl:
+    """The tokens and decisions of an agent."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        servers: Servers,
+        nursery: trio.Nursery,
+        authorizer: Authorizer,
+    ) -> None:
+        config = membership.config
+        self._acl, self._name, self._authorizer = config.acl, config.name, authorizer
+        self._servers = servers
+        registry_type: Any = servers.registry_type
+        self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
+        self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers)
+        self.tokens: AgentTokens = AgentTokens(config.acl, config.data_dir, server=config.server)
+        self.tokens.is_enabled = lambda: self.enforcement.value.enabled
+        self._saved_tokens = None if config.server else SavedTokens(config.data_dir)
+        self._token_cache = KnownTokens(
+            servers, nursery, self._saved_tokens, authorizer.has_expired
+        )
+        rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
+        self._recovery_bearer = Bearer("agent-recovery", (("agent recovery", rules),))
+        self._in_flight: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
+        self.enforcement.on_change.append(self._restart_reads)
+
+    @property
+    def denies(self) -> bool:
+        """True if calls are denied unless a rule allows them."""
+        now = self.enforcement.value
+        return now.enabled and now.default_policy == "deny" and not now.report_only
+
+    @property
+    def own_token(self) -> str:
+        """The secret for the agent's own work."""
+        return self.tokens.agent
+
+    @property
+    def _report_only(self) -> bool:
+        return self.enforcement.value.report_only and not self.enforcement.is_in_doubt
+
+    def allows_gossip(self, service: str) -> bool:
+        """Return whether a service of this name may use gossip replication."""
+        now = self.enforcement.value
+        # Report-only mode must not disturb an agent that has yet to get its `[acl]` table.
+        is_restricted = now.enabled and (self._acl.enabled or not now.report_only)
+        patterns = self.enforcement.gossip_services
+        acl = evolve_unchecked(self._acl, enabled=is_restricted, gossip_services=patterns)
+        return acl.allows_gossip(service)
+
+    async def may_register(self, service: str, token: str) -> bool:
+        """Return whether a token may register a service; raise `Unavailable` if that is unknown."""
+        try:
+            return (await self.caller(token)).may(Need("service", WRITE, service))
+        except TokenNotFound:
+            return False
+
+    async def run(self) -> None:
+        """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.enforcement.run)
+            if self._saved_tokens is None:
+                return
+            nursery.start_soon(self._saved_tokens.run)
+            await self.enforcement.wait_needed()
+            while True:
+                if self.enforcement.value.enabled and self.enforcement.gossip_services:
+                    for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                        with suppress(QuorumError):
+                            await self._token_cache.find(secret)
+                await trio.sleep(PREPARE_SECONDS)
+
+    async def caller(self, token: str) -> Caller:
+        """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
+        if not await self._is_enabled_for(token):
+            return Caller(token, self._name)  # the servers may still check its token
+        request = Request("a use of a token", host=CALLER_ADDRESS.get())
+        return self._checked_caller(request, token, await self._resolve_token(request, token))
+
+    def on_change(self, token: str, changed: Callable[[], None]) -> AbstractContextManager[None]:
+        """Report each change to the caller's token until the block exits. Use within a call."""
+        return self._token_cache.listening(token, lambda _: changed())
+
+    def may_share(self) -> bool:
+        """Return whether one decision may stand for several identical calls.
+
+        Each call must be checked if decisions are logged, or if the application has its own
+        `_allows`, which may read a clock.
+        """
+        is_logged = self._authorizer.is_audited or self.enforcement.value.report_only
+        return not (is_logged or self._has_own_check or self.enforcement.is_in_doubt)
+
+    def reuse_key(self, token: str) -> Hashable | None:
+        """Return a value that stays equal while this server's state and a token's rights do.
+
+        Return None if each call must be checked, for example because the token may be invalid.
+        """
+        mode, version = self.enforcement.value, self._servers.routes("").local_version()
+        if version is None or not self.may_share():
+            return None
+        if mode.enabled and not self._token_cache.is_valid_at(version, token):
+            return None
+        return version, mode
+
+    async def answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """Run a call if its token has what it needs, and return what that token may read."""
+        while True:
+            with trio.CancelScope() as scope:
+                self._in_flight[scope] = call, needs
+                try:
+                    return await self._answer(call, needs, run)
+                finally:
+                    del self._in_flight[scope]
+
+    def _restart_reads(self) -> None:
+        """Apply a new mode to the reads that wait, which may otherwise take minutes."""
+        for scope, (call, needs) in self._in_flight.items():
+            with suppress(QuorumError, ValueError):  # the subject of the call may be gone
+                if not _is_write(call, needs()):
+                    scope.cancel()
+
+    async def _answer(
+        self,
+        call: AgentCall,
+        needs: Callable[[], list[Need]],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        if not await self._is_enabled_for(call.token):
+            return await run(Caller(call.token, self._name))
+        request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
+        bearer = await self._resolve_token(request, call.token)
+        caller, required = self._checked_caller(request, call.token, bearer), needs()
+        if caller.missing(required) and not self._report_only:  # it may just have been granted
+            bearer = await self._resolve_token(request, call.token, fresh=True)
+            caller.permissions, required = permissions_of(bearer), needs()
+        self._authorizer.check(request, caller, required)
+        if _is_write(call, required) or self._report_only:
+            result = await run(caller)
+        else:
+            result = await self._while_permitted(caller, bearer, required, run)
+            caller.permissions = permissions_of(await self._resolve_token(request, call.token))
+            if caller.missing(required):  # the agent's copy may still lack what was granted above
+                caller.permissions = permissions_of(
+                    await self._resolve_token(request, call.token, fresh=True)
+                )
+            caller.require(*required)
+        visible: T = caller.visible(result)
+        return visible
+
+    async def _while_permitted(
+        self,
+        caller: CheckedCaller,
+        bearer: Bearer,
+        required: list[Need],
+        run: Callable[[Caller], Awaitable[T]],
+    ) -> T:
+        """Run a read, which may wait for a change, until it loses its token or a permission."""
+
+        def on_access_change(changed: Bearer | None) -> None:
+            if changed is not None:
+                caller.permissions = permissions_of(changed)
+            if changed is None or caller.missing(required):
+                scope.cancel()
+
+        seconds = inf if bearer.expires is None else bearer.expires - self._authorizer.wall_clock()
+        scope = trio.move_on_after(max(0.0, seconds))
+        with scope, self._token_cache.listening(caller.token, on_access_change):
+            return await run(caller)
+        caller.require(*required)
+        raise TokenNotFound(NO_TOKEN)
+
+    async def _is_enabled_for(self, secret: str) -> bool:
+        """Return whether tokens are checked; raise `Unavailable` if the agent cannot find out."""
+        if self.enforcement.is_in_doubt:
+            if self._is_recovery_token(secret):
+                return True
+            await self.enforcement.confirm()
+        return self.enforcement.value.enabled
+
+    def _is_recovery_token(self, secret: str) -> bool:
+        recovery = self.tokens.get(AgentToken.RECOVERY)
+        return bool(recovery) and compare_digest(secret.encode(), recovery.encode())
+
+    async def _resolve_token(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+        if self._is_recovery_token(secret):
+            return self._recovery_bearer
+        try:
+            bearer = await self._token_cache.find(secret, fresh=fresh)
+            if self._authorizer.has_expired(bearer.expires):
+                raise TokenNotFound(NO_TOKEN)  # noqa: TRY301 - it is handled like an unknown one
+        except TokenNotFound:
+            self._authorizer.note_unknown(request, report_only=self._report_only)
+            if not self._report_only:
+                raise
+            bearer = await self._token_cache.find("")
+        except AccessDisabled:  # it may have been turned off during this call
+            if await self.enforcement.is_enabled_now():
+                raise
+            return UNCHECKED
+        return bearer
+
+    def _checked_caller(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
+        report = partial(self._authorizer.report, request)
+        caller = CheckedCaller(bearer, report_only=self._report_only, report=report)
+        caller.token, caller.agent = secret, self._name
+        return caller
+
+
+def _is_write(call: AgentCall, required: list[Need]) -> bool:
+    return not call.offer.repeatable or any(need.access is WRITE for need in required)

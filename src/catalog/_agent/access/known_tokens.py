@@ -1,0 +1,210 @@
+"""A cache of token permissions, each entry kept current by a watch.
+
+Cached permissions stay in use while no server responds. An agent without a replica also persists
+them, with secrets hashed, in case it restarts during an outage. Unknown tokens are never cached.
+
+A server asks its own replica again after each entry, so it never lags behind a revocation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from pathlib import Path
+from typing import Final
+
+import trio
+from attrs import Factory, define
+
+import quorum
+from catalog._calls.servers import Servers
+from catalog._cluster.config.saved_files import SavedFile
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Bearer
+from catalog.errors import QuorumError, StartError, TokenNotFound, Unavailable
+
+FILE: Final = "permissions.json"
+TOKENS_MAX: Final = 1024
+"""The maximum number of watched or saved tokens. The least recently used are evicted."""
+IDLE_SECONDS: Final = 600.0
+"""A token is watched until this time after its last use."""
+RESOLVE_SECONDS: Final = 1.0
+"""The longest wait for the servers if a token's earlier permissions are known."""
+BACKOFF_SECONDS: Final = 3.0
+"""After the servers time out, calls with a known token do not wait for them for this long."""
+SAVE_SECONDS: Final = 0.25
+"""The pause after each write of the file, so that changes share the next one."""
+
+
+@define(eq=False)
+class _WatchedToken:
+    bearer: Bearer
+    used_at: float
+    scope: trio.CancelScope = Factory(trio.CancelScope)
+    listeners: dict[Callable[[Bearer | None], None], None] = Factory(dict)
+    resolved: tuple[Hashable, Bearer] | None = None
+    """On a server: a `Route.local_version`, and the replica's answer at that version."""
+
+
+class KnownTokens:
+    """Finds the bearers of secrets. `saved` is `None` on a server, whose replica has all tokens."""
+
+    def __init__(
+        self,
+        servers: Servers,
+        nursery: trio.Nursery,
+        saved: SavedTokens | None,
+        has_expired: Callable[[float | None], bool],
+    ) -> None:
+        self._servers, self._nursery, self._saved_tokens = servers, nursery, saved
+        self._has_expired = has_expired
+        self._watched_tokens: dict[str, _WatchedToken] = {}
+        self._backoff_until = -inf
+
+    async def find(self, secret: str, *, fresh: bool = False) -> Bearer:
+        """Return the bearer of a token; with `fresh`, try to see all earlier changes of it.
+
+        Raises:
+            TokenNotFound: there is no such token.
+            Unavailable: the token is new here, and no server answers.
+
+        """
+        watched = self._watched_tokens.get(secret)
+        if (
+            watched
+            and not fresh
+            and (unchanged := self._cached_at_version(self._local_version(), watched))
+        ):
+            self._keep_watching(secret, unchanged)
+            return unchanged
+        bearer = None if watched is None else watched.bearer
+        if bearer is None and self._saved_tokens is not None:
+            bearer = self._saved_tokens.get(secret)
+        try:
+            if bearer is None:
+                bearer = await self._resolve(secret, fresh=fresh)
+            elif fresh or watched is None or self._saved_tokens is None:
+                bearer = (
+                    await self._with_short_timeout(lambda: self._resolve(secret, fresh=fresh))
+                    or bearer
+                )
+        except TokenNotFound:
+            self._save_and_notify(secret, None)
+            raise
+        self._keep_watching(secret, bearer)
+        return bearer
+
+    def is_valid_at(self, version: Hashable, secret: str) -> bool:
+        """Return whether a token was found at this `Route.local_version`, and has not expired."""
+        watched = self._watched_tokens.get(secret)
+        return watched is not None and self._cached_at_version(version, watched) is not None
+
+    @contextmanager
+    def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
+        """During the block, report each change to a just-resolved token; `None` if it is gone."""
+        listeners = self._watched_tokens[secret].listeners if secret in self._watched_tokens else {}
+        listeners[changed] = None
+        try:
+            yield
+        finally:
+            del listeners[changed]
+
+    def _local_version(self) -> Hashable | None:
+        return self._servers.routes("").local_version() if self._saved_tokens is None else None
+
+    def _cached_at_version(self, version: Hashable, watched: _WatchedToken) -> Bearer | None:
+        """Return the replica's last answer, if it would give the same one at this version."""
+        if watched.resolved is None:
+            return None
+        cached_version, bearer = watched.resolved
+        is_valid = cached_version == version and not self._has_expired(bearer.expires)
+        return bearer if is_valid else None
+
+    async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
+        servers = self._servers.with_token(secret)
+        if not fresh:
+            version, watched = self._local_version(), self._watched_tokens.get(secret)
+            bearer, age = await servers.read_stale_with_age(Tokens.resolve)
+            if watched and version and age < inf and version == self._local_version():
+                watched.resolved = version, bearer
+            # A server that has not caught up since its start may have tokens that ended long ago.
+            if age < inf or (self._saved_tokens is None and not secret):
+                return bearer
+        return await servers.read(Tokens.resolve)
+
+    async def _with_short_timeout(self, fetch: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
+        """Return the servers' answer; `None` if it does not come at once."""
+        if trio.current_time() >= self._backoff_until:
+            with trio.move_on_after(RESOLVE_SECONDS), suppress(Unavailable):
+                return await fetch()
+            self._backoff_until = trio.current_time() + BACKOFF_SECONDS
+        return None
+
+    def _keep_watching(self, secret: str, bearer: Bearer) -> None:
+        watched = self._watched_tokens.pop(secret, None)
+        if watched is None:
+            watched = _WatchedToken(bearer, 0.0)
+            self._save_and_notify(secret, bearer)
+            self._nursery.start_soon(self._watch, secret, watched)
+        self._watched_tokens[secret], watched.used_at = watched, trio.current_time()
+        if len(self._watched_tokens) > TOKENS_MAX:
+            self._watched_tokens.pop(next(iter(self._watched_tokens))).scope.cancel()
+
+    async def _watch(self, secret: str, watched: _WatchedToken) -> None:
+        results = self._servers.with_token(secret).watch(Tokens.resolve)
+        with watched.scope, suppress(QuorumError):  # the next use of the token asks again
+            try:
+                while watched.listeners or trio.current_time() < watched.used_at + IDLE_SECONDS:
+                    with trio.move_on_after(IDLE_SECONDS):
+                        watched.bearer = await anext(results)
+                        self._save_and_notify(secret, watched.bearer)
+            except TokenNotFound:
+                self._save_and_notify(secret, None)
+        if self._watched_tokens.get(secret) is watched:
+            del self._watched_tokens[secret]
+
+    def _save_and_notify(self, secret: str, bearer: Bearer | None) -> None:
+        """Save a token's new state, and tell its listeners."""
+        if self._saved_tokens is not None:
+            self._saved_tokens.set(secret, bearer)
+        if (watched := self._watched_tokens.get(secret)) is not None:
+            for changed in watched.listeners:
+                changed(bearer)
+            if bearer is None:
+                self._watched_tokens.pop(secret).scope.cancel()
+
+
+class SavedTokens:
+    """The last known state of tokens; without a directory it is only in memory."""
+
+    def __init__(self, directory: Path | None) -> None:
+        self._file = SavedFile(directory, FILE, dict[str, Bearer], "move it aside")
+        self._bearers: dict[str, Bearer] = {}
+        self._changed = trio.Event()
+        with suppress(StartError):  # it is only a cache
+            self._bearers = self._file.load() or {}
+
+    def get(self, secret: str) -> Bearer | None:
+        """Return a token as it was last seen."""
+        return self._bearers.get(quorum.caller_of(secret))
+
+    def set(self, secret: str, bearer: Bearer | None) -> None:
+        """Cache a token; `None` means that it is no longer valid."""
+        key = quorum.caller_of(secret)
+        if self._bearers.pop(key, None) != bearer:
+            self._changed.set()
+        if bearer is not None:
+            self._bearers[key] = bearer
+        if len(self._bearers) > TOKENS_MAX:
+            del self._bearers[next(iter(self._bearers))]
+
+    async def run(self) -> None:
+        """Write the changes until cancelled."""
+        while (directory := self._file.directory) is not None:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            if not await self._file.try_to_save(dict(self._bearers)):
+                with suppress(OSError):  # the old file may have tokens that have ended
+                    await trio.to_thread.run_sync((directory / FILE).unlink)
+            await trio.sleep(SAVE_SECONDS)

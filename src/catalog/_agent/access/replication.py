@@ -1,0 +1,157 @@
+"""Replicates the primary data centre's tokens, policies and roles into a secondary one.
+
+A primary that has lost its disks comes back as a new cluster, whose tables are empty until a backup
+is restored. The copy may then be the last one, and applications depend on it. Replication therefore
+pauses if the primary is a different cluster and following it would delete tokens. It resumes when
+that cluster has all of them, or when an operator calls `Tokens.accept_primary`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from logging import WARNING
+from typing import Final, NoReturn
+
+from attrs import evolve, frozen
+
+from catalog._agent.access.buckets import Comparer, Difference, Digests, rows_in
+from catalog._calls.servers import Servers
+from catalog._cluster.log import log_event
+from catalog._registry.access.authorizer import Authorizer
+from catalog._registry.access.part import ANY_CLUSTER, PRIMARY_CLUSTER, Tokens
+from catalog._registry.access.values import ANONYMOUS, AccessRows, Token
+from catalog._registry.calls import Reply
+from catalog.errors import ProtocolError, QuorumError
+from quorumkit._errors import reason_of
+
+ROWS_MAX: Final = 32
+"""The maximum number of rows that one command copies. A policy can have some hundred kilobytes."""
+
+
+@frozen
+class ReplicationStatus:
+    """The state of token replication in a data centre. Times are seconds since the epoch."""
+
+    source: str = ""
+    """The primary data centre; empty if this one manages its own tokens."""
+    running: bool = False
+    """True if the last attempt succeeded."""
+    index: int = 0
+    """The primary's index up to which all changes have been replicated."""
+    last_success: float | None = None
+    last_error: float | None = None
+    last_error_message: str = ""
+
+
+@frozen
+class Primary:
+    """The servers of the primary data centre."""
+
+    name: str
+    export: Callable[[int | None], Awaitable[Reply[AccessRows]]]
+    """See `AccessServer.export`."""
+    difference: Callable[[Digests, int | None], Awaitable[Reply[Difference]]]
+    """See `AccessServer.difference`."""
+    cluster_id: Callable[[], Awaitable[str]]
+    """Returns the part of the primary's cluster ID that a recovery keeps."""
+
+
+class Replication:
+    """The work of a secondary data centre's leader."""
+
+    def __init__(self, authorizer: Authorizer) -> None:
+        self.status = ReplicationStatus()
+        self._authorizer, self._comparer = authorizer, Comparer()
+
+    async def run(self, primary: Primary, servers: Servers, followed: str) -> NoReturn:
+        """Copy each change, and raise the first error.
+
+        `followed` is the ID of the cluster from which the current copy came; empty if unknown.
+        """
+        try:
+            after, cluster_id = None, await primary.cluster_id()
+            while True:
+                is_followed = followed == cluster_id
+                ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
+                before, cluster_id = cluster_id, await primary.cluster_id()
+                if before != cluster_id:  # either cluster may have sent these rows
+                    after = None
+                    continue
+                if lost := self._tokens_at_risk(ours, theirs.value, followed, cluster_id):
+                    self._pause(primary.name, len(lost))
+                else:
+                    await self._replicate(servers, ours, theirs)
+                    if not is_followed:
+                        await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
+                after = theirs.index
+        except QuorumError as error:
+            self._record_error(reason_of(error))
+            raise
+
+    async def _fetch(
+        self, primary: Primary, servers: Servers, after: int | None, *, is_followed: bool
+    ) -> tuple[AccessRows, Reply[AccessRows]]:
+        """Wait for a change, and return our version and the primary's of the rows that may differ.
+
+        Those are all rows if the primary is new to us, because `_tokens_at_risk` needs them.
+        """
+        if is_followed:
+            with suppress(ProtocolError):  # the primary runs 0.10
+                reply = await primary.difference(await servers.read(self._comparer.digests), after)
+                ours = await servers.read(rows_in, reply.value.buckets)
+                return ours, Reply(reply.value.rows, reply.index)
+        theirs = await primary.export(after)
+        return (await servers.read(Tokens.export, local=True)).value, theirs
+
+    def _tokens_at_risk(
+        self, ours: AccessRows, theirs: AccessRows, source_id: str, cluster_id: str
+    ) -> list[Token]:
+        """Return the valid tokens of the copy that the rows of another cluster would delete."""
+        if source_id in (cluster_id, ANY_CLUSTER):
+            return []
+        if not source_id and _accessors(ours) & _accessors(theirs):
+            return []  # no ID is recorded yet, but a new cluster would share no token with us
+        return [
+            token
+            for key, token in ours.tokens.items()
+            if token
+            and key not in theirs.tokens
+            and not self._authorizer.has_expired(token.expires)
+        ]
+
+    async def _replicate(
+        self, servers: Servers, ours: AccessRows, theirs: Reply[AccessRows]
+    ) -> None:
+        for changes in _diff_batches(ours, theirs.value):
+            await servers.do(Tokens.mirror, changes)
+        now = self._authorizer.wall_clock()
+        self.status = evolve(self.status, running=True, index=theirs.index, last_success=now)
+
+    def _pause(self, primary: str, at_risk_count: int) -> None:
+        text = (
+            f"token replication is paused: {primary} is a new cluster, and lacks "
+            f"{at_risk_count} of the tokens that are valid here. Restore its backup, "
+            f"or run `catalog acl accept-primary` "
+            f"here to delete them. Until then, no change in {primary} takes effect here"
+        )
+        log_event(WARNING, "acl_replication_paused", "%(reason)s", reason=text)
+        self._record_error(text)
+
+    def _record_error(self, text: str) -> None:
+        now = self._authorizer.wall_clock()
+        self.status = evolve(self.status, running=False, last_error=now, last_error_message=text)
+
+
+def _accessors(rows: AccessRows) -> set[str]:
+    return {token.accessor for token in rows.tokens.values() if token} - {ANONYMOUS.accessor}
+
+
+def _diff_batches(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
+    """Yield the changes that make the rows equal. No token comes before its policies."""
+    for table in ("policies", "roles", "tokens"):
+        old, new = getattr(ours, table), getattr(theirs, table)
+        keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
+        for at in range(0, len(keys), ROWS_MAX):
+            rows = {key: new.get(key) for key in keys[at : at + ROWS_MAX]}
+            yield evolve(AccessRows({}, {}, {}), **{table: rows})

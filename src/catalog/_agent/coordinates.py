@@ -1,0 +1,60 @@
+"""Writes the network coordinate of this node to the catalog.
+
+As in Consul, the update interval grows with the number of agents to cap the cluster-wide rate.
+Every measurement moves a coordinate slightly, and every update costs each server an fsync. Only
+large moves are therefore sent immediately; small ones back off exponentially.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from logging import DEBUG
+from math import dist, inf
+from random import Random
+from typing import Final
+
+import trio
+
+import rumor
+from catalog._calls.servers import Servers
+from catalog._cluster.log import log_event
+from catalog._registry.coordinates import Coordinate, Coordinates
+from catalog.errors import QuorumError
+
+UPDATE_SECONDS: Final = 15.0
+"""The minimum interval between two updates of a node's coordinate, as in Consul."""
+RATE_MAX: Final = 64.0
+"""The maximum number of updates per second from all agents together."""
+MOVED_SECONDS: Final = 0.0001
+"""Smaller changes, in seconds, are not sent."""
+JUMPED_SECONDS: Final = 0.005
+"""Larger changes, in seconds, are sent at once."""
+PAUSE_SECONDS_MAX: Final = 3600.0
+"""The longest delay of a change that is between `MOVED_SECONDS` and `JUMPED_SECONDS`."""
+
+
+async def send_coordinates(
+    gossip: rumor.Agent, servers: Callable[[], Servers], random: Random
+) -> None:
+    """Send the coordinate when it has changed, until cancelled. `servers` has the agent's token."""
+    sent: Coordinate | None = None
+    pause, due = UPDATE_SECONDS, -inf
+    while True:
+        interval_min = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
+        await trio.sleep(interval_min * random.uniform(0.75, 1.25))
+        here = Coordinate.of(gossip.name, gossip.coordinate)
+        threshold = MOVED_SECONDS if trio.current_time() >= due else JUMPED_SECONDS
+        if sent is None or _distance_moved(sent, here) > threshold:
+            try:
+                await servers().do(Coordinates.update, (here,))
+            except QuorumError as error:
+                text = "the coordinate of this node was not updated: %(error)s"
+                log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
+            else:
+                sent, due = here, trio.current_time() + pause
+                pause = min(2 * pause, PAUSE_SECONDS_MAX)
+
+
+def _distance_moved(first: Coordinate, second: Coordinate) -> float:
+    distance = dist(first.vector, second.vector) + abs(first.height - second.height)
+    return distance + abs(first.adjustment - second.adjustment)

@@ -1,0 +1,219 @@
+"""Publishes this agent's gossip instances, with the results of their checks, as records."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from logging import ERROR
+from typing import Final
+
+import trio
+
+import rumor
+from catalog._agent.gossip_services.records import PREFIX, Published
+from catalog._agent.gossip_services.review import MayRegister, TokenReview
+from catalog._agent.gossip_services.view import GossipView
+from catalog._agent.local.registrations import NODE, LocalState, Registration
+from catalog._cluster.log import log_event
+from catalog._cluster.validation import evolve_unchecked
+from catalog._registry.services.values import GOSSIP, RAFT, CheckState, Service
+from catalog.errors import ProtocolError
+
+TEXT_CHARS_MAX: Final = 128
+"""The length to which a check's output and notes are truncated for publishing."""
+ID_BYTES_MAX: Final = 510
+"""With `PREFIX`, this is the longest key of a record."""
+OVERHEAD_BYTES: Final = 64
+"""Counted towards the limit for each service, and for each of its checks."""
+FIRST_REVIEW_SECONDS: Final = 0.5
+"""How long saved instances wait for the check of their tokens. Lookups wait for them."""
+
+
+class RecordPublisher:
+    """Keeps the records of this agent equal to its registrations with gossip replication."""
+
+    def __init__(
+        self,
+        local: LocalState,
+        gossip: rumor.Agent,
+        view: GossipView,
+        may_register: MayRegister,
+        *,
+        bytes_max: int,
+        serverless: bool,
+    ) -> None:
+        self.serverless = serverless
+        self._bytes_max = bytes_max
+        self._local = local
+        self._gossip = gossip
+        self._view = view
+        self._token_review = TokenReview(local, may_register, self._mark_all_dirty)
+        self._names: dict[str, str] = {}
+        """The names of the services that use gossip replication, by ID."""
+        self._sizes: dict[str, int] = {}
+        """The bytes that each service counts towards the limit."""
+        self._dirty_keys: dict[str, None] = {}
+        self._failed_keys: dict[str, None] = {}
+        """IDs of the services whose records did not fit."""
+        self._wakeup = trio.Event()
+        self._restored = view.restoring = trio.Event()
+
+    def admit(self, service: Service, token: str) -> Service:
+        """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
+        if not self.serverless and service.replication != GOSSIP:
+            return service
+        self._view.check_allowed(service.name)
+        if len(service.id.encode()) > ID_BYTES_MAX:
+            raise ValueError(
+                f"the ID of service {service.name!r} is too large for gossip: use at most "
+                f"{ID_BYTES_MAX} bytes"
+            )
+        self._token_review.permit(service.name, token)  # this call has just been authorized
+        return evolve_unchecked(service, replication=GOSSIP)
+
+    async def publish(self, key: str) -> int | None:
+        """Publish a registration that has just changed.
+
+        Return its gossip index, or `None` if the service is replicated by Raft.
+
+        Raises:
+            ProtocolError: it exceeds the size limit.
+
+        """
+        name = self._names.get(key)
+        if name is not None:
+            self._check_capacity(key)
+        await self._flush()
+        if self.serverless or (name is not None and self._local.in_raft(key) is None):
+            return self._view.indexes.get(("service", name or ""), 0)
+        return None
+
+    async def run(self) -> None:
+        """Publish the results of checks, and other changes without a caller, until cancelled."""
+        with trio.move_on_after(FIRST_REVIEW_SECONDS):
+            await self._token_review.check(self._token_review.in_use())
+        await self._flush()
+        self._view.restoring = None
+        self._restored.set()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._token_review.run)
+            while True:
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                await self._flush()
+
+    def on_access_change(self) -> None:
+        """Publish exactly the instances that are allowed after a change of access control."""
+        self._token_review.restart()
+        self._mark_all_dirty()
+
+    def mark_dirty(self, key: str) -> None:
+        """Note that a registration has changed; `publish` or `run` then writes its record."""
+        if (service := self._service(key)) is not None:
+            self._names[key] = service.name
+        if key in self._names or (key == NODE and self._names):
+            self._dirty_keys[key] = None
+            self._wakeup.set()
+
+    def _mark_all_dirty(self) -> None:
+        for key in tuple(self._names):
+            self.mark_dirty(key)
+
+    def _check_capacity(self, key: str) -> None:
+        """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
+        growth = self._size(key) - self._sizes.get(key, 0)
+        if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
+            raise ProtocolError(
+                f"service {key!r} is too large for gossip: this agent's services would take "
+                f"{total} bytes, and the limit is {self._bytes_max}; shorten or deregister some, "
+                f"or raise the limit with the setting gossip_services_bytes_max"
+            )
+
+    def _size(self, key: str) -> int:
+        """Return the size of a service, without anything that changes while it runs."""
+        if (service := self._service(key)) is None:
+            return 0
+        size = (
+            OVERHEAD_BYTES
+            + len(key)
+            + len(Published(_without_defaults(service, terminating=False)).encode())
+        )
+        for check_id, run in self._local.registrations[key].runs.items():
+            size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
+        return size
+
+    async def _flush(self) -> None:
+        keys = self._dirty_keys | self._failed_keys
+        self._dirty_keys, failed, self._failed_keys = {}, self._failed_keys, {}
+        try:
+            # The checks of the node come first: without them an instance would look healthy.
+            for key in dict.fromkeys((NODE, *keys) if keys else ()):
+                if not await self._write(key):
+                    if key not in failed:
+                        text = "there is no room in gossip for %(key)r"
+                        log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
+                    self._failed_keys[key] = None
+                    await self._put(key, None)  # the old record may say that it is healthy
+                keys.pop(key, None)
+        finally:
+            if keys:  # the caller was cancelled
+                self._dirty_keys |= keys
+                self._wakeup.set()
+
+    async def _write(self, key: str) -> bool:
+        """Publish a record, without outputs and notes if necessary; false if it does not fit."""
+        if size := self._size(key):
+            self._sizes[key] = size
+        else:
+            self._sizes.pop(key, None)
+            self._names.pop(key, None)
+        for chars in (TEXT_CHARS_MAX, 0):
+            with suppress(rumor.TooLarge):
+                await self._put(key, self._build_record(key, chars))
+                return True
+        return False
+
+    async def _put(self, key: str, value: bytes | None) -> None:
+        me = self._gossip.name
+        try:
+            if self._gossip.records(PREFIX + key, owner=me).get(me, {}).get(PREFIX + key) != value:
+                with suppress(rumor.AgentClosed):  # it has left, and its records are gone
+                    await self._gossip.publish(PREFIX + key, value)
+        finally:
+            self._view.refresh(me)
+
+    def _service(self, key: str) -> Service | None:
+        service = self._local.service(key)
+        return service if service and (self.serverless or service.replication == GOSSIP) else None
+
+    def _build_record(self, key: str, chars: int) -> bytes | None:
+        known = self._local.registrations
+        if key == NODE:
+            states = _states(known[NODE], chars)
+            return Published(None, states).encode() if states else None
+        if (service := self._service(key)) is None:
+            return None
+        is_denied = (service.name, known[key].token) in self._token_review.denied
+        if is_denied or not self._view.is_allowed(service.name):
+            return None
+        compact_service = _without_defaults(service, terminating=service.terminating)
+        return Published(compact_service, _states(known[key], chars)).encode()
+
+
+def _without_defaults(service: Service, *, terminating: bool) -> Service:
+    """Reset fields to their defaults to save space. The reader restores the ID and replication."""
+    return evolve_unchecked(
+        service, id=service.name, checks=(), replication=RAFT, terminating=terminating
+    )
+
+
+def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:
+    return tuple(
+        evolve_unchecked(
+            state, output=_truncate(state.output, chars), notes=_truncate(state.notes, chars)
+        )
+        for state in registration.states.values()
+    )
+
+
+def _truncate(text: str, chars: int) -> str:
+    return text[:chars].encode(errors="replace").decode()

@@ -1,0 +1,90 @@
+"""Checks the tokens of this agent's gossip instances again, which no server ever does.
+
+An instance may have been registered while the agent checked no tokens: before it joined, or before
+the cluster enforced them. So the agent reviews its instances when it starts, and when the mode
+changes. A denied instance stays registered, but is not published until its token is permitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from logging import WARNING
+from math import inf
+from typing import Final, TypeAlias
+
+import trio
+
+from catalog._agent.local.registrations import LocalState
+from catalog._cluster.log import log_event
+from catalog._registry.services.values import GOSSIP
+from catalog.errors import QuorumError
+
+MayRegister: TypeAlias = Callable[[str, str], Awaitable[bool]]
+"""Takes the name of a service and the secret of a token."""
+
+RETRY_SECONDS: Final = 5.0
+"""The pause before a token that was denied, or could not be resolved, is checked again."""
+
+
+class TokenReview:
+    """Tracks the local gossip instances whose tokens may not register them."""
+
+    def __init__(
+        self, local: LocalState, may_register: MayRegister, on_change: Callable[[], None]
+    ) -> None:
+        self._local, self._may_register, self._on_change = local, may_register, on_change
+        self.denied: set[tuple[str, str]] = set()
+        """Pairs of a service name and a token."""
+        self._mode_changed = trio.Event()
+
+    def restart(self) -> None:
+        """Check all tokens again, because the mode has changed."""
+        self._mode_changed.set()
+
+    def permit(self, service: str, token: str) -> None:
+        """Note that a token may register a service."""
+        if (service, token) in self.denied:
+            self.denied.remove((service, token))
+            self._on_change()
+
+    async def run(self) -> None:
+        """Review the instances until cancelled."""
+        while True:
+            self._mode_changed = trio.Event()
+            pending = self.in_use()
+            while not self._mode_changed.is_set():
+                pending = await self.check(pending)
+                with trio.move_on_after(RETRY_SECONDS if pending else inf):
+                    await self._mode_changed.wait()
+
+    async def check(self, pairs: set[tuple[str, str]]) -> set[tuple[str, str]]:
+        """Check these pairs, and return the ones that are not known to be permitted."""
+        in_use = self.in_use()
+        self.denied &= in_use
+        pending = pairs & in_use
+        for service, token in sorted(pending):
+            try:
+                is_permitted = await self._may_register(service, token)
+            except QuorumError:
+                continue  # gossip services must outlast an outage of the servers
+            if is_permitted:
+                pending.remove((service, token))
+                self.permit(service, token)
+            elif (service, token) not in self.denied:
+                text = (
+                    "an instance of %(service)r is not published, because its token lacks "
+                    "'service:write': grant that, or register it with another token"
+                )
+                log_event(WARNING, "instance_withheld", text, service=service)
+                self.denied.add((service, token))
+                self._on_change()
+        return pending
+
+    def in_use(self) -> set[tuple[str, str]]:
+        """Return the name and token of each instance, and of each claim that may replace one."""
+        return {
+            (claim.service.name, registration.sources[claim.owner].token)
+            for registration in self._local.registrations.values()
+            for claim in registration.record.claims
+            if claim.service.replication == GOSSIP
+        }

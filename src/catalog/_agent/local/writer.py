@@ -1,0 +1,134 @@
+"""Writes one registration to the catalog, even if its token is no longer valid.
+
+The catalog must learn that an instance has died, whatever has happened to the token that registered
+it. A denied write is therefore retried with the token that last changed the registration here, and
+then, if its own token no longer exists, with the agent's token. If all are denied, an instance that
+is out of use is removed, for which the agent's token needs access only to its node.
+
+No other token is tried for a definition that the servers have never accepted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from logging import INFO
+from typing import Final
+
+from catalog._agent.local.registrations import LocalState
+from catalog._calls.servers import Servers
+from catalog._cluster.log import log_event
+from catalog._registry.calls import Reply
+from catalog._registry.services.checks import Status
+from catalog._registry.services.part import UNKNOWN_NODE, Services
+from catalog._registry.services.values import NodeView
+from catalog.errors import Denied, Refused, TokenNotFound
+
+AGENT: Final = ""
+"""Stands for the agent's own token."""
+
+
+class NodeWriter:
+    """Reads and writes this agent's node in the catalog."""
+
+    def __init__(self, local: LocalState, servers: Callable[[], Servers]) -> None:
+        self._local = local
+        self._own_servers = servers
+        """Returns the servers with the token that the agent has at present."""
+        self._latest_tokens: dict[str, str] = {}
+        """The token of the last call that changed each registration."""
+        self._pending_registrations: Counter[str] = Counter()
+
+    def remember_token(self, key: str, token: str) -> None:
+        """Remember the token of a call that was permitted to change a registration."""
+        if token and self._local.in_raft(key) is not None:
+            self._latest_tokens[key] = token
+
+    @contextmanager
+    def registering(self, key: str) -> Iterator[None]:
+        """Write a registration only with its own token, so that the servers decide about it."""
+        self._pending_registrations[key] += 1
+        try:
+            yield
+        finally:
+            self._pending_registrations[key] -= 1
+            if not self._pending_registrations[key]:
+                del self._pending_registrations[key]
+
+    def servers(self, token: str = AGENT) -> Servers:
+        """Return the servers for the holder of a token."""
+        own = self._own_servers()
+        return own.with_token(token) if token else own
+
+    async def read(self) -> Reply[NodeView | None]:
+        """Read the node with the agent's token; if it is invalid, use another token."""
+        name = self._local.node.name
+        try:
+            return await self.servers().read(Services.node, name)
+        except TokenNotFound:
+            own = (registration.token for registration in self._local.registrations.values())
+            for token in dict.fromkeys(filter(None, (*self._latest_tokens.values(), *own))):
+                with suppress(TokenNotFound):
+                    return await self.servers(token).read(Services.node, name)
+            raise
+
+    async def add_node(self) -> int:
+        """Register the node with its health. Without that it would count as an external one."""
+        return await self.servers().do(Services.register_agent, self._local.node)
+
+    async def write(self, key: str) -> int:
+        """Write a registration's current state to the catalog, or remove it; return the index."""
+        known = self._local.in_raft(key)
+        try:
+            index = await self._write_as(known.token if known else AGENT, key)
+        except Denied as denial:
+            if key in self._pending_registrations:
+                raise
+            index = await self._retry_with_other_tokens(key, denial)
+        if key not in self._local.registrations:
+            self._latest_tokens.pop(key, None)
+        return index
+
+    async def _write_as(self, token: str, key: str) -> int:
+        try:
+            return await self._send(self.servers(token), key)
+        except Refused as refusal:
+            if refusal.code != UNKNOWN_NODE:
+                raise
+        await self.add_node()  # somebody has removed it
+        return await self._send(self.servers(token), key)
+
+    async def _send(self, servers: Servers, key: str) -> int:
+        node, known = self._local.node.name, self._local.in_raft(key)
+        if known is None:
+            return await servers.do(Services.deregister_service, node, key)
+        service, states = known.service and known.service.without_credentials(), known.states
+        return await servers.do(
+            Services.sync, node, service, tuple(states.values()), retag=known.retagged
+        )
+
+    async def _retry_with_other_tokens(self, key: str, denial: Exception) -> int:
+        """Try the other tokens for one registration; return the index, or raise `denial`."""
+        tokens = [self._latest_tokens[key]] if key in self._latest_tokens else []
+        if isinstance(denial, TokenNotFound):
+            tokens.append(AGENT)
+        known = self._local.registrations.get(key)
+        for token in () if known and known.token and not known.source.accepted else tokens:
+            with suppress(Denied):
+                return await self._write_as(token, key)
+        if self._is_critical_or_terminating(key):
+            with suppress(Denied):
+                await self.servers().do(Services.deregister_service, self._local.node.name, key)
+                text = "service %(service)r is out of use and has no valid token, so it is removed"
+                log_event(INFO, "service_abandoned", text, service=key)
+        raise denial
+
+    def _is_critical_or_terminating(self, key: str) -> bool:
+        registration = self._local.registrations.get(key)
+        if registration is None or registration.service is None:
+            return False
+        states = registration.states.values()
+        return registration.service.terminating or any(
+            state.status is Status.CRITICAL for state in states
+        )

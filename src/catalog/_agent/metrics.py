@@ -1,0 +1,87 @@
+"""Prometheus metrics for an agent. Requires the `quorumkit[metrics]` extra.
+
+    with exported(agent, REGISTRY): ...     # into a registry of your own
+    text = await catalog.call(AgentControl.metrics)     # or as text, from any agent
+
+This package's metrics have the prefix `catalog_`, and Raft's have `quorum_` (see `quorum.metrics`).
+Values are read at scrape time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import trio
+
+from catalog._agent.statistics import Gauge, Monitored, NodeStatistics
+from quorumkit._bridge.callers import Facade
+from quorumkit._extras import from_extra
+
+with from_extra("metrics"):
+    from prometheus_client import CollectorRegistry, generate_latest
+    from prometheus_client.metrics_core import GaugeMetricFamily, Metric
+    from prometheus_client.registry import Collector
+
+    from quorum.metrics import ServerCollector
+    from quorumkit._metrics import collected
+    from rumor.metrics import families
+
+LABELS: Final = ("agent",)
+
+
+class AgentCollector(Collector):
+    """Gives a registry the metrics of one agent, labelled with its name."""
+
+    def __init__(self, agent: Monitored | Facade[Any, Any]) -> None:
+        self._agent: Monitored = agent.inner if isinstance(agent, Facade) else agent
+
+    def collect(self) -> Iterator[Metric]:
+        """See `prometheus_client.registry.Collector.collect`."""
+        try:
+            statistics = self._agent.statistics()
+        except trio.RunFinishedError:  # an error would hide the registry's other metrics, too
+            return
+        yield from _agent_metrics(self._agent.name, statistics)
+        yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
+        if statistics.gossip_wan is not None:
+            yield from families(self._agent.name, statistics.gossip_wan, prefix="catalog_wan_")
+        if self._agent.raft is not None:
+            yield from ServerCollector(self._agent.raft).collect()
+
+
+@contextmanager
+def exported(agent: Monitored | Facade[Any, Any], registry: CollectorRegistry) -> Iterator[None]:
+    """Register an agent for the `with` block, including `aio` and `blocking` agents."""
+    with collected(AgentCollector(agent), registry):
+        yield
+
+
+def exposition(agent: Monitored) -> str:
+    """Return an agent's metrics in Prometheus' text format."""
+    registry = CollectorRegistry()
+    with exported(agent, registry):
+        return generate_latest(registry).decode()
+
+
+def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
+    gauges = [
+        *statistics.gauges,
+        Gauge(
+            "connections", "Connections of agents and users to this one.", statistics.connections
+        ),
+        Gauge("waiting_requests", "Requests that wait for a change.", statistics.waiting),
+    ]
+    if statistics.replica_age is not None:
+        help_text = "Seconds since this replica was known to have everything."
+        gauges.append(Gauge("replica_age_seconds", help_text, statistics.replica_age))
+    by_name: dict[str, GaugeMetricFamily] = {}
+    for gauge in gauges:
+        family = GaugeMetricFamily(
+            f"catalog_{gauge.name}", gauge.description, labels=(*LABELS, *gauge.labels)
+        )
+        by_name.setdefault(gauge.name, family).add_metric(
+            (name, *gauge.labels.values()), gauge.value
+        )
+    yield from by_name.values()

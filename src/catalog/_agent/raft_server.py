@@ -1,0 +1,215 @@
+"""A running server: the replica of the registry, and the work that only its leader does."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from logging import ERROR, WARNING
+from math import inf
+from typing import Any, Final
+
+import trio
+
+import quorum
+from catalog._calls.query_cache import QueryCache
+from catalog._calls.route import Handle, Route
+from catalog._calls.servers import Servers, nothing
+from catalog._cluster.autopilot_task import Autopilot
+from catalog._cluster.leader_task import GRACE_SECONDS, repeat_while_leading
+from catalog._cluster.log import log_event
+from catalog._cluster.membership import FormedServer, Membership
+from catalog._cluster.rpc.slots import Slots
+from catalog.errors import NoLeader, QuorumError, Unavailable
+from quorumkit._net.shared_listener import clients_max
+
+FAULT_SECONDS: Final = 5.0
+"""The pause after an unexpected error in an application's work for the leader."""
+LAG_CHECK_SECONDS: Final = 0.5
+"""The pause between two checks whether the replica is behind."""
+BEHIND_SECONDS: Final = 3.0
+BEHIND_ELECTION_TIMEOUTS: Final = 3
+"""A replica is behind once its age exceeds both limits, so an ordinary election does not count."""
+
+LAG_CHECKS_MIN: Final = 3
+"""The number of checks that must detect the lag. After a pause of this process, such as a garbage
+collection, they give the replica the time to confirm that it is current."""
+
+
+class RunningServer:
+    """An agent's Raft server. Its tasks end with `nursery`."""
+
+    def __init__(
+        self,
+        formed: FormedServer[Any],
+        membership: Membership,
+        registry_type: type,
+        nursery: trio.Nursery,
+    ) -> None:
+        self.replica: quorum.Replica[Any] = formed.replica
+        self.raft: quorum.Server = formed.replica.server
+        self.autopilot: Autopilot = formed.autopilot
+        self.nursery: trio.Nursery = nursery
+        route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
+        self.servers: Servers = Servers(
+            lambda _: route, QueryCache(nursery.start_soon), registry_type, None
+        )
+        """Calls this replica with the server's own authority, which needs no token."""
+        full = f"server {self.raft.name} has {clients_max()} clients already"
+        self.client_slots: Slots = Slots(clients_max(), full)
+        """Shared by the callers at the agent's port and at its WAN port."""
+        self.is_serving: bool = False
+        """With access control, false until the replica enforces the cluster's mode."""
+        self.is_behind: bool = False
+        """True if the server may miss changes: it has no leader, is catching up, has left, or its
+        disk has stalled."""
+        self._last_lag = (-inf, -inf)
+        """When this server last began to be behind, and when it was last seen to be."""
+        self._config, self._agents = membership.config, membership.agents
+        self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
+        self._started_at, self._last_up_to_date_at = trio.current_time(), -inf
+        nursery.start_soon(self._monitor_lag)
+
+    @property
+    def age(self) -> float:
+        """Seconds since the replica was last known to be current."""
+        return self._clock.current_time() - self._last_up_to_date_at
+
+    @property
+    def was_current(self) -> bool:
+        """False if the replica has not caught up since it started, or its state is incorrect."""
+        return self._last_up_to_date_at > -inf
+
+    @property
+    def knows_all_members(self) -> bool:
+        """False during the server's first minute, when gossip may not know all live members."""
+        return self._clock.current_time() - self._started_at >= GRACE_SECONDS
+
+    @property
+    def recent_lag(self) -> float:
+        """The seconds for which the server has been behind, until now or just now; otherwise 0."""
+        began_at, seen_at = self._last_lag
+        is_recent = trio.current_time() < seen_at + BEHIND_SECONDS
+        return seen_at - began_at if is_recent else 0.0
+
+    def begin_serving(self) -> None:
+        """Let users call this server from now on."""
+        self.is_serving = True
+
+    def problem(self) -> str:
+        """Return why this server cannot answer, or an empty string if no problem is known."""
+        if self.raft.leader is None or self.is_behind:
+            return self.autopilot.outage()
+        return self.why_not_serving()
+
+    def why_not_serving(self) -> str:
+        """Return why users cannot call this server yet; empty if they can."""
+        return "" if self.is_serving else "this server is still turning on access control"
+
+    async def serve_client(self, stream: trio.abc.Stream) -> None:
+        """Serve a `quorum` client until either side closes or the task is cancelled."""
+        scope, ended = trio.CancelScope(), trio.Event()
+
+        async def serve() -> None:
+            try:
+                with scope:
+                    await self.replica.serve_client(stream)
+            finally:
+                ended.set()
+
+        if not self.nursery.cancel_scope.cancel_called:
+            self.nursery.start_soon(serve)
+            try:
+                await ended.wait()
+            finally:  # the caller closes the stream next, so the replica must have let go of it
+                scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await ended.wait()
+
+    async def while_leading(
+        self,
+        work: Callable[[], Awaitable[float | None]],
+        *,
+        wait_change: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Run `work` repeatedly whenever this server is the leader, until cancelled.
+
+        Args:
+            work: returns the seconds until its next run, or `None` to wait for a change. It also
+                runs after each election, once the replica has caught up. It is cancelled if
+                leadership is lost, and retried after an error.
+            wait_change: waits for a change that triggers the work; by default a membership change.
+
+        """
+        wait_change = wait_change or self._agents.wait_change
+        survive = partial(_run_logging_errors, work)
+        await repeat_while_leading(self.raft, survive, wait_change=wait_change)
+
+    def repeat_work(self) -> None:
+        """Trigger the leader's work, as a membership change does."""
+        self._agents.wake()
+
+    async def _monitor_lag(self) -> None:
+        limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
+        lagging_checks = 0
+        while True:
+            statistics = self.raft.statistics()
+            is_unusable = statistics.removed or (self.was_current and not statistics.caught_up)
+            with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
+                try:
+                    _, age = await self.replica.read_stale_with_age(nothing)
+                    self._last_up_to_date_at = trio.current_time() - age
+                except quorum.errors.StateDiverged:
+                    is_unusable, self._last_up_to_date_at = True, -inf
+            lag = min(self.age, trio.current_time() - self._started_at)
+            is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
+            lagging_checks = (
+                lagging_checks + 1 if lag >= limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS else 0
+            )
+            if is_unusable or is_late:
+                began_at = self._last_lag[0] if self.is_behind else trio.current_time()
+                self._last_lag = began_at, trio.current_time()
+            if self.is_behind != (is_unusable or is_late):
+                self.is_behind = not self.is_behind
+                self._log_lag()
+            await trio.sleep(LAG_CHECK_SECONDS)
+
+    def _log_lag(self) -> None:
+        text = (
+            "server %(server)s may miss changes, because it has no contact with a leader, is "
+            "catching up, or its disk is stalled; subscriptions and blocking queries go elsewhere"
+        )
+        if self.is_behind:
+            log_event(WARNING, "behind", text, server=self.raft.name)
+        else:
+            text = "server %(server)s is current again"
+            log_event(WARNING, "current_again", text, server=self.raft.name)
+
+
+class _ReplicaRoute(Route):
+    """Leads only to the replica in this process."""
+
+    def __init__(
+        self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
+    ) -> None:
+        super().__init__(nursery, quorum.connect, trio.lowlevel.checkpoint)
+        self._replica, self._describe_outage = replica, outage
+
+    async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
+        return self._replica
+
+    def _fallback_error(self, error: Unavailable) -> QuorumError:  # noqa: ARG002 - see `Route`
+        return NoLeader(self._describe_outage())
+
+
+async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> float:
+    """Run the leader's work and log its errors, which would otherwise stop each leader in turn."""
+    try:
+        seconds = await work()
+    except QuorumError:
+        raise  # the work is repeated
+    except Exception:  # noqa: BLE001 - it is logged with its traceback
+        text = "the leader's work failed, and is repeated in %(seconds)g s"
+        log_event(ERROR, "work_raised", text, seconds=FAULT_SECONDS, exc_info=True)
+        return FAULT_SECONDS
+    return inf if seconds is None else max(0.0, seconds)

@@ -1,0 +1,233 @@
+"""A server's writes on behalf of programs, which saves each a second connection and a session.
+
+Renewals are *folded*: the server collects those of one tick, writes them as one command for each
+token, and answers once that is applied. So a renewal counts only after a commit, and the replica
+checks its token as usual. A fold changes nothing but deadlines, so a late duplicate is harmless.
+
+Each method can say that it has done nothing. The program then sends the ordinary command, which
+also reports any error. The program's side is `catalog._client.relay`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from copy import copy
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+import trio
+from attrs import Factory, define
+
+from catalog._agent.raft_server import RunningServer
+from catalog._calls import protocol
+from catalog._calls.protocol import RENEWALS_MAX
+from catalog._calls.servers import Servers
+from catalog._cluster.callers import Caller
+from catalog._cluster.rpc.offers import CALLER_ADDRESS, answers
+from catalog._registry.access.audit import RELAYED_HOST
+from catalog._registry.instance_rules import Receipt
+from catalog._registry.kept_instance import Renewal, Report
+from catalog._registry.kept_rows import Holder, Holders
+from catalog._registry.kept_services import KeptServices, is_standard
+from catalog._registry.services.values import Service
+from catalog.errors import Indeterminate, NoLeader, QuorumError, Unavailable
+from quorumkit._tasks.nursery import background_tasks
+
+TICK_SECONDS: Final = 0.5
+"""The time between two folds of one server, unless a program cannot wait that long."""
+PENDING_RENEWALS_MAX: Final = 100_000
+"""The most renewals in all folds that wait or are being written. The limits on calls do not bound
+these, because a renewal stays in its fold if its caller gives up."""
+HEALTH_CHECK_SECONDS: Final = 0.25
+"""The pause between two checks whether a write in progress can still succeed at this server."""
+
+
+@define
+class _Fold:
+    """The renewals that one token has sent within one tick."""
+
+    token: str
+    claims: list[Renewal] = Factory(list)
+    holders: list[str] = Factory(list)
+    renewed_claims: list[bool] = Factory(list)
+    renewed_holders: list[bool] = Factory(list)
+    error: Unavailable | Indeterminate | None = None
+    ended: trio.Event = Factory(trio.Event)
+
+
+class Relay:
+    """Writes the renewals and the first registration of programs, with their tokens."""
+
+    def __init__(
+        self, servers: Servers, server: Callable[[], RunningServer | None], registry: object
+    ) -> None:
+        self._servers, self._server = servers, server
+        self._kept_services = getattr(registry, "kept_services", None)
+        self._pending_renewals = 0
+        self._folds: list[_Fold] = []
+        """The folds of the next tick."""
+        self._open_folds: dict[str, _Fold] = {}
+        """Of these, the newest of each token."""
+        self._last_tick_at = -inf
+        self._due_at = inf
+        self._ticks_in_flight = 0
+        self._timer = trio.CancelScope()
+
+    @answers(protocol.Relay.begin)
+    async def begin(
+        self, caller: Caller, service: Service, datacenter: str, holder: Holder
+    ) -> Receipt | None:
+        """Write a block's first claim; see `KeptServices.begin`. `None` means nothing was done."""
+        if not is_standard(self._kept_services, KeptServices.register):
+            return None
+        receipt: Receipt | None = await self._write_now(
+            caller, KeptServices.begin, service, datacenter, holder
+        )
+        return receipt
+
+    @answers(protocol.Relay.report)
+    async def report(
+        self, caller: Caller, key: str, report: Report, owner: str, written_at: int
+    ) -> bool:
+        """Write a block's new status at once; return false if nothing was done."""
+        if not is_standard(self._kept_services, KeptServices.heartbeat):
+            return False
+        arguments = key, report, owner, written_at
+        return bool(await self._write_now(caller, KeptServices.heartbeat, *arguments))
+
+    @answers(protocol.Relay.renew)
+    async def renew(
+        self, caller: Caller, claims: list[Renewal], holders: list[str], max_delay: float
+    ) -> tuple[list[bool], list[bool]]:
+        """Renew claims and holds with the next fold, which begins within `max_delay` seconds.
+
+        Return for each claim, and for each hold, whether it was renewed.
+        """
+        count = len(claims) + len(holders)
+        if count > RENEWALS_MAX or self._pending_renewals + count > PENDING_RENEWALS_MAX:
+            return [False] * len(claims), [False] * len(holders)
+        if not is_standard(self._kept_services, KeptServices.heartbeat):
+            _, renewed = await self._fold(caller.token, [], holders, max_delay)
+            return [False] * len(claims), renewed
+        return await self._fold(caller.token, claims, holders, max_delay)
+
+    async def run(self) -> None:
+        """Write the folds of each tick, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                with self._timer:
+                    await trio.sleep_forever()
+                nursery.start_soon(self._write_tick, self._folds)
+                self._folds = []
+                self._open_folds = {}
+                self._ticks_in_flight += 1
+                self._last_tick_at = trio.current_time()
+                self._due_at = inf
+                self._timer = trio.CancelScope()
+
+    # Folding.
+
+    async def _fold(
+        self, token: str, claims: list[Renewal], holders: list[str], max_delay: float
+    ) -> tuple[list[bool], list[bool]]:
+        if not (claims or holders):
+            return [], []
+        fold = self._open_folds.get(token)
+        if fold is None or len(fold.claims) + len(fold.holders) >= RENEWALS_MAX:
+            fold = self._open_folds[token] = _Fold(token)
+            self._folds.append(fold)
+        own_claims = slice(len(fold.claims), len(fold.claims) + len(claims))
+        own_holders = slice(len(fold.holders), len(fold.holders) + len(holders))
+        fold.claims += claims
+        fold.holders += holders
+        self._pending_renewals += len(claims) + len(holders)
+        due_at = min(self._last_tick_at + TICK_SECONDS, trio.current_time() + max_delay)
+        if due_at < self._due_at:
+            self._due_at = max(due_at, trio.current_time())
+            self._set_timer()
+        await fold.ended.wait()
+        if fold.error is not None:
+            raise copy(fold.error)  # each caller gets its own traceback
+        return fold.renewed_claims[own_claims], fold.renewed_holders[own_holders]
+
+    def _set_timer(self) -> None:
+        """Wait up to a tick longer for the previous folds, so a slow cluster gets fewer entries."""
+        self._timer.deadline = self._due_at + (TICK_SECONDS if self._ticks_in_flight else 0.0)
+
+    async def _write_tick(self, folds: list[_Fold]) -> None:
+        """Write the folds concurrently, so that they share a log entry."""
+        try:
+            async with self._while_usable(), trio.open_nursery() as nursery:
+                for fold in folds:
+                    nursery.start_soon(self._write_fold, fold)
+        except (Unavailable, Indeterminate) as error:
+            for fold in folds:
+                if not fold.ended.is_set():
+                    fold.error = error
+                    fold.ended.set()
+        self._pending_renewals -= sum(len(fold.claims) + len(fold.holders) for fold in folds)
+        self._ticks_in_flight -= 1
+        self._set_timer()
+
+    async def _write_fold(self, fold: _Fold) -> None:
+        async def write(command: Callable[..., Any], items: list[Any], results: list[bool]) -> None:
+            try:
+                renewed = await self._try_command(fold.token, command, items)
+            except (Unavailable, Indeterminate) as error:
+                fold.error = error
+            else:
+                results.extend(renewed or [False] * len(items))
+
+        async with trio.open_nursery() as nursery:
+            if fold.claims:
+                nursery.start_soon(write, KeptServices.renew_all, fold.claims, fold.renewed_claims)
+            if fold.holders:
+                nursery.start_soon(write, Holders.renew_all, fold.holders, fold.renewed_holders)
+        fold.ended.set()
+
+    # Writing.
+
+    async def _write_now(self, caller: Caller, command: Callable[..., Any], *args: object) -> Any:
+        """Write one program's command without a fold; see `_try_command`."""
+        RELAYED_HOST.set(CALLER_ADDRESS.get())  # each call has its own task, and so its own context
+        async with self._while_usable():
+            return await self._try_command(caller.token, command, *args)
+
+    async def _try_command(self, token: str, command: Callable[..., Any], *args: object) -> Any:
+        """Return a command's result, or `None` if it was denied, refused or is too new."""
+        try:
+            return await self._servers.with_token(token).do(command, *args)
+        except (Unavailable, Indeterminate):
+            raise
+        except (QuorumError, TypeError, ValueError):
+            return None
+
+    @asynccontextmanager
+    async def _while_usable(self) -> AsyncIterator[None]:
+        """Fail a write before its timeout if this server falls behind, so the program can move on.
+
+        A write that begins at a server which is behind goes to the others; see `HomeRoute`. That
+        can succeed only if this server has a leader. A cluster that is merely slow fails nothing.
+        """
+
+        async def watch(server: RunningServer, *, was_behind: bool) -> None:
+            while True:
+                await trio.sleep(HEALTH_CHECK_SECONDS)
+                _require_leader(server)
+                if server.is_behind and not was_behind:
+                    raise Indeterminate("the server has fallen behind during the write")
+
+        if (server := self._server()) is None:
+            raise NoLeader("this server does not take part in Raft yet")
+        _require_leader(server)
+        async with background_tasks() as nursery:
+            nursery.start_soon(partial(watch, server, was_behind=server.is_behind))
+            yield
+
+
+def _require_leader(server: RunningServer) -> None:
+    """Raise `NoLeader` if a server has had no leader for longer than an ordinary election."""
+    if server.is_behind and server.raft.leader is None:
+        raise NoLeader(server.problem())

@@ -1,0 +1,227 @@
+"""The WAN gossip pool: the servers of all data centres.
+
+Servers publish their `bind_wan` address in the gossip of their own data centre. So a single server
+that has joined another data centre brings all others of its data centre into the WAN pool. A server
+that has left its data centre is removed from the WAN pool, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from logging import INFO, WARNING
+from math import inf
+from pathlib import Path
+from random import Random
+from typing import Final
+
+import trio
+from attrs import frozen
+
+import rumor
+from catalog._agent.wan.view import WanMember, WanView
+from catalog._cluster.agent_info import MemberHealth
+from catalog._cluster.config.agent import DEFAULT_CLUSTER, AgentConfig, gossip_settings
+from catalog._cluster.keyring import load_keyring
+from catalog._cluster.log import log_event
+from catalog._cluster.members import KnownAgents
+from catalog._cluster.metadata import MEMBER_HEALTH, KnownAgent
+from catalog._cluster.rpc.network import Network
+from catalog._cluster.wan_names import split, wan_name
+from catalog.errors import ProtocolError, Unavailable
+from quorumkit._net.addresses import Address, parse_address
+from quorumkit._tasks.outage import Outage
+from rumor import members_in_snapshot
+
+FLOOD_JOIN_SECONDS: Final = 60.0
+"""Interval of the comparisons between the pools; changes cause further ones."""
+RETRY_JOIN_SECONDS: Final = 10.0
+"""Pause between two attempts to join another data centre."""
+WAN_MEMBERS: Final = "members-wan"
+"""The file in `data_dir` with the members of the WAN pool, which are joined after a restart."""
+
+
+@asynccontextmanager
+async def open_pool(config: AgentConfig, network: Network, random: Random) -> AsyncIterator[Pool]:
+    """Take part in the WAN gossip pool until the block ends."""
+    snapshot = None if config.data_dir is None else config.data_dir / WAN_MEMBERS
+    async with network.open_gossip(
+        wan_name(config.name, config.datacenter),
+        config=gossip_settings(config, wan=True),
+        cluster=config.pool_wan,
+        cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
+        keyring=load_keyring(config, wan=True),
+        snapshot=snapshot,
+        rejoin_after_leave=True,
+        random=Random(random.getrandbits(64)),
+    ) as gossip:
+        until = trio.current_time() + config.gossip_wan.tombstone_time
+        yield Pool(gossip, network, config.datacenter, _saved_members(snapshot), until)
+
+
+def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
+    """Return the members from before a restart by name, as failed ones."""
+    saved_members = {}
+    with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
+        members = members_in_snapshot(snapshot.read_bytes()) if snapshot else {}
+        for name, address in members.items():
+            saved_members[name] = WanMember(
+                name, split(name)[1], address, MemberHealth.FAILED, None
+            )
+    return saved_members
+
+
+class Pool:
+    """The gossip agent of a server in the pool."""
+
+    def __init__(
+        self,
+        gossip: rumor.Agent,
+        network: Network,
+        datacenter: str,
+        remembered: Mapping[str, WanMember],
+        remembered_until: float,
+    ) -> None:
+        self.gossip = gossip
+        self._missing_members = dict(remembered)
+        """The members of data centres that were known before the restart, and were not seen since.
+        Without them, a data centre that is down would look like one that does not exist."""
+        self._missing_until = remembered_until
+        self.network = network
+        self._local_datacenter = datacenter
+        self._view = WanView(datacenter, ())
+        self._viewed_at = -inf
+
+    def view(self, *, age: float = 0.0) -> WanView:
+        """Return a view of the pool that is at most `age` seconds old."""
+        now = trio.current_time()
+        if now - self._viewed_at >= age:
+            members = list(self._members())
+            seen = {member.datacenter for member in members}
+            self._missing_members = {
+                name: member
+                for name, member in self._missing_members.items()
+                if member.datacenter not in seen and now < self._missing_until
+            }
+            self._view = WanView(
+                self._local_datacenter, (*members, *self._missing_members.values())
+            )
+            self._viewed_at = now
+        return self._view
+
+    async def join(self, seeds: Sequence[rumor.Seed]) -> int:
+        """Join the servers at some addresses; return the number of those that answered."""
+        try:
+            return await self.gossip.join(seeds)
+        except (rumor.JoinFailed, rumor.AgentClosed) as error:
+            raise Unavailable(str(error)) from error
+
+    async def force_leave(self, name: str) -> None:
+        """Declare that a failed server has left; raise `ValueError` for any other."""
+        if name in self.view().seen and name in self._missing_members:
+            del self._missing_members[name]
+            return
+        try:
+            await self.gossip.force_leave(name)
+        except rumor.AgentClosed as error:
+            raise Unavailable(str(error)) from error
+
+    async def run(self, agents: KnownAgents, seeds: Sequence[str]) -> None:
+        """Join the servers of this data centre and those at `seeds`, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._flood_join, agents)
+            nursery.start_soon(self._retry_join, seeds)
+
+    def _members(self) -> Iterator[WanMember]:
+        for name, member in self.gossip.members.items():
+            try:
+                _, datacenter = split(name)
+            except ProtocolError:
+                continue  # not a server of the catalog
+            yield WanMember(
+                name,
+                datacenter,
+                member.address,
+                MEMBER_HEALTH[member.health],
+                self.gossip.distance(name),
+                self.gossip.coordinate_of(name),
+            )
+
+    async def _flood_join(self, agents: KnownAgents) -> None:
+        attempted = PoolChanges()
+        while True:
+            changes = plan_pool_changes(agents.known.values(), self.view().seen)
+            if changes in (PoolChanges(), attempted):  # failed changes are repeated later
+                with trio.move_on_after(FLOOD_JOIN_SECONDS) as pause:
+                    await agents.wait_change()
+                attempted = PoolChanges() if pause.cancelled_caught else attempted
+                continue
+            attempted = changes
+            try:
+                if changes.to_join:
+                    await self.join(changes.to_join)
+                for name in changes.to_force_leave:
+                    await self.force_leave(name)
+            except (Unavailable, ValueError) as error:
+                text = "%(node)s: %(error)s"
+                log_event(INFO, "wan_waits", text, node=self.gossip.name, error=str(error))
+
+    async def _retry_join(self, seeds: Sequence[str]) -> None:
+        """Join the servers at these addresses until one of another data centre has answered.
+
+        The gossip agent keeps the addresses, resolves them again and tries those that are missing.
+        """
+        outage = Outage()
+        while seeds:
+            others = (
+                member
+                for member in self.view().seen.values()
+                if member.datacenter != self._local_datacenter
+            )
+            if not any(member.alive for member in others):
+                try:
+                    await self.join(seeds)
+                except Unavailable as error:
+                    if outage.failed(str(error), trio.current_time()):
+                        text = "%(node)s: %(error)s"
+                        log_event(
+                            WARNING, "wan_waits", text, node=self.gossip.name, error=str(error)
+                        )
+            elif outage.ended():
+                text = "%(node)s has reached another data centre"
+                log_event(WARNING, "wan_joined", text, node=self.gossip.name)
+            await trio.sleep(RETRY_JOIN_SECONDS)
+
+
+@frozen
+class PoolChanges:
+    """The changes that the WAN pool needs."""
+
+    to_join: tuple[Address, ...] = ()
+    """Addresses of this data centre's servers that are missing from the WAN pool."""
+    to_force_leave: tuple[str, ...] = ()
+    """Names of servers that have left this data centre, and count as failed in the WAN pool."""
+
+
+def plan_pool_changes(
+    neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]
+) -> PoolChanges:
+    """Compare the servers of this data centre with the members of the WAN pool, by WAN name."""
+    to_join, to_force_leave = [], []
+    for known in neighbours:
+        if not known.server or not known.metadata.wan:
+            continue
+        name = wan_name(known.name, known.metadata.datacenter)
+        there = pool.get(name)
+        if known.alive and (there is None or not there.alive):
+            try:
+                to_join.append(parse_address(known.metadata.wan))
+            except ValueError:
+                continue  # its address is invalid, so it stays out of the pool
+        elif (
+            known.health is MemberHealth.LEFT
+            and there is not None
+            and there.health is MemberHealth.FAILED
+        ):
+            to_force_leave.append(name)
+    return PoolChanges(tuple(to_join), tuple(to_force_leave))

@@ -1,0 +1,173 @@
+"""Cached query results, each kept current by one `quorum` watch.
+
+An entry serves any number of identical blocking queries, subscriptions and cached reads. It stays
+available even if every server is down.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager
+from copy import copy as copy_of
+from math import inf
+from typing import Any, Final, Protocol
+
+import trio
+
+from catalog._calls.read_options import FAILURE_DETECTION_SECONDS
+from catalog._cluster.fairness import current_turns
+from catalog._registry.calls import Reply
+
+UNUSED_MAX: Final = 512
+"""The maximum number of entries without a reader. The least recently used one is evicted.
+
+It applies to each value of `linger` separately. Otherwise the subscriptions that pause in an outage
+would evict the cached reads, just when those are needed.
+"""
+
+CONTACT_SECONDS: Final = 0.5
+"""The interval at which all entries are checked for contact with their servers."""
+
+
+class ResultSource(Protocol):
+    """The results of a query; see `catalog._calls.servers.Results`."""
+
+    datacenter: str
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage."""
+
+    def __aiter__(self) -> AsyncIterator[Reply[Any]]: ...
+
+
+class CacheEntry:
+    """The last result of one query."""
+
+    def __init__(self, source: ResultSource) -> None:
+        self.source = source
+        self.reply: Reply[Any] | None = None
+        self.connected = False
+        """True while a server with a leader reports the changes."""
+        self.current_at = -inf
+        """The last time at which the result was known to be current."""
+        self._replied_at = -inf
+        self.lost_at = trio.current_time()
+        """When the entry was created, last lost its server, or last saw an earlier watch start."""
+        self.index_resets = 0
+        """How often the index has decreased, as it may after a recovery of the cluster."""
+        self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
+        self.linger = 0.0
+        """The longest time for which a reader has asked to keep the entry, in seconds."""
+        self._error: Exception | None = None
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    @property
+    def age(self) -> float:
+        """Seconds since the reply was last known to be current."""
+        return trio.current_time() - self.current_at
+
+    async def until(self, is_done: Callable[[], bool]) -> None:
+        """Wait until a condition about this entry holds. Raise the error that stopped it."""
+        while self._error is None and not is_done():
+            await self._waiters.park()
+        if self._error is not None:
+            raise copy_of(self._error)
+
+    async def follow(self) -> None:
+        """Store each new result, until the entry is evicted or its query fails."""
+        try:
+            with self.scope:
+                async for reply in self.source:
+                    self.index_resets += self.reply is not None and reply.index < self.reply.index
+                    self.reply, self.connected = reply, True
+                    self.current_at = self._replied_at = trio.current_time()
+                    current_turns().wake_in_batches(self._waiters)
+        except Exception as error:  # noqa: BLE001 - its readers get it
+            self._error = error
+            current_turns().wake_in_batches(self._waiters)
+
+    def check_contact(self) -> None:
+        """Wake the readers if the watch has lost or found its server."""
+        was_connected = self.connected
+        self.connected = self.reply is not None and self.source.connected
+        if self.connected:
+            self.current_at = trio.current_time()
+        elif was_connected:  # the outage began before it was noticed
+            self.current_at = max(self._replied_at, trio.current_time() - FAILURE_DETECTION_SECONDS)
+        if self.connected != was_connected:
+            self.lost_at = trio.current_time()
+            current_turns().wake_in_batches(self._waiters)
+
+
+class QueryCache:
+    """All cache entries of one agent, or of one client."""
+
+    def __init__(self, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
+        self._start = start
+        self._entries: dict[Hashable, CacheEntry] = {}
+        self._idle_entries: dict[float, dict[Hashable, CacheEntry]] = defaultdict(dict)
+        """The entries without a reader by their `linger`, the least recently used one first."""
+        self._is_monitor_running = False
+
+    @property
+    def readers(self) -> int:
+        """The number of calls that wait for a change."""
+        return sum(entry.readers for entry in self._entries.values())
+
+    @contextmanager
+    def reading(
+        self, key: Hashable, source: Callable[[], ResultSource], linger: float
+    ) -> Iterator[CacheEntry]:
+        """Keep an entry current during the block, and for `linger` seconds after it."""
+        entry = self._entries.get(key) or self._add(key, source())
+        self._idle_entries[entry.linger].pop(key, None)
+        entry.linger = max(entry.linger, linger)
+        entry.readers += 1
+        try:
+            yield entry
+        finally:
+            entry.readers -= 1
+            entry.expires_at = max(entry.expires_at, trio.current_time() + linger)
+            if not entry.readers and self._entries.get(key) is entry:
+                idle = self._idle_entries[entry.linger]
+                idle[key] = entry
+                if len(idle) > UNUSED_MAX:
+                    self._evict(next(iter(idle)))
+
+    def _add(self, key: Hashable, source: ResultSource) -> CacheEntry:
+        entry = self._entries[key] = CacheEntry(source)
+
+        async def follow() -> None:
+            await entry.follow()
+            if self._entries.get(key) is entry:
+                self._evict(key)
+
+        self._start(follow)
+        if not self._is_monitor_running:
+            self._is_monitor_running = True
+            self._start(self._monitor)
+        return entry
+
+    def _evict(self, key: Hashable) -> None:
+        entry = self._entries.pop(key)
+        self._idle_entries[entry.linger].pop(key, None)
+        entry.scope.cancel()
+
+    async def _monitor(self) -> None:
+        """Detect outages, and evict unused entries unless no server is reachable."""
+        while self._entries:
+            waiting = [entry for entry in self._entries.values() if not entry.connected]
+            await trio.sleep(CONTACT_SECONDS)
+            for entry in self._entries.values():
+                entry.check_contact()
+            reached = {entry.source.datacenter for entry in waiting if entry.connected}
+            for entry in waiting:
+                if entry.source.datacenter in reached:  # a queue that moves is no outage
+                    entry.lost_at = trio.current_time()
+            for key, entry in list(self._entries.items()):
+                has_expired = not entry.readers and entry.expires_at <= trio.current_time()
+                if has_expired and (entry.connected or entry.reply is None):
+                    self._evict(key)
+        self._is_monitor_running = False

@@ -1,0 +1,487 @@
+"""Calls to one data centre's replicated class, made with one token.
+
+    await servers.do(Keys.put, "colour", b"red")
+    reply = await servers.query(ReadOptions(after=index), Keys.get, "colour")
+
+`quorum` handles batching, retries and sessions. This module finds the part that has a method, adds
+Consul's read options, and says what is wrong if no server answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+from copy import copy as copy_of
+from copy import deepcopy
+from functools import cache, partial
+from itertools import count
+from math import inf
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar, get_origin, get_type_hints
+
+import trio
+from attrs import evolve, field, frozen
+
+import quorum
+from catalog._calls.no_ops import NO_OP_RESULTS, is_no_op
+from catalog._calls.query_cache import CacheEntry, QueryCache
+from catalog._calls.read_options import (
+    FAILURE_DETECTION_SECONDS,
+    Consistency,
+    Following,
+    ReadOptions,
+)
+from catalog._calls.route import Handle, Route
+from catalog._cluster.validation import evolve_unchecked
+from catalog._registry.access.part import Tokens
+from catalog._registry.access.values import Token
+from catalog._registry.base import BaseRegistry
+from catalog._registry.calls import Reply
+from catalog._registry.indexes import Indexes
+from catalog.errors import (
+    DISABLED,
+    AccessDisabled,
+    CallRefused,
+    Denied,
+    NoServers,
+    Overloaded,
+    ProtocolError,
+    QuorumError,
+    Refused,
+    TokenNotFound,
+    Unavailable,
+)
+from quorumkit._error_codes import ErrorCode, code_and_argument, code_of, with_code
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+REPEAT_SECONDS: Final = 15.0
+"""How long an entry is cached after a blocking query, because its reader usually asks again."""
+CACHE_SECONDS: Final = 600.0
+"""How long an entry is cached after a cached read."""
+CACHE_FILL_SECONDS: Final = 0.25
+"""The first cached read waits up to this long for its cache entry, so that the second one hits."""
+FAILOVER_SECONDS: Final = 5.0
+"""A blocking query gives its cache entry this long to find another server, then asks one itself."""
+FOLLOW_SECONDS: Final = FAILURE_DETECTION_SECONDS / 3
+"""How long a subscriber waits for its cache entry, and then for a server; see `Following`."""
+OUTAGE_SECONDS: Final = 1.0
+"""The minimum wait of a blocking query in an outage, so that its caller does not busy-loop."""
+STALE_AFTER_SECONDS: Final = 3.0
+"""A server whose state is older than this counts as having no leader."""
+RETRY_SECONDS: Final = 0.25
+"""The pause of a watch after an error that waiting may cure."""
+COPY_SECONDS: Final = 5.0
+"""The longest wait for a new token to reach the secondary data centre in which it was created."""
+COPY_POLL_SECONDS: Final = 0.02
+PARTS_MAX: Final = 1024
+"""The maximum number of handles that a route caches, one per method and token."""
+
+
+@frozen
+class Servers:
+    """The servers of one data centre, as the holder of one token sees them."""
+
+    routes: Callable[[str], Route]
+    """Returns the route to a data centre, or raises `NoPath` or `ServersNeeded`."""
+    copies: QueryCache
+    registry_type: type
+    token: str | None = field(default="", repr=False)
+    """The token's secret. `None` means a server's own authority, which works only through its
+    replica."""
+    datacenter: str = ""
+    """The target data centre, or empty for the agent's own."""
+    is_redirected: bool = False
+    """True once a call is forwarded to the primary data centre, which happens only once."""
+
+    def at(self, datacenter: str) -> Servers:
+        """Return the servers of another data centre."""
+        return evolve(self, datacenter=datacenter)
+
+    def with_token(self, token: str | None) -> Servers:
+        """Return a handle for the same servers that uses another token."""
+        return self if token == self.token else evolve(self, token=token)
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Apply a command exactly once, and return its result."""
+        try:
+            result: T = await self._call("do", command, args, kwargs)
+        except Denied as denial:
+            if command not in NO_OP_RESULTS or not is_no_op(denial):
+                raise
+            result = await NO_OP_RESULTS[command](self.read, *args, **kwargs)
+        return result
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run a query and return its result. The read is linearizable."""
+        result: T = await self._call("read", query, args, kwargs)
+        return result
+
+    async def read_stale_with_age(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[T, float]:
+        """Return `(result, age in seconds)` from a stale read, which needs no leader."""
+        try:
+            result: tuple[T, float] = await self._call("read_stale_with_age", query, args, kwargs)
+        except TokenNotFound:  # it may be newer than that server's state
+            return await self.read(query, *args, **kwargs), 0.0
+        return result
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Results[T]:
+        """Iterate over a query's results: the current result, then each one that differs."""
+        return Results(self, query, args, kwargs)
+
+    async def query(
+        self,
+        options: ReadOptions,
+        query: Callable[Concatenate[Any, P], Reply[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Reply[T]:
+        """Run a query as a possibly blocking or cached read. Its arguments must be hashable.
+
+        Such reads share one reply. `deepcopy` returns that very object, unless it is mutable.
+        """
+        ask = partial(self._query_once, options, query, args, kwargs)
+        if options.after is not None:
+            with self.following(REPEAT_SECONDS, query, *args, **kwargs) as entry:
+                if isinstance(options, Following):
+                    return await _follow(entry, ask, options.after, options)
+                return deepcopy(await self._blocking_query(entry, ask, options.after, options))
+        if options.max_age is not None:
+            with self.following(CACHE_SECONDS, query, *args, **kwargs) as entry:
+                return deepcopy(await _cached_reply(entry, ask, options.max_age))
+        return await ask()
+
+    async def backup(self, path: str | Path) -> int:
+        """Save the state to a file, and return the index of its last entry."""
+        route = self.routes(self.datacenter)
+        handle: Any = await route.handle()
+        try:
+            if isinstance(handle, quorum.Client):
+                return int(await handle.with_token(self.token or "").backup(path))
+            await self.read(BaseRegistry.check_operator)
+            return int(await handle.server.backup(path))
+        except (Unavailable, Denied, quorum.Stopped) as error:
+            raise await _translate_error(error, route, writes=False) from error
+
+    def following(
+        self, linger: float, query: Callable[..., Reply[Any]], /, *args: Any, **kwargs: Any
+    ) -> AbstractContextManager[CacheEntry]:
+        """Keep the shared copy of a result current until `linger` seconds after the block exits."""
+        key = self.datacenter, self.token, query, args, *kwargs.items()
+        return self.copies.reading(key, partial(Results, self, query, args, kwargs), linger)
+
+    async def _query_once(
+        self, options: ReadOptions, query: Callable[..., Reply[T]], args: Any, kwargs: Any
+    ) -> Reply[T]:
+        if options.consistency is Consistency.STALE:
+            reply, age = await self.read_stale_with_age(query, *args, **kwargs)
+            # A server reports an infinite age until it has caught up after its start.
+            if age < inf and (options.max_stale is None or age <= options.max_stale):
+                return evolve_unchecked(reply, age=age, known_leader=age < STALE_AFTER_SECONDS)
+        return await self.read(query, *args, **kwargs)
+
+    async def _blocking_query(
+        self,
+        entry: CacheEntry,
+        fetch: Callable[[], Awaitable[Reply[T]]],
+        after: int,
+        options: ReadOptions,
+    ) -> Reply[T]:
+        """Return a reply as soon as its index is above `after`: a blocking query."""
+        deadline = trio.current_time() + options.wait
+        fetch = partial(_fetch_in_turn, fetch, deadline)
+        if not (entry.connected and entry.reply and entry.reply.index == after):
+            first = await fetch()
+            if first.index > after or (first.index < after and await self._is_unknown_index(after)):
+                return first
+        with trio.move_on_at(deadline):
+            await _wait_for_index_above(entry, after)
+            if entry.reply is not None and entry.reply.index > after:
+                return entry.reply
+        is_stale = options.consistency is Consistency.STALE and options.max_stale is None
+        if is_stale and entry.connected and entry.reply is not None and entry.reply.index == after:
+            return evolve_unchecked(entry.reply, age=entry.age)  # so idle subscribers cost no reads
+        return await fetch()
+
+    async def _is_unknown_index(self, index: int) -> bool:
+        """Return whether an index is of an earlier cluster, whose data is lost."""
+        with trio.move_on_after(OUTAGE_SECONDS), suppress(Unavailable):
+            return await self.read(Indexes.is_unknown, index)
+        return False
+
+    async def _call(
+        self, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
+    ) -> Any:
+        route = self.routes(self.datacenter)
+        if call_kind == "read_stale_with_age":
+            await trio.lowlevel.checkpoint()  # a replica answers without one
+        for attempt in count():
+            handle = await route.handle(stale=call_kind == "read_stale_with_age")
+            part = self.part_with(method, handle, route)
+            try:
+                return await getattr(part, call_kind)(method, *args, **kwargs)
+            except Refused as error:
+                if type(error) is Refused:  # from a query in this process
+                    raise CallRefused(error.detail, error.code) from error
+                raise
+            except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
+                if call_kind == "do" and error.in_doubt:
+                    raise quorum.Indeterminate(error.reason) from error
+            except (Unavailable, Denied, quorum.Stopped) as error:
+                if not attempt and call_kind == "read" and _was_paused(error, handle, route):
+                    continue
+                if primary := _redirect_to_primary(error, self):
+                    return await self._call_at(primary, call_kind, method, args, kwargs)
+                raise await _translate_error(error, route, writes=call_kind == "do") from error
+            except (TypeError, ValueError) as error:
+                _raise_if_unknown_method(error)
+                raise
+        raise AssertionError("the attempts do not end")
+
+    async def _call_at(
+        self, primary: Servers, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
+    ) -> Any:
+        """Make a call in the primary data centre. Wait for its copy if that matters here."""
+        result = await primary._call(call_kind, method, args, kwargs)
+        if wait_for_copy := _WAITS_FOR_COPY.get(method):
+            await wait_for_copy(self, *args, **kwargs)
+        return result
+
+    async def wait_copied(self, accessor: str) -> None:
+        """Wait, for a limited time, until this secondary data centre has a copy of a token."""
+        with trio.move_on_after(COPY_SECONDS), suppress(QuorumError):  # the token exists anyway
+            while True:
+                with suppress(TokenNotFound):
+                    await self.read(Tokens.resolve, accessor)
+                    return
+                await trio.sleep(COPY_POLL_SECONDS)
+
+    def part_with(self, method: Callable[..., Any], whole: Handle, route: Route) -> Any:
+        """Return the handle of the part that has a method, for this token."""
+        key = method, whole, self.token
+        if (part := route.parts.get(key)) is None:
+            if len(route.parts) >= PARTS_MAX:
+                route.parts.clear()
+            part = route.parts[key] = self._find_part(method, whole)
+        return part
+
+    def _find_part(self, method: Callable[..., Any], root: Handle) -> Any:
+        root = root if self.token is None else root.with_token(self.token)
+        choose = _parts_of(self.registry_type).get(method)
+        name = getattr(method, "__qualname__", "")
+        if choose is None and self.token is not None and not _has_method(self.registry_type, name):
+            raise ProtocolError(
+                f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
+                f"give `connect` or `open_catalog` the class that has it"
+            )
+        return root if choose is None else root.part(choose)
+
+
+class Results(AsyncIterator[T], Generic[T]):
+    """The changing result of a query. It waits through outages; a cancelled step misses nothing."""
+
+    def __init__(self, servers: Servers, query: Callable[..., T], args: Any, kwargs: Any) -> None:
+        self._servers, self._query, self._args, self._kwargs = servers, query, args, kwargs
+        self.datacenter: str = servers.datacenter
+        self._watch: Any = None
+        self._handle: Handle | None = None
+        self._last: quorum.lowlevel.SeenResult | None = None
+        self._may_repeat = False
+        """True until a new watch has yielded its first result, which the caller may have seen."""
+
+    @property
+    def connected(self) -> bool:
+        """False during an outage, in which the last result may be out of date."""
+        watch = self._watch  # another thread may ask, while the trio thread replaces it
+        return watch is not None and bool(watch.connected)
+
+    async def __anext__(self) -> T:
+        while True:
+            route = self._servers.routes(self._servers.datacenter)
+            try:
+                with route.watches.waiting():
+                    result = await self._next(route)
+            except (Unavailable, quorum.Stopped) as error:
+                self._watch = None
+                if route.is_closed:
+                    raise NoServers("this agent or client is closed") from error
+                await trio.sleep(RETRY_SECONDS)
+            except Denied as error:
+                if (primary := _redirect_to_primary(error, self._servers)) is None:
+                    raise _translate_denial(error) from error
+                self._servers, self._watch = primary, None
+            except TypeError as error:
+                _raise_if_unknown_method(error)
+                raise
+            else:
+                seen = quorum.lowlevel.SeenResult(result)
+                is_repeated = self._may_repeat and seen == self._last
+                self._last, self._may_repeat = seen, False
+                if not is_repeated:
+                    return result
+
+    async def _next(self, route: Route) -> T:
+        handle = await route.handle()
+        if self._watch is None or handle is not self._handle:
+            self._watch = None
+            if handle is not route.client:  # so that no result is older than an earlier one
+                await handle.read(nothing)
+            part = self._servers.part_with(self._query, handle, route)
+            self._watch = part.watch(self._query, *self._args, **self._kwargs)
+            self._handle, self._may_repeat = handle, True
+        result: T = await anext(self._watch)
+        return result
+
+
+def nothing(_registry: object) -> None:
+    """Do nothing. This query is for reads that only wait for a replica, or measure its age."""
+
+
+async def _follow(
+    entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], after: int, options: Following
+) -> Reply[T]:
+    """Return the next reply for a subscriber; see `Following`."""
+
+    def is_watching() -> bool:
+        return entry.connected and entry.reply is not None and entry.reply.index >= after
+
+    with trio.move_on_after(FOLLOW_SECONDS):
+        await entry.until(is_watching)
+    if not entry.connected:  # a read would only add to the work that the watch waits for
+        raise Unavailable("the watch is waiting for a server")
+    if not is_watching():
+        with trio.move_on_after(FOLLOW_SECONDS):
+            return await fetch()
+        raise Unavailable(f"no server has answered within {FOLLOW_SECONDS:.1f} s")
+    first = entry.reply
+    assert first is not None, "it is watching"
+    if first.index == after and options.is_known(first):
+        with trio.move_on_after(options.wait):
+            await entry.until(lambda: entry.reply is not first or not entry.connected)
+    reply = entry.reply or first
+    return reply if entry.connected else evolve_unchecked(reply, age=entry.age)
+
+
+async def _fetch_in_turn(fetch: Callable[[], Awaitable[T]], deadline: float) -> T:
+    """Read for a blocking query, which may stay in a long queue for its whole wait time."""
+    while trio.current_time() < deadline:
+        with suppress(Overloaded):
+            return await fetch()
+        await trio.sleep(RETRY_SECONDS)
+    return await fetch()
+
+
+async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
+    """Wait for a higher index. Return early in an outage, or if the indexes have gone back."""
+    index_resets = entry.index_resets
+
+    def has_changed() -> bool:
+        return entry.index_resets != index_resets or (
+            entry.reply is not None and entry.reply.index > after
+        )
+
+    while not has_changed():
+        if entry.connected:
+            await entry.until(lambda: has_changed() or not entry.connected)
+            continue
+        outage_timeout = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + FAILOVER_SECONDS)
+        with trio.move_on_at(outage_timeout) as outage:
+            await entry.until(lambda: has_changed() or entry.connected)
+        if outage.cancelled_caught and entry.lost_at + FAILOVER_SECONDS <= outage_timeout:
+            return
+
+
+async def _cached_reply(
+    entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], max_age: float
+) -> Reply[T]:
+    """Return the cached reply if it is current enough, or if no server answers."""
+    if entry.reply is None or (entry.connected and entry.age > max_age):
+        try:
+            reply = await fetch()
+        except Unavailable:
+            if entry.reply is None:
+                raise
+        else:
+            with trio.move_on_after(CACHE_FILL_SECONDS):
+                await entry.until(lambda: entry.reply is not None)
+            return reply
+    await trio.lowlevel.checkpoint()
+    return evolve_unchecked(entry.reply, age=entry.age, known_leader=entry.connected, cached=True)
+
+
+def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
+    """Return true if a replica has timed out although it has a leader, as in a busy process."""
+    is_timeout = type(error) is Unavailable and handle is not route.client
+    return is_timeout and handle.server.leader is not None
+
+
+async def _wait_for_token(secondary: Servers, token: Token, *_: object, **__: object) -> None:
+    """Wait until a token works in the data centre in which its creator is about to use it."""
+    await secondary.wait_copied(token.accessor)
+
+
+_WAITS_FOR_COPY: Final[dict[object, Callable[..., Awaitable[None]]]] = {
+    Tokens.set_token: _wait_for_token
+}
+"""What to wait for after the primary data centre has applied a command, given its arguments."""
+
+
+def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
+    """Return the primary data centre's servers if `error` redirects there. Redirect only once."""
+    code, primary = code_and_argument(error)
+    if code != ErrorCode.IN_PRIMARY or servers.is_redirected:
+        return None
+    return evolve(servers, datacenter=primary, is_redirected=True)
+
+
+async def _translate_error(error: Exception, route: Route, *, writes: bool) -> Exception:
+    """Return one of quorum's errors as a user of the registry gets it."""
+    if isinstance(error, quorum.Stopped):
+        in_doubt = writes and error.in_doubt
+        return quorum.Indeterminate(error.reason) if in_doubt else NoServers(error.reason)
+    if isinstance(error, Unavailable):
+        return copy_of(error) if isinstance(error, Overloaded) else await route.explain(error)
+    return _translate_denial(error)
+
+
+def _raise_if_unknown_method(error: Exception) -> None:
+    """Raise `ProtocolError` if the servers lack a method, so that callers need not catch bugs."""
+    if code_of(error) == ErrorCode.UNKNOWN_METHOD:
+        raise with_code(ProtocolError(str(error)), code_of(error)) from error
+
+
+def _translate_denial(error: Exception) -> Exception:
+    code, argument = code_and_argument(error)
+    if code == ErrorCode.ACCESS_DISABLED:
+        return AccessDisabled(DISABLED)
+    if code == ErrorCode.UNKNOWN_TOKEN or isinstance(error, TokenNotFound):
+        return TokenNotFound(str(error))
+    return with_code(Denied(str(error)), code, argument)
+
+
+def _has_method(registry_type: type, qualified_name: str) -> bool:
+    return hasattr(registry_type, qualified_name.rpartition(".")[2])
+
+
+@cache
+def _parts_of(registry_type: type) -> dict[object, Callable[[Any], Any]]:
+    """Return, for each method of a part of a registry, a function that selects that part."""
+    return {
+        method: attrgetter(name)
+        for name, kind in get_type_hints(registry_type).items()
+        if isinstance(kind, type) and get_origin(kind) is None
+        for base in kind.__mro__[:-1]
+        for method in vars(base).values()
+        if callable(method)
+    }

@@ -1,0 +1,351 @@
+"""The client side of `keep`. The server side is in `catalog._registry.kept_rows`.
+
+A `keep` block treats its row as lost shortly before it can expire; see `quorumkit._tasks.leased`.
+An exclusive block is then cancelled. A shared block keeps renewing, and writes its newest row
+whenever the servers may lack it; see `catalog._client.desired`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+from logging import INFO, WARNING
+from math import inf
+from random import Random
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+from uuid import uuid4
+
+import trio
+from attrs import evolve
+
+import quorum
+from catalog._calls.servers import Servers
+from catalog._client.desired import OUTAGE_ERRORS, Desired
+from catalog._client.late_start import LateStart
+from catalog._client.relay import RelayClient
+from catalog._client.renewal import (
+    PAUSE_SECONDS,
+    PAUSED_REASON,
+    RELEASE_SECONDS,
+    new_lease_holder,
+    release_soon,
+)
+from catalog._cluster.log import log_event
+from catalog._registry.kept_rows import NOT_HELD, Holder, Holders, RowHeld
+from catalog.errors import (
+    Denied,
+    Indeterminate,
+    QuorumError,
+    Refused,
+    RowLost,
+    Unavailable,
+)
+from quorumkit._tasks.backoff import pauses
+from quorumkit._tasks.leased import Leased
+from quorumkit._tasks.nursery import background_task, background_tasks
+
+Row = TypeVar("Row")
+
+KeepCommand: TypeAlias = Callable[[Any, Row, Holder], object]
+"""A command that passes a row and a holder to `KeptTable.hold`."""
+
+RENEW_FRACTION: Final = 0.25
+"""The fraction of its TTL after which a row is renewed."""
+SAFE_FRACTION: Final = 0.9
+"""The fraction of the TTL for which a holder relies on a renewal. The rest allows for clocks
+that run at different speeds, and for the block to end."""
+FOLDED_TTL_SECONDS_MIN: Final = 10.0
+"""A row with a shorter TTL takes the ordinary command. A server needs 3 s to notice that it is
+isolated, so the row could expire while it waits for that server's fold."""
+REMOVED_REASON: Final = "it has expired, or a command has removed it"
+ENDED_REASON: Final = "its block or its connection has ended"
+TRANSIENT_ERRORS: Final = (RowHeld, *OUTAGE_ERRORS)
+"""After these errors, the same row may be accepted later."""
+
+
+class KeptRow(Generic[Row]):
+    """An ephemeral row held by this program, as yielded by `keep`."""
+
+    def __init__(
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        random: Random,
+        relay: RelayClient | None,
+    ) -> None:
+        self.key: str = ""
+        """The key of the row in its table; empty until the row is first written."""
+        self._name = f"a row of {command.__qualname__}"
+        self._servers = servers
+        self._command = command
+        self._relay = relay
+        """`None` if the agent runs in this process, or the row is in another data centre."""
+        self._holder = Holder(uuid4().hex)
+        self._desired = Desired(
+            self._name,
+            row,
+            self._write,
+            partial(pauses, *PAUSE_SECONDS, random),
+            transient=TRANSIENT_ERRORS,
+            before_retry=self._wait_for_rival,
+        )
+        self._rival = ""
+        """The fingerprint of the hold that has made the last attempt fail, if any."""
+        self._start_lease(ttl=0.0, sent_at=-inf)
+        self._has_hold = trio.Event()
+        """Set from the acquisition of a hold until the servers say that it is gone."""
+        self._final_reason = ""
+        """Why the row is lost for good."""
+        self._block_ended = trio.Event()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.key!r} of {self._command.__qualname__}>"
+
+    def seconds_left(self) -> float:
+        """Return how many seconds the row will last without another renewal."""
+        return self._renewal.lease.seconds_left()
+
+    @property
+    def lost(self) -> str:
+        """Why the row may currently be missing, or an empty string while it is held."""
+        if self.seconds_left():
+            return ""
+        if self._final_reason:
+            reason = self._final_reason
+        elif self._has_hold.is_set():
+            reason = f"it was not renewed in time: {self._renewal.problem or PAUSED_REASON}"
+        else:
+            reason = self._desired.problem
+        name = f"row {self.key!r} of {self._command.__qualname__}" if self.key else self._name
+        return f"{name} is not kept; {reason}"
+
+    def check(self) -> None:
+        """Raise `RowLost` if the row is `lost`. Threads must poll this in an exclusive block."""
+        if lost := self.lost:
+            raise RowLost(lost)
+
+    async def wait_lost(self) -> None:
+        """Wait until the row is permanently lost. Use this to keep an idle `keep` block open."""
+        await self._block_ended.wait()
+
+    async def put(self, row: Row) -> bool:
+        """Replace the row using the block's command, and return whether the row is stored.
+
+        In an outage, or while the row is `lost`, a shared block returns false, and writes its
+        newest row as soon as it can. If the command refuses the row then, that is logged, and the
+        former row stays. An exclusive block raises the errors of `do` instead, and never retries.
+
+        Raises:
+            Refused: the command refused the row.
+            RowLost: the block has ended, or it is exclusive and its row is `lost`.
+            ValueError: the new row has a different key.
+
+        """
+        if self._final_reason:
+            raise RowLost(self.lost)
+        if self.lost and not self._desired.problem:
+            self._desired.doubt(self.lost)
+        if self._desired.problem:  # the caller need not wait for one more attempt to fail
+            self._desired.defer(row)
+            await trio.lowlevel.checkpoint()
+            return False
+        with suppress(*TRANSIENT_ERRORS):
+            await self._desired.update(row)
+            return True
+        return False
+
+    @asynccontextmanager
+    async def block(
+        self, nursery: trio.Nursery, late_start: LateStart | None
+    ) -> AsyncIterator[KeptRow[Row]]:
+        """Hold the row until the block exits; see `BaseCatalog.keep`."""
+        try:
+            if late_start is None or self._holder.exclusive:
+                await self._desired.settle(retry_on=TRANSIENT_ERRORS)
+            else:
+                await late_start.unless_outage(partial(self._desired.settle, retry_on=(RowHeld,)))
+            async with background_task(nursery, self._keep_alive):
+                with self._renewal.guard(self) if isinstance(self, Leased) else nullcontext():
+                    yield self
+                if self._holder.exclusive:
+                    self.check()
+        finally:
+            is_lost = self._holder.exclusive and bool(self.lost)
+            self._end(ENDED_REASON)
+            self._block_ended.set()
+            # An exclusive block in another thread may still run, and nobody else must get the row
+            # before its time is over.
+            if not (isinstance(self, Leased) and self.is_used_elsewhere):
+                await release_soon(self._release, nursery, 0 if is_lost else RELEASE_SECONDS)
+
+    def _start_lease(self, ttl: float, sent_at: float) -> None:
+        relay = self._relay if ttl >= FOLDED_TTL_SECONDS_MIN else None
+        renew = partial(self._renew, relay, ttl)
+        self._renewal = new_lease_holder(
+            self._name, renew, sent_at, ttl, RENEW_FRACTION, safe_fraction=SAFE_FRACTION
+        )
+        if relay is not None:
+            self._renewal.sleep_until_due = relay.sleep_until_due
+
+    async def _renew(self, relay: RelayClient | None, ttl: float) -> object:
+        """Renew the hold in a fold, or else with the ordinary command."""
+        token = self._servers().token or ""
+        if relay is not None and await relay.renew_hold(token, self._holder.id, ttl):
+            return True
+        return await self._change_hold(Holders.renew)
+
+    def _end(self, reason: str) -> None:
+        """Lose the row for good."""
+        if self.seconds_left() or not self._holder.exclusive:  # an expiry keeps its own reason
+            self._final_reason = reason
+        self._renewal.lose()
+
+    def _note_removal(self) -> None:
+        """React to the news that the servers have no hold of this block."""
+        self._has_hold = trio.Event()
+        self._renewal.lose()
+        self._desired.doubt(REMOVED_REASON)
+        log_event(WARNING, "row_lost", "%(reason)s. This program writes it again", reason=self.lost)
+
+    async def _change_hold(self, command: Callable[[Holders, str], object]) -> object:
+        """Renew or release the hold. With access control, this is denied once the hold is gone."""
+        try:
+            return await self._servers().do(command, self._holder.id)
+        except Denied:
+            if await self._servers().read(Holders.find, self._holder.id) is not None:
+                raise
+            return False
+
+    async def _keep_alive(self) -> None:
+        """Renew each hold, and write the row whenever the servers may lack it."""
+        try:
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._desired.run)
+                while True:
+                    await self._has_hold.wait()
+                    has_hold = self._has_hold
+                    await self._renewal.run()
+                    if self._final_reason:
+                        return
+                    if has_hold is self._has_hold:  # otherwise a write has noticed the removal
+                        self._note_removal()
+        finally:
+            self._end(ENDED_REASON)
+
+    async def _write(self, row: Row, /, *, is_update: bool) -> None:
+        """Change the row if this block holds it, or else acquire a hold."""
+        if is_update and self._desired.problem:  # it has queued behind a write that has failed
+            raise Unavailable(self._desired.problem)
+        if not self._has_hold.is_set():
+            await self._acquire(row)
+        elif not await self._change(row):
+            raise Unavailable(REMOVED_REASON)
+
+    async def _change(self, row: Row) -> bool:
+        """Change the row; return false if the hold is gone."""
+        try:
+            await self._send(row, is_new_hold=False)
+        except Refused as refused:
+            if refused.code != NOT_HELD:
+                raise
+            if self._has_hold.is_set() and not self._final_reason:
+                self._note_removal()
+            return False
+        return True
+
+    async def _acquire(self, row: Row) -> None:
+        """Write the row and hold it. Raise `Unavailable` if too little of its TTL is left."""
+        sent_at = trio.current_time()
+        try:
+            await self._send(row, is_new_hold=True)
+        except RowHeld as held:
+            self._rival = held.rival
+            raise
+        hold = await self._servers().read(Holders.find, self._holder.id)
+        seconds = trio.current_time() - sent_at
+        if hold is None and seconds < PAUSE_SECONDS[1]:
+            name = self._command.__qualname__
+            raise Refused(f"the row is not there: {name} must pass it to `KeptTable.hold`")
+        if hold is None or seconds > 2 * RENEW_FRACTION * hold.ttl:
+            raise Unavailable("the servers answer slowly")
+        self.key = hold.key
+        self._start_lease(hold.ttl, sent_at)
+        self._has_hold.set()
+
+    async def _send(self, row: Row, *, is_new_hold: bool) -> None:
+        self._holder = evolve(self._holder, attempt=self._holder.attempt + 1, begins=is_new_hold)
+        await self._servers().do(self._command, row, self._holder)
+
+    async def _wait_for_rival(self) -> None:
+        if rival := self._rival:
+            self._rival = ""
+            with suppress(QuorumError):  # the next attempt reports it
+                await self._wait_for_release(rival)
+
+    async def _wait_for_release(self, fingerprint: str) -> None:
+        """Wait without writing, so that the log does not fill."""
+        async for exists in self._servers().watch(Holders.exists, fingerprint):
+            if not exists:
+                return
+
+    async def _release(self) -> None:
+        """Release the hold, retrying through outages so that the next holder need not wait."""
+        while True:
+            try:
+                await self._change_hold(Holders.release)
+            except (Unavailable, Indeterminate):
+                await trio.sleep(PAUSE_SECONDS[1])
+                continue
+            except QuorumError as error:
+                text = "row %(key)r stays until it expires: %(error)s"
+                log_event(INFO, "row_not_released", text, key=self.key, error=str(error))
+            return
+
+
+class ExclusiveRow(Leased, KeptRow[Row]):
+    """A row with one holder. Its loss is final, and cancels the block."""
+
+    def __init__(
+        self,
+        servers: Callable[[], Servers],
+        command: KeepCommand[Row],
+        row: Row,
+        random: Random,
+        relay: RelayClient | None,
+    ) -> None:
+        Leased.__init__(self, inf)
+        KeptRow.__init__(self, servers, command, row, random, relay)
+        self._holder = evolve(self._holder, exclusive=True)
+
+    async def put(self, row: Row) -> bool:
+        """See `KeptRow.put`. Nothing is written later, when another block may have the row."""
+        self.check()
+        if not await self._change(row):
+            raise RowLost(self.lost)
+        return True
+
+    def _note_removal(self) -> None:
+        self._end(REMOVED_REASON)
+
+    async def _keep_alive(self) -> None:
+        """Renew the one hold of this block."""
+        try:
+            async with background_tasks() as nursery:
+                nursery.start_soon(self._watch_hold)
+                await self._renewal.run()
+            self._note_removal()
+        finally:
+            self._end(ENDED_REASON)
+
+    async def _watch_hold(self) -> None:
+        """Learn as soon as a standby does that a restore or a command has removed the hold."""
+        while True:
+            with suppress(QuorumError):
+                await self._wait_for_release(quorum.caller_of(self._holder.id))
+                # The watch may be on a server that has not applied the acquisition yet.
+                if await self._servers().read(Holders.find, self._holder.id) is None:
+                    self._note_removal()
+                    return
+            await trio.sleep(PAUSE_SECONDS[1])

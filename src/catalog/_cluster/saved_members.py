@@ -1,0 +1,97 @@
+"""The cluster ID and member list that an agent persists.
+
+After a restart, the agent contacts the saved members if no seed responds. Each request carries the
+member's name and the cluster ID, so a different agent that has taken over the address ignores it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import trio
+from attrs import frozen
+
+import rumor
+from catalog._cluster.agent_info import MemberHealth
+from catalog._cluster.config.addresses import parse_address
+from catalog._cluster.config.agent import AgentConfig
+from catalog._cluster.config.saved_files import SavedFile
+from catalog._cluster.members import KnownAgents
+from catalog.errors import StartError
+from quorumkit._net.addresses import format_address
+
+FILE: Final = "members.json"
+MEMBERS_MAX: Final = 32
+"""The maximum number of saved members. One that answers is enough, as it knows all the others."""
+REJOIN_SECONDS: Final = 2.0
+"""The pause between attempts to reach the saved members, and how long startup awaits the first."""
+
+
+@frozen
+class Saved:
+    """The content of the file."""
+
+    pool: str
+    """The name of the gossip pool."""
+    addresses: dict[str, str]
+    """`host:port` by the name of the member."""
+    cluster_id: str = ""
+
+
+class SavedMembers:
+    """Some other members of this agent's pool; none if it has no data directory."""
+
+    def __init__(self, config: AgentConfig) -> None:
+        self._config = config
+        self._file = SavedFile(config.data_dir, FILE, Saved, "move it aside")
+        self.addresses: dict[str, rumor.Address] = {}
+        self.cluster_id: str = ""
+        # An unreadable file is only a lost cache, so start without it.
+        with suppress(StartError, ValueError):
+            if (saved := self._file.load()) is not None and saved.pool == config.pool:
+                self.addresses = {
+                    name: parse_address(address) for name, address in saved.addresses.items()
+                }
+                self.cluster_id = saved.cluster_id
+
+    async def run(
+        self,
+        gossip: rumor.Agent,
+        agents: KnownAgents,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Call the saved members while alone; then keep the file current until cancelled."""
+        await self._rejoin(gossip)
+        task_status.started()
+        while self.addresses and len(gossip.members) == 1:
+            await trio.sleep(REJOIN_SECONDS)
+            await self._rejoin(gossip)
+        while self._file.directory is not None:
+            agents.read()
+            current = self._choose(agents), agents.identity.id
+            if current == (self.addresses, self.cluster_id):
+                await agents.wait_change()
+                continue
+            self.addresses, self.cluster_id = current
+            addresses = {name: format_address(address) for name, address in self.addresses.items()}
+            await self._file.try_to_save(Saved(self._config.pool, addresses, self.cluster_id))
+
+    async def _rejoin(self, gossip: rumor.Agent) -> None:
+        if self.addresses and len(gossip.members) == 1:
+            with trio.move_on_after(REJOIN_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
+                await gossip.rejoin(self.addresses)
+
+    def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
+        """Prefer servers, live members, and those chosen before, so that writes are rare."""
+        others = [
+            agent
+            for agent in agents.present.values()
+            if agent.name != self._config.name and agent.health is not MemberHealth.LEFT
+        ]
+        others.sort(
+            key=lambda agent: (not agent.server, not agent.alive, agent.name not in self.addresses)
+        )
+        return {agent.name: agent.address for agent in islice(others, MEMBERS_MAX)}

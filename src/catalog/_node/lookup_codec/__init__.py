@@ -1,1 +1,0 @@
-"""The encoding of lookup results, which the registry plugs into `catalog._cluster.rpc`."""

@@ -1,0 +1,92 @@
+"""Runs the steps that register a service and its checks as a single write.
+
+Consul's API has separate steps for them, but we store both in one row. The values of those steps
+are expensive too: each repeats the node and the service, and every server encodes them in case the
+call is retried. For a new instance, the caller can derive them from its own steps and the node. So
+a *compact* outcome has only the node, as the value of `RegisterService`, and omits even that while
+it stays the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from attrs import define
+
+import quorum
+from catalog._cluster.validation import evolve_unchecked
+from catalog._registry.calls import registry
+from catalog._registry.services.part import Services
+from catalog._registry.services.values import CheckState, Instance, NodeCheck, NodeView
+from catalog._registry.steps import RegisterCheck, RegisterService, Step, Value
+from catalog.errors import Refused
+
+
+@define
+class RegistrationSteps:
+    """A `RegisterService`, and the steps directly after it that add checks to that service."""
+
+    first: RegisterService
+    rest: list[RegisterCheck]
+
+    @property
+    def steps(self) -> list[Step]:
+        """All steps, in order."""
+        return [self.first, *self.rest]
+
+    @property
+    def checks(self) -> list[CheckState]:
+        """The checks that the steps add."""
+        return [step.check for step in self.rest]
+
+    def includes(self, step: RegisterCheck) -> bool:
+        """Return whether a step unconditionally adds another check to this service."""
+        first = self.first
+        is_own = step.node == first.node and step.service_id == first.service.id
+        return is_own and step.cas is None and all(step.check.id != it.check.id for it in self.rest)
+
+    def write(self, *, only_new: bool) -> bool:
+        """Run all steps at once. Return False, with nothing changed, if they must run singly."""
+        services, first = registry().services, self.first
+        if type(services) is not Services:  # a subclass may override the commands of the steps
+            return False
+        if only_new and (first.cas or first.service.checks):
+            return False
+        cas = 0 if only_new else first.cas
+        try:
+            self._write(services, cas)
+        except Refused:
+            return False
+        return True
+
+    @quorum.command
+    def _write(self, services: Services, cas: int | None) -> None:
+        """This is a command, so that the write is undone if a reaction refuses it."""
+        first = self.first
+        services._register(  # noqa: SLF001 - hidden from clients
+            first.node, first.service, self.checks, cas=cas, keep_checks=first.keep_checks
+        )
+
+    def values(self, on: NodeView, index: int) -> Iterator[Value]:
+        """Yield the value of each step, given that they created the instance at this index."""
+        service = evolve_unchecked(self.first.service, create_index=index, modify_index=index)
+        yield Instance(on.node, service, on.health, (), index, index, on.checks)
+        for check in self.checks:
+            state = evolve_unchecked(check.clipped(), create_index=index, modify_index=index)
+            yield NodeCheck(on.node, service, state)
+
+
+def grouped(steps: Sequence[Step]) -> list[Step | RegistrationSteps]:
+    """Return the steps of a transaction, with those of each registration combined."""
+    groups: list[Step | RegistrationSteps] = []
+    for step in steps:
+        last = groups[-1] if groups else None
+        if type(step) is RegisterService:
+            groups.append(RegistrationSteps(step, []))
+        elif (
+            type(step) is RegisterCheck and type(last) is RegistrationSteps and last.includes(step)
+        ):
+            last.rest.append(step)
+        else:
+            groups.append(step)
+    return groups
