@@ -202,7 +202,8 @@ def tuned(config: Config, **changes: Any) -> Config:
 
 def _check_types_and_counts(settings: Config | Tuning) -> None:
     for attribute in fields(type(settings)):
-        name, value = attribute.name, getattr(settings, attribute.name)
+        name = attribute.name
+        value = getattr(settings, attribute.name)
         _check_type(name, value, attribute.default)
         minimum = 0 if name == "tail_entries" else 1
         if type(attribute.default) is int and value < minimum:

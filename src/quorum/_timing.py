@@ -59,7 +59,8 @@ class WarningLimit:
     def allows(self, subject: str = "") -> bool:
         """Return whether to log a warning about this subject now, and count it if so."""
         if (now := monotonic()) >= self._interval_ends_at:
-            self._subjects, self._interval_ends_at = set(), now + WARNING_INTERVAL_SECONDS
+            self._subjects = set()
+            self._interval_ends_at = now + WARNING_INTERVAL_SECONDS
         if subject in self._subjects or len(self._subjects) >= WARNINGS_MAX:
             return False
         self._subjects.add(subject)

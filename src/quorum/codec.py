@@ -84,7 +84,8 @@ def unpack(data: bytes | memoryview) -> Entries:
 def _unpack_columns(
     data: bytes | memoryview, first: int, count: int, term_runs: int, stamp_runs: int
 ) -> Entries:
-    size, offset = len(data), _HEADER.size
+    size = len(data)
+    offset = _HEADER.size
     kinds_at = offset + (term_runs + stamp_runs) * _RUN.size
     lengths_at = kinds_at + count
     payloads_at = lengths_at + 4 * count
@@ -144,12 +145,15 @@ def _pack(entries: Entries) -> bytes:
     if count == 0:  # a heartbeat
         return _HEADER.pack(entries.first, 0, 0, 0)
     if count == 1:
-        term, stamp, (payload,) = entries.terms[0], entries.stamps[0], entries.payloads
+        term = entries.terms[0]
+        stamp = entries.stamps[0]
+        (payload,) = entries.payloads
         head = _SINGLE.pack(entries.first, 1, 1, 1, term, 1, stamp, 1, entries.kinds, len(payload))
         return head + payload
     if count > ENTRIES_MAX:
         raise ValueError(f"a run of {count} entries is longer than {ENTRIES_MAX}")
-    terms, stamps = _runs(entries.terms), _runs(entries.stamps)
+    terms = _runs(entries.terms)
+    stamps = _runs(entries.stamps)
     runs = (len(terms) + len(stamps)) // 2
     header = _HEADER.pack(entries.first, count, len(terms) // 2, len(stamps) // 2)
     columns = struct.pack("<" + "QI" * runs, *terms, *stamps)

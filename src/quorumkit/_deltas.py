@@ -21,7 +21,8 @@ NEW: Final = -1
 
 def spans_between(old: Iterable[Hashable], new: Iterable[Hashable]) -> list[Span]:
     """Return the spans that turn one sequence into another. Items are given by their identities."""
-    before, after = list(old), list(new)
+    before = list(old)
+    after = list(new)
     # Most changes touch few items, and skipping both ends is much faster than hashing them.
     head = _common_prefix_length(before, after)
     tail = _common_prefix_length(before[head:][::-1], after[head:][::-1])
@@ -69,7 +70,8 @@ def apply_spans(spans: Iterable[Span], old: Sequence[T], new: Sequence[T]) -> tu
     taken = 0
     for start, length in spans:
         if start == NEW:
-            part, taken = new[taken : taken + length], taken + length
+            part = new[taken : taken + length]
+            taken = taken + length
         else:
             part = old[start : start + length]
         if len(part) != length:

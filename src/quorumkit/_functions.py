@@ -32,7 +32,8 @@ class Binder:
     """Names the arguments of calls, several times faster than `inspect.Signature.bind`."""
 
     def __init__(self, signature: inspect.Signature) -> None:
-        self._signature, parameters = signature, signature.parameters.values()
+        self._signature = signature
+        parameters = signature.parameters.values()
         self._positional = [
             param.name for param in parameters if param.kind is param.POSITIONAL_OR_KEYWORD
         ]

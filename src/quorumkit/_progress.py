@@ -32,13 +32,16 @@ def note_progress(step: str, done: int = 0, total: int = 0) -> None:
 @contextmanager
 def show_progress() -> Iterator[None]:
     """Periodically print this context's latest `note_progress` report to standard error."""
-    progress, ended, began = _Progress(), Event(), monotonic()
+    progress = _Progress()
+    ended = Event()
+    began = monotonic()
 
     def show() -> None:
         while not ended.wait(INTERVAL_SECONDS):
             sys.stderr.write(f"[{monotonic() - began:.0f} s] {progress.text}\n")
 
-    token, thread = _SHOWN.set(progress), Thread(target=show, daemon=True)
+    token = _SHOWN.set(progress)
+    thread = Thread(target=show, daemon=True)
     thread.start()
     try:
         yield

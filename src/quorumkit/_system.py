@@ -127,8 +127,13 @@ if sys.platform == "win32":
         import msvcrt  # noqa: PLC0415
         from ctypes.wintypes import DWORD, HANDLE, LPCWSTR, LPVOID  # noqa: PLC0415
 
-        generic_read, generic_write, share_all, normal = 1 << 31, 1 << 30, 7, 0x80
-        create_always, open_existing, open_always = 2, 3, 4
+        generic_read = 1 << 31
+        generic_write = 1 << 30
+        share_all = 7
+        normal = 0x80
+        create_always = 2
+        open_existing = 3
+        open_always = 4
         access = generic_read | (generic_write if flags & (os.O_WRONLY | os.O_RDWR) else 0)
         creation = open_existing
         if flags & os.O_CREAT:

@@ -69,13 +69,14 @@ class Snapshot:
         """Apply one record, or raise :class:`~rumor.ProtocolError`."""
         match record:
             case (0, str(cluster), name) if self.records == 0:
-                self.cluster, self.name = cluster, check_name(name)
+                self.name = check_name(name)
+                self.cluster = cluster
             case (1, name, host, port) if self.records:
                 self.members[check_name(name)] = check_address([host, port])
             case (2, name) if self.records:
                 self.members.pop(check_name(name), None)
             case (3, incarnation, clock) if self.records:
-                self.incarnation, self.clock = check_natural(incarnation), check_natural(clock)
+                self.incarnation, self.clock = map(check_natural, (incarnation, clock))
                 self.has_left = False
             case (4,) if self.records:
                 self.has_left = True

@@ -38,7 +38,8 @@ async def send_coordinates(
 ) -> None:
     """Send the coordinate when it has changed, until cancelled. `servers` has the agent's token."""
     sent: Coordinate | None = None
-    pause, due = UPDATE_SECONDS, -inf
+    pause = UPDATE_SECONDS
+    due = -inf
     while True:
         interval_min = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
         await trio.sleep(interval_min * random.uniform(0.75, 1.25))
@@ -51,7 +52,8 @@ async def send_coordinates(
                 text = "the coordinate of this node was not updated: %(error)s"
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:
-                sent, due = here, trio.current_time() + pause
+                sent = here
+                due = trio.current_time() + pause
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
 

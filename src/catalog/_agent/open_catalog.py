@@ -62,7 +62,8 @@ async def open_catalog(
     """
     require_trio("catalog")
     check_protection(config)
-    config, tls = with_node_id(config), config.load_tls()
+    config = with_node_id(config)
+    tls = config.load_tls()
     options = NodeOptions(
         on_leader=[for_node(work) for work in on_leader],
         tls=None if isinstance(tls, SecretTls) else tls,

@@ -65,9 +65,11 @@ class RunningServer:
         disk has stalled."""
         self._last_lag = (-inf, -inf)
         """When this server last began to be behind, and when it was last seen to be."""
-        self._config, self._agents = membership.config, membership.agents
+        self._config = membership.config
+        self._agents = membership.agents
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
-        self._started_at, self._last_up_to_date_at = trio.current_time(), -inf
+        self._started_at = trio.current_time()
+        self._last_up_to_date_at = -inf
         nursery.start_soon(self._monitor_lag)
 
     @property
@@ -108,7 +110,8 @@ class RunningServer:
 
     async def serve_client(self, stream: trio.abc.Stream) -> None:
         """Serve a `quorum` client until either side closes or the task is cancelled."""
-        scope, ended = trio.CancelScope(), trio.Event()
+        scope = trio.CancelScope()
+        ended = trio.Event()
 
         async def serve() -> None:
             try:
@@ -160,7 +163,8 @@ class RunningServer:
                     _, age = await self.replica.read_stale_with_age(nothing)
                     self._last_up_to_date_at = trio.current_time() - age
                 except quorum.errors.StateDiverged:
-                    is_unusable, self._last_up_to_date_at = True, -inf
+                    is_unusable = True
+                    self._last_up_to_date_at = -inf
             lag = min(self.age, trio.current_time() - self._started_at)
             is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
             lagging_checks = (
@@ -193,7 +197,8 @@ class _ReplicaRoute(Route):
         self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
     ) -> None:
         super().__init__(nursery, quorum.connect, trio.lowlevel.checkpoint)
-        self._replica, self._describe_outage = replica, outage
+        self._replica = replica
+        self._describe_outage = outage
 
     async def handle(self, *, stale: bool = False) -> Handle:  # noqa: ARG002 - see `Route`
         return self._replica

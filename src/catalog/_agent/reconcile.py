@@ -54,7 +54,8 @@ class MemberView:
 
 def node_of(agent: KnownAgent) -> Node:
     """Return an agent's node in the catalog; raise `ValueError` for invalid metadata."""
-    data, host = agent.metadata, agent.address[0]
+    data = agent.metadata
+    host = agent.address[0]
     wan = data.wan.rpartition(":")[0].strip("[]")
     tagged = {} if wan in ("", host) else {"wan": wan}
     return Node(agent.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)
@@ -78,7 +79,8 @@ def reconcile(
     gone: list[Operation] = []
     living: list[Operation] = []
     for name in sorted(nodes.keys() | members.keys()):
-        view, member = nodes.get(name), members.get(name)
+        view = nodes.get(name)
+        member = members.get(name)
         if member is not None and (member.health.alive or name == leader):
             if view is None or not _is_in_sync(view, member):
                 living.append((Services.register_agent, member.node, member.service))

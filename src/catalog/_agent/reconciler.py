@@ -52,8 +52,12 @@ class Reconciler:
         *,
         has_sessions: bool,
     ) -> None:
-        self._raft, self._servers, self._gossip, self._agents = raft, servers, gossip, agents
-        self._knows_all_members, self._has_sessions = knows_all_members, has_sessions
+        self._raft = raft
+        self._servers = servers
+        self._gossip = gossip
+        self._agents = agents
+        self._knows_all_members = knows_all_members
+        self._has_sessions = has_sessions
         self._first_index = raft.statistics().last_index
         """The entries up to this one were in the log when the server started."""
         self._is_restored = False

@@ -63,7 +63,8 @@ class Relay:
     def __init__(
         self, servers: Servers, server: Callable[[], RunningServer | None], registry: object
     ) -> None:
-        self._servers, self._server = servers, server
+        self._servers = servers
+        self._server = server
         self._kept_services = getattr(registry, "kept_services", None)
         self._pending_renewals = 0
         self._folds: list[_Fold] = []

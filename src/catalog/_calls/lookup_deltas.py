@@ -62,7 +62,8 @@ class SentLookups:
 
     def __init__(self) -> None:
         self._slots: dict[Hashable, _Slot] = {}
-        self._numbers, self._size = count(), 0
+        self._numbers = count()
+        self._size = 0
 
     def encode(
         self, call: AgentCall, reply: Reply[View], deltas: dict[Hashable, _Delta] | None = None
@@ -73,7 +74,8 @@ class SentLookups:
         """
         if not _is_lookup(call.offer.method):
             return None
-        view, arguments = reply.value, call.arguments
+        view = reply.value
+        arguments = call.arguments
         selection = bool(arguments.get("healthy")), arguments.get("tag")
         key = call.token, call.datacenter, view.name, selection
         old = self._slots.get(key) or _Slot(next(self._numbers))
@@ -87,12 +89,14 @@ class SentLookups:
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
         for ended_key in (*ended, key):  # only now, because the caller must get the same changes
             self._size -= self._slots.pop(ended_key).size if ended_key in self._slots else 0
-        self._slots[key], self._size = new, self._size + new.size
+        self._slots[key] = new
+        self._size = self._size + new.size
         return body
 
     def _slots_to_evict(self, protected_key: Hashable, growth: int) -> list[Hashable]:
         """Return the keys of the slots to evict."""
-        excess, keys = self._size + growth - INSTANCES_MAX, []
+        excess = self._size + growth - INSTANCES_MAX
+        keys = []
         for key, slot in self._slots.items():
             if excess <= 0:
                 break
@@ -105,7 +109,8 @@ class SentLookups:
 def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
     view = reply.value
     if view.instances is old.instances:
-        parts, spans = old.parts, [(0, len(old.parts))]
+        parts = old.parts
+        spans = [(0, len(old.parts))]
     else:
         parts = encode_instances(view.name, view.instances, (old.instances, old.parts))
         _check_whole_size(view.name, parts)

@@ -57,7 +57,9 @@ class CacheEntry:
         """When the entry was created, last lost its server, or last saw an earlier watch start."""
         self.index_resets = 0
         """How often the index has decreased, as it may after a recovery of the cluster."""
-        self.readers, self.expires_at, self.scope = 0, 0.0, trio.CancelScope()
+        self.readers = 0
+        self.expires_at = 0.0
+        self.scope = trio.CancelScope()
         self.linger = 0.0
         """The longest time for which a reader has asked to keep the entry, in seconds."""
         self._error: Exception | None = None
@@ -81,7 +83,8 @@ class CacheEntry:
             with self.scope:
                 async for reply in self.source:
                     self.index_resets += self.reply is not None and reply.index < self.reply.index
-                    self.reply, self.connected = reply, True
+                    self.reply = reply
+                    self.connected = True
                     self.current_at = self._replied_at = trio.current_time()
                     current_turns().wake_in_batches(self._waiters)
         except Exception as error:  # noqa: BLE001 - its readers get it

@@ -49,7 +49,9 @@ class Route:
         self.client: quorum.Client[Any] | None = None
         self.parts: dict[Hashable, Any] = {}
         """The results of `Servers.part_with`."""
-        self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
+        self._nursery = nursery
+        self._connect = connect
+        self._diagnose = diagnose
         self._open_lock = trio.Lock()
 
     @property
@@ -129,7 +131,9 @@ class RemoteRoutes:
         connect: Callable[[str], AbstractAsyncContextManager[quorum.Client[Any]]],
         diagnose: Callable[[str], Awaitable[None]],
     ) -> None:
-        self._nursery, self._connect, self._diagnose = nursery, connect, diagnose
+        self._nursery = nursery
+        self._connect = connect
+        self._diagnose = diagnose
         self._routes: dict[str, Route] = {}
 
     def to(self, datacenter: str) -> Route:

@@ -292,7 +292,10 @@ class Results(AsyncIterator[T], Generic[T]):
     """The changing result of a query. It waits through outages; a cancelled step misses nothing."""
 
     def __init__(self, servers: Servers, query: Callable[..., T], args: Any, kwargs: Any) -> None:
-        self._servers, self._query, self._args, self._kwargs = servers, query, args, kwargs
+        self._servers = servers
+        self._query = query
+        self._args = args
+        self._kwargs = kwargs
         self.datacenter: str = servers.datacenter
         self._watch: Any = None
         self._handle: Handle | None = None
@@ -320,14 +323,16 @@ class Results(AsyncIterator[T], Generic[T]):
             except Denied as error:
                 if (primary := _redirect_to_primary(error, self._servers)) is None:
                     raise _translate_denial(error) from error
-                self._servers, self._watch = primary, None
+                self._servers = primary
+                self._watch = None
             except TypeError as error:
                 _raise_if_unknown_method(error)
                 raise
             else:
                 seen = quorum.lowlevel.SeenResult(result)
                 is_repeated = self._may_repeat and seen == self._last
-                self._last, self._may_repeat = seen, False
+                self._last = seen
+                self._may_repeat = False
                 if not is_repeated:
                     return result
 
@@ -339,7 +344,8 @@ class Results(AsyncIterator[T], Generic[T]):
                 await handle.read(nothing)
             part = self._servers.part_with(self._query, handle, route)
             self._watch = part.watch(self._query, *self._args, **self._kwargs)
-            self._handle, self._may_repeat = handle, True
+            self._handle = handle
+            self._may_repeat = True
         result: T = await anext(self._watch)
         return result
 

@@ -97,8 +97,12 @@ class RelayClient:
         timeout: float,
         random: Random,
     ) -> None:
-        self._connections, self._addresses, self._demote = connections, addresses, demote
-        self._nursery, self._timeout, self._random = nursery, timeout, random
+        self._connections = connections
+        self._addresses = addresses
+        self._demote = demote
+        self._nursery = nursery
+        self._timeout = timeout
+        self._random = random
         self.answered_at: float = -inf
         """When a server last answered a renewal."""
         self._open_requests: dict[str, _Request] = {}

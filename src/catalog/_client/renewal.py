@@ -38,7 +38,9 @@ def new_lease_holder(
             log_event(INFO, "not_renewed", text, lease=name, error=str(error))
             raise
 
-    period, trusted_for, retry_after = renew_share * ttl, safe_fraction * ttl, RETRY_FRACTION * ttl
+    period = renew_share * ttl
+    trusted_for = safe_fraction * ttl
+    retry_after = RETRY_FRACTION * ttl
     return LeaseHolder(request, sent, period, trusted_for, retry_after, (QuorumError,))
 
 

@@ -150,7 +150,8 @@ class ListDirectory:
     def __init__(self, path: Path, settings: str, identity: ClusterIdentity) -> None:
         """`settings` describes how the client finds and recognizes its cluster."""
         self.settings = settings
-        self._path, self._identity = path, identity
+        self._path = path
+        self._identity = identity
         self._pending: dict[bytes, tuple[Any, Codec[Any]]] = {}
         self._has_pending = trio.Event()
         self._write_lock = threading.Lock()
@@ -199,7 +200,8 @@ class ListDirectory:
     def _read(self, key: bytes, codec: Codec[T]) -> T | None:
         file = self._file_of(key)
         data = file.read_bytes()
-        signature, body = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
+        signature = data[:SIGNATURE_BYTES]
+        body = data[SIGNATURE_BYTES:]
         if not hmac.compare_digest(signature, _sign(key, body)):
             raise ValueError(f"{file.name} is damaged, and the next answer will replace it")
         cluster_id, saved = load_message(body)

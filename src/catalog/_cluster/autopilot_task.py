@@ -109,7 +109,8 @@ class Autopilot:
         """
         while True:
             await trio.sleep(QUORUM_LOSS_CHECK_SECONDS)
-            me, reason = self._server.name, ""
+            me = self._server.name
+            reason = ""
             for name in list(self._agents.servers):
                 if self._server.leader is None and not reason and name != me:
                     reason = await self._call_server(name, AgentStatus.why_excluded, me) or ""
@@ -213,7 +214,8 @@ class Autopilot:
     def _server_health(
         self, name: str, problem: str, statistics: quorum.lowlevel.Statistics
     ) -> ServerHealth:
-        now, since = trio.current_time(), self._tracker.since(name)
+        now = trio.current_time()
+        since = self._tracker.since(name)
         match = {**dict(statistics.match), self._server.name: statistics.last_index}
         contact_times = {**dict(statistics.contacts), self._server.name: now}
         if problem and self._is_dead_voter(name):
@@ -341,7 +343,8 @@ class Autopilot:
             for name in problems:
                 nursery.start_soon(ask, name)
         if self._server.term != self._term:  # a new leader measures again
-            self._term, self._tracker = self._server.term, HealthTracker()
+            self._term = self._server.term
+            self._tracker = HealthTracker()
         healthy = {name: not problem for name, problem in problems.items()}
         self._tracker.note(healthy, now=trio.current_time())
         return problems
@@ -395,7 +398,9 @@ class Autopilot:
     def _server_states(
         self, problems: Mapping[str, str], compatible: set[str]
     ) -> dict[str, ServerState]:
-        now, tracker, statistics = trio.current_time(), self._tracker, self._server.statistics()
+        now = trio.current_time()
+        tracker = self._tracker
+        statistics = self._server.statistics()
         contact_times = dict(statistics.contacts)
         return {
             name: ServerState(

@@ -13,8 +13,10 @@ from typing import Final
 
 import trio
 
-TURNS_MIN, TURNS_MAX = 4, 32
-"""The turns in one round, after which the event loop looks at timers and sockets."""
+TURNS_MIN = 4
+"""The fewest turns in one round, after which the event loop looks at timers and sockets."""
+TURNS_MAX = 32
+"""The most turns in one round."""
 SLOW_ROUND_SECONDS: Final = 0.05
 """A longer round halves the next one. Raft needs several rounds to answer a message."""
 

@@ -106,7 +106,8 @@ class InboundGossipFilter:
     def __init__(self, gossip: rumor.Agent, agents: KnownAgents) -> None:
         self.awaits_former_cluster: Callable[[], bool] = lambda: False
         """Returns true while calls are accepted anyway, as in bootstrap mode without data."""
-        self._gossip, self._agents = gossip, agents
+        self._gossip = gossip
+        self._agents = agents
         self._first_contact_event = trio.Event()
         gossip.filter_inbound(self._accepts_inbound)
 

@@ -112,7 +112,8 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             return rumor.Keyring(*derive_keys(secret, "WAN gossip" if wan else "gossip"))
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
-        name, remedy = FILE_WAN if wan else FILE, "restore it, or move it aside"
+        name = FILE_WAN if wan else FILE
+        remedy = "restore it, or move it aside"
         file = SavedFile(config.data_dir, name, SavedKeys, remedy)
         setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
         saved = file.load()

@@ -68,7 +68,9 @@ async def _repeat(
     wait_change: Callable[[], Awaitable[None]],
 ) -> None:
     """Repeat the work of one term, once the state is current."""
-    due, is_current, pause = trio.Event(), False, RETRY_SECONDS
+    due = trio.Event()
+    is_current = False
+    pause = RETRY_SECONDS
 
     async def follow_changes() -> None:
         while True:
@@ -84,7 +86,8 @@ async def _repeat(
                     await server.read_barrier()
                     is_current = True
                 check_leader(server)
-                seconds, pause = await work(), RETRY_SECONDS
+                seconds = await work()
+                pause = RETRY_SECONDS
             except (ProposalError, Stopped) as error:
                 text = "the leader's work was interrupted: %(error)s"
                 log_event(INFO, "work_interrupted", text, error=str(error))

@@ -50,7 +50,8 @@ async def spread_recoveries(
 
 def _choose(agents: KnownAgents, random: Random, *, tell: bool) -> list[Address]:
     """Choose live agents with a newer ID, preferably servers; with `tell`, also outdated ones."""
-    ours, present = agents.identity.id, agents.present.values()
+    ours = agents.identity.id
+    present = agents.present.values()
     others = [agent for agent in present if agent.alive and agent.metadata.cluster_id != ours]
     random.shuffle(others)  # or agents that never answer would fill every round
     newer = [agent for agent in others if succeeds(agent.metadata.cluster_id, ours)]

@@ -99,12 +99,14 @@ def announce(event: str, *details: object) -> None:
     announcing part knowing about it. A part added by an upgrade reacts only once all servers have
     it.
     """
-    call, depth = _current_call_or_none(), _DEPTH.get()
+    call = _current_call_or_none()
+    depth = _DEPTH.get()
     if call is None:
         return
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
-    root, new = call.root, call.new_fields
+    root = call.root
+    new = call.new_fields
     method = f"_on_{event}"
     parts = [
         getattr(root, field.name) for field in attrs.fields(type(root)) if field.name not in new

@@ -57,7 +57,8 @@ class Indexes:
 
 def note_change(*topics: str) -> None:
     """Give these topics the index of the running command."""
-    changed, index = registry().indexes.changed, now().index
+    changed = registry().indexes.changed
+    index = now().index
     for topic in (*topics, ANYTHING):
         if changed.get(topic) != index:
             changed.put(topic, index)

@@ -314,7 +314,8 @@ def resets_tags(before: InstanceRecord, after: InstanceRecord) -> bool:
     """
     if not (before.claims and after.claims):
         return True
-    old, new = before.claims[-1], after.claims[-1]
+    old = before.claims[-1]
+    new = after.claims[-1]
     is_registered_again = not new.is_block and new.rank > old.rank
     return is_registered_again or old.service.tags != new.service.tags
 

@@ -447,7 +447,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def _store(self, instance: KeptInstance) -> None:
         """Write an instance's row, and let its timers and the rows of its blocks follow."""
-        key, record = instance.key, instance.record
+        key = instance.key
+        record = instance.record
         before = self._instance(key)
         self._update_ttls(before, instance)
         self.instances.put(key, instance)
@@ -469,7 +470,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def _update_ttls(self, before: KeptInstance, after: KeptInstance) -> None:
         """Start the new TTLs, and stop the obsolete ones. The others keep their beginning."""
-        old, new = before.ttls(), after.ttls()
+        old = before.ttls()
+        new = after.ttls()
         is_same_provider = before.record.generation == after.record.generation
         for name in old:
             if name not in new:

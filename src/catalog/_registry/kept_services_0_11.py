@@ -204,7 +204,8 @@ class OldKeptServices:
         return instances, blocks
 
     def _converted(self, key: str) -> KeptInstance:
-        claims, revoked = [], []
+        claims = []
+        revoked = []
         for name, old in self.claims.where("key", key).items():
             owner = name if old.is_block else PLAIN
             if old.is_revoked:
@@ -261,7 +262,8 @@ class OldKeptServices:
     ) -> None:
         """Write the newest claim's definition to `Services`. Known checks keep their status."""
         service = max(self._live_claims(key), key=lambda claim: claim.registered_at).service
-        old, overrides = self._old_instance(key), self._overrides_of(key)
+        old = self._old_instance(key)
+        overrides = self._overrides_of(key)
         states = []
         for check_id, check in service.named_checks().items():
             state = CheckState.begin(check_id, check, service.name)

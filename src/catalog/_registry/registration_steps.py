@@ -47,7 +47,8 @@ class RegistrationSteps:
 
     def write(self, *, only_new: bool) -> bool:
         """Run all steps at once. Return False, with nothing changed, if they must run singly."""
-        services, first = registry().services, self.first
+        services = registry().services
+        first = self.first
         if type(services) is not Services:  # a subclass may override the commands of the steps
             return False
         if only_new and (first.cas or first.service.checks):

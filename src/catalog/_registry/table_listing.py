@@ -89,7 +89,8 @@ def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
 
 def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
     """Return the rows that the caller may read; `None` if it may not even know of the table."""
-    reader, rows = caller(), table_info.table.scan()
+    reader = caller()
+    rows = table_info.table.scan()
     if reader.may(MANAGE):
         return rows
     visible = {key: reader.visible(row) for key, row in rows.items() if hasattr(row, "visible_to")}

@@ -102,7 +102,8 @@ class Cluster:
         self.nodes: dict[str, Agent] = {}
         """The running agents by name."""
         self._nursery = nursery
-        self._registry, self._options = registry, options
+        self._registry = registry
+        self._options = options
         self._random = random
         self._configure = configure
         self._application = application
@@ -130,7 +131,8 @@ class Cluster:
         machine = self._machines.get(name) or self._add_machine(name)
         if machine.scope is None:
             machine.registry = registry or machine.registry
-            machine.scope, machine.ended = trio.CancelScope(), trio.Event()
+            machine.scope = trio.CancelScope()
+            machine.ended = trio.Event()
             self._nursery.start_soon(self._run, machine, machine.scope)
 
     async def crash(self, name: str) -> None:
@@ -156,7 +158,8 @@ class Cluster:
         With `cache_dir`, a real directory, the client starts even if these agents are down.
         """
         addresses = [self._machines[name].address for name in names]
-        kind, random = type(self._registry()), Random(self._random.getrandbits(64))
+        kind = type(self._registry())
+        random = Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
             connections = self._network.connections("", Handshake("", ""), nursery)
             agent = RemoteAgent(
@@ -245,7 +248,8 @@ class Cluster:
         return machine
 
     async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
-        config, random = machine.config, Random(self._random.getrandbits(64))
+        config = machine.config
+        random = Random(self._random.getrandbits(64))
         try:
             with scope:
                 async with background_tasks() as nursery:

@@ -97,7 +97,8 @@ def simulate(
             configure=configure,
             application=work,
         ) as cluster:
-            names, target = sorted(cluster.nodes), _Target(cluster, run)
+            names = sorted(cluster.nodes)
+            target = _Target(cluster, run)
             await inject_faults(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
             for name in names:
                 await cluster.start(name)

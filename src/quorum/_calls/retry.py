@@ -71,7 +71,8 @@ async def retry(
 
     """
     last_error: QuorumError | None = None
-    started_at, in_doubt = trio.current_time() - waited, False
+    started_at = trio.current_time() - waited
+    in_doubt = False
     for pause in backoff_delays(random):
         try:
             if waited < BACKOFF_MIN:

@@ -259,7 +259,8 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(options: Namespace) -> int:
     """Run the command, and return its exit status."""
-    write, wanted = sys.stdout.write, options.calls or (LAST_ENTRIES if options.json else 0)
+    write = sys.stdout.write
+    wanted = options.calls or (LAST_ENTRIES if options.json else 0)
     try:
         lines = look(options.data_dir, each_record=options.records)
         calls = _logged_calls(options.data_dir, wanted) if wanted else []

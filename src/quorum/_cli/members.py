@@ -78,7 +78,8 @@ def _table(status: Status) -> str:
     roles |= dict.fromkeys(members.joining, "learner, catching up")
     roles |= {new: f"learner, catching up to replace {old}" for new, old in members.replacing}
     roles[status.leader] = f"leader, term {status.term}"
-    addresses, width = dict(members.addresses), max(map(len, members.everyone))
+    addresses = dict(members.addresses)
+    width = max(map(len, members.everyone))
     return "".join(
         f"{name:{width}}  {addresses.get(name, '-'):21}  {roles.get(name, 'voter')}\n"
         for name in members.everyone

@@ -161,7 +161,8 @@ class EncodedQuery(NamedTuple):
         decode: Callable[[bytes], Any] = partial(self._decode_read, last)
         decode = partial(_result_with_age, decode) if is_stale else decode
         call = RemoteCall(READ, self.data, decode, self.client.view)
-        call.is_stale, call.query_name = is_stale, self.method.method.__qualname__
+        call.is_stale = is_stale
+        call.query_name = self.method.method.__qualname__
         if last is not None:
             base = [self.data, last.digest, str(last.rows.location)]
             call.data_with_base = WITH_BASE + cbor2.dumps(base)
@@ -174,7 +175,8 @@ class EncodedQuery(NamedTuple):
 
         Also return the base for the next answer, if the result has at least `rows_min` rows.
         """
-        (spans, body), location = split_patch(answer), self.method.row_location
+        (spans, body) = split_patch(answer)
+        location = self.method.row_location
         # The body of a patch must not displace the last whole result.
         keys = self.keys if spans is None else (b"patch " + self.keys[-1],)
         result, is_shared = self.client.last_answers.decode(keys, self.method.client_result, body)
@@ -222,7 +224,10 @@ class Client(Generic[S]):
         no_timeout: bool = False,
         token: str = "",
     ) -> None:
-        self._shared, self._path, self._no_timeout, self._token = shared, path, no_timeout, token
+        self._shared = shared
+        self._path = path
+        self._no_timeout = no_timeout
+        self._token = token
 
     async def do(
         self, command: Callable[Concatenate[S, P], R], /, *args: P.args, **kwargs: P.kwargs
@@ -362,7 +367,8 @@ class Client(Generic[S]):
         Under `quorum serve ... -- COMMAND`, that is the local server, so use this for readiness
         probes. Other calls would succeed even without it, by failing over to another machine.
         """
-        shared, cluster = self._shared, self._shared.cluster
+        shared = self._shared
+        cluster = self._shared.cluster
         cluster.refresh()
         for address in cluster.given:
             with trio.move_on_after(READY_SECONDS):
@@ -457,7 +463,8 @@ def with_own_view(client: Client[S]) -> Client[S]:
 
 async def read_as_json(client: Client, field: str, *, stale: bool = False) -> bytes:
     """Return the object, or the value at a path in it, for `quorum show`."""
-    shared, token = client._shared, client._token  # noqa: SLF001 - only the command needs this
+    shared = client._shared  # noqa: SLF001 - only the command needs this
+    token = client._token  # noqa: SLF001
     data = with_credential(token, cbor2.dumps([SHOW, {"field": field}]))
     call = RemoteCall(READ, data, bytes, shared.view)
     call.is_stale = stale
@@ -493,10 +500,14 @@ class RemoteWatch(Generic[R]):
     """
 
     def __init__(self, query: EncodedQuery, run: Callable[[RemoteCall[_WatchUpdate]], Any]) -> None:
-        self._query, self._run = query, run
-        self._watch_id, self._view = next(query.client.watch_ids), ClusterView()
-        self._last_digest, self._last_cluster_id = b"", ""
-        """The digest of the last answer, and the ID of the cluster that gave it."""
+        self._query = query
+        self._run = run
+        self._watch_id = next(query.client.watch_ids)
+        self._view = ClusterView()
+        self._last_digest = b""
+        """The digest of the last answer."""
+        self._last_cluster_id = ""
+        """The ID of the cluster that gave the last answer."""
         self._rows: ReceivedRows | None = None
         """The last result, if a patch can be applied to it."""
         self._is_suspect = False

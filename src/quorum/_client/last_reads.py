@@ -47,4 +47,5 @@ class LastReads:
             size = sum(entry.size for entry in self._entries.values())
             while rows > ROWS_MAX or size > BYTES_MAX:
                 oldest = self._entries.pop(next(iter(self._entries)))
-                rows, size = rows - oldest.rows.count, size - oldest.size
+                rows = rows - oldest.rows.count
+                size = size - oldest.size

@@ -147,7 +147,8 @@ def on_request_vote(state: State, sender: NodeId, request: RequestVote, origin: 
     )
     if granted:
         if state.vote is None:
-            state.vote, state.vote_server_id = sender, origin.server_id
+            state.vote = sender
+            state.vote_server_id = origin.server_id
             state.hard_state_changed = True
         state.restart_election_timer()
     time = clock.latest(state) if request.last_term == state.log.last_term else 0

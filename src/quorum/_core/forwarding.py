@@ -46,7 +46,8 @@ def _send(
     kind: Kind = Kind.COMMAND,
     expected: Index | None = None,
 ) -> None:
-    context, deadline = state.new_request_id(), state.now + state.config.election_timeout
+    context = state.new_request_id()
+    deadline = state.now + state.config.election_timeout
     state.forward_requests[context] = PendingRequest((tag,), state.now, deadline)
     state.send(leader, Forward(state.term, context, payloads, kind, expected))
 
@@ -67,7 +68,8 @@ def _evict_oldest_request(state: State) -> None:
     """Forget the oldest request, but keep the highest evicted ID to detect duplicates."""
     sender, context = next(iter(state.seen_forwards))
     del state.seen_forwards[sender, context]
-    evicted, id_block = state.evicted_forwards, (sender, context // REQUEST_ID_BLOCK_SIZE)
+    evicted = state.evicted_forwards
+    id_block = (sender, context // REQUEST_ID_BLOCK_SIZE)
     evicted[id_block] = max(context, evicted.pop(id_block, -1))
     if len(evicted) > SEEN_FORWARDS_MAX:
         del evicted[next(iter(evicted))]

@@ -133,7 +133,8 @@ def grantable_length(state: State) -> float:
 
 def update_length(state: State) -> None:
     """Rule 5: on the leader, append the length that the members want, once no lease is left."""
-    members, wanted = state.log.members, _shortest_lease_length(state)
+    members = state.log.members
+    wanted = _shortest_lease_length(state)
     _, own_end = state.lease
     if wanted == members.read_lease or state.lease_holders or state.now < own_end:
         return

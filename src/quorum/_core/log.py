@@ -56,7 +56,10 @@ class Log:
         self.base_term = base_term
         self.last_index = entries.first - 1
         self.mark = mark
-        self._terms, self._stamps, self._kinds, self._payloads = [], [], bytearray(), []
+        self._terms = []
+        self._stamps = []
+        self._kinds = bytearray()
+        self._payloads = []
         self._members = [(mark.members_index, mark.members)]
         self.members = mark.members
         self._versions = [(mark.index, mark.version)]
@@ -117,7 +120,8 @@ class Log:
         term = self.term_at(index)
         assert term is not None, "a snapshot is taken of entries that the log still has"
         at, members = next(pair for pair in reversed(self._members) if pair[0] <= index)
-        stamp, version = self._stamps[index - self.first], self.version_at(index)
+        stamp = self._stamps[index - self.first]
+        version = self.version_at(index)
         return SnapshotMark(index, term, stamp, members, at, version)
 
     def append(self, entries: Entries) -> None:
@@ -151,7 +155,8 @@ class Log:
 
     def slice(self, start: Index, stop: Index) -> Entries:
         """Return the batch from `start` up to, not including, `stop`."""
-        low, high = start - self.first, stop - self.first
+        low = start - self.first
+        high = stop - self.first
         assert 0 <= low <= high <= len(self._terms), "a slice lies inside the log"
         return Entries(
             start,
@@ -207,7 +212,9 @@ class Log:
         drop = first - self.first
         for column in (self._terms, self._stamps, self._kinds, self._payloads):
             del column[:drop]
-        self.first, self.base_term, self.mark = first, base_term, mark
+        self.first = first
+        self.base_term = base_term
+        self.mark = mark
         newer = [pair for pair in self._members if pair[0] > mark.index]
         self._members = [(mark.members_index, mark.members), *newer]
         self.members = self._members[-1][1]

@@ -84,7 +84,8 @@ def _has_reachable_majority(
     committed. With `grace`, a voter also counts if it has not answered this leader yet, but has had
     less than an election timeout to do so.
     """
-    current_voters, cutoff = state.log.members.voters, state.now - state.config.election_timeout
+    current_voters = state.log.members.voters
+    cutoff = state.now - state.config.election_timeout
     unreachable = [
         name
         for name, peer in state.peers.items()
@@ -97,7 +98,8 @@ def _has_reachable_majority(
 
 def _encoded_bytes_max(members: Members) -> int:
     """Return the bytes to which a configuration can grow by server IDs, promotions and a lease."""
-    names, longest = members.everyone, "0" * ID_LENGTH_MAX
+    names = members.everyone
+    longest = "0" * ID_LENGTH_MAX
     ids = [(name, longest) for name in names]
     worst_case = evolve(members, voters=names, outgoing=names, cluster_id=longest, server_ids=ids)
     return len(evolve(worst_case, read_lease=float_info.max).to_bytes())
@@ -192,7 +194,8 @@ def track_catch_up(state: State, name: NodeId, peer: Progress) -> None:
         return
     if peer.catch_up_index:
         peer.caught_up = state.now - peer.catch_up_started_at < state.config.election_timeout
-    peer.catch_up_index, peer.catch_up_started_at = max(state.log.last_index, 1), state.now
+    peer.catch_up_index = max(state.log.last_index, 1)
+    peer.catch_up_started_at = state.now
 
 
 def promote_learners(state: State) -> None:

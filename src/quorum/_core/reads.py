@@ -54,7 +54,8 @@ def begin(
     if state.commit < state.term_start:
         state.early_reads.append(requester)
         return
-    round_, index = state.round + 1, state.commit_bound
+    round_ = state.round + 1
+    index = state.commit_bound
     if isinstance(requester, tuple):
         peer, context = requester
         state.reads.append(Read(index, round_, state.now, (), peer, context, lease_for))
@@ -62,7 +63,8 @@ def begin(
         return
     newest = state.reads[-1] if state.reads else None
     if newest is not None and newest.round == round_ and newest.requester is None:
-        newest.index, newest.tags = index, (*newest.tags, requester)
+        newest.index = index
+        newest.tags = (*newest.tags, requester)
     else:
         state.reads.append(Read(index, round_, state.now, (requester,)))
 
@@ -79,7 +81,8 @@ def _request_read_index(state: State, leader: NodeId, read: ReadRequested) -> No
     ):
         newest.tags = (*newest.tags, tag)
         return
-    context, deadline = state.new_request_id(), state.now + state.config.election_timeout
+    context = state.new_request_id()
+    deadline = state.now + state.config.election_timeout
     state.read_requests[context] = PendingRequest((tag,), state.now, deadline)
     state.send(leader, ReadIndex(state.term, context, wants_lease))
 
@@ -167,7 +170,8 @@ def confirm(state: State) -> None:
     A read also waits here for the commit of its index, so that `refuse_all` finds it if the
     offered entries are lost, or if no follower stores them within `Config.disk_grace`.
     """
-    confirmed, reads = confirmed_round(state), state.reads
+    confirmed = confirmed_round(state)
+    reads = state.reads
     while reads and reads[0].round <= confirmed and reads[0].index <= state.commit:
         read = reads.popleft()
         if (read.started_at, read.index) > state.last_confirmed_read:

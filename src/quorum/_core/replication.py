@@ -61,7 +61,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     follow(state, sender)
     if message.commit > state.leader_commit:
         state.leader_commit = message.commit
-    log, entries = state.log, message.entries
+    log = state.log
+    entries = message.entries
     if state.commit > state.applied and entries.terms and state.is_backlogged:
         # The state machine is too far behind, so drop the entries (see `backlog`). The reply
         # acknowledges nothing, but without it the leader would take this server for dead.
@@ -150,7 +151,9 @@ def on_append_reply(state: State, sender: NodeId, reply: AppendReply, origin: Id
         peer.release_index = state.log.last_index
     if reply.release != peer.release:
         schemas.on_release_changed(state, sender, reply.release)
-    peer.last_contact, peer.version, peer.release = state.now, reply.version, reply.release
+    peer.last_contact = state.now
+    peer.version = reply.version
+    peer.release = reply.release
     if reply.version == NO_VERSION:
         repair.on_state_needed(state, sender, peer)
     else:
@@ -250,7 +253,8 @@ def _can_send_entries(state: State, peer: Progress) -> bool:
 def _send_entries(
     state: State, name: NodeId, peer: Progress, message_cache: dict[Index, AppendEntries]
 ) -> None:
-    log, config = state.log, state.config
+    log = state.log
+    config = state.config
     while peer.next <= log.last_index and _can_send_entries(state, peer):
         message = message_cache.get(peer.next)
         if message is None:
@@ -263,7 +267,8 @@ def _send_entries(
             message = message_cache[peer.next] = _append_entries(state, previous_term, batch)
         state.send(name, message)
         peer.sent(message.entries.last, sum(map(len, message.entries.payloads)))
-        peer.last_sent_round, peer.commit = state.round, min(state.commit, message.entries.last)
+        peer.last_sent_round = state.round
+        peer.commit = min(state.commit, message.entries.last)
 
 
 def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
@@ -275,15 +280,18 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
     previous_term = state.log.term_at(peer.next - 1)
     if previous_term is None:
         # The peer needs a snapshot. Use the start of the log, only to stay in contact.
-        index, previous_term = state.log.first - 1, state.log.base_term
+        index = state.log.first - 1
+        previous_term = state.log.base_term
     else:
         index = peer.next - 1
-    peer.last_sent_round, peer.commit = state.round, min(state.commit, peer.next - 1)
+    peer.last_sent_round = state.round
+    peer.commit = min(state.commit, peer.next - 1)
     state.send(name, _append_entries(state, previous_term, Entries(index + 1)))
 
 
 def _append_entries(state: State, previous_term: Term, batch: Entries) -> AppendEntries:
-    previous, time = batch.first - 1, state.stamp()
+    previous = batch.first - 1
+    time = state.stamp()
     return AppendEntries(
         state.term, previous, previous_term, state.commit, state.round, batch, time
     )

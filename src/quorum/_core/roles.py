@@ -34,7 +34,8 @@ def become_follower(state: State, term: Term, leader: NodeId | None, reason: str
     if leader != state.leader:
         reads.abort_requests(state)
         forwarding.expire_requests(state)
-    state.role, state.is_leader = Role.FOLLOWER, False
+    state.role = Role.FOLLOWER
+    state.is_leader = False
     state.leader = leader
     state.pre_voting = False
     state.votes = {}
@@ -66,7 +67,8 @@ def become_leader(state: State) -> None:
     assert state.gate.hard_state_ticket <= state.gate.persisted_ticket, (
         "a leader's own vote is durable"
     )
-    state.role, state.is_leader = Role.LEADER, True
+    state.role = Role.LEADER
+    state.is_leader = True
     state.is_bootstrapping = bool(state.identity.server_id) and not state.log.is_bootstrapped
     state.leader = None if state.is_bootstrapping else state.id  # no requests before the bootstrap
     state.role_change_reason = "elected"
@@ -141,5 +143,6 @@ def check_quorum(state: State) -> None:
     elif state.config.tuning.check_quorum:
         become_follower(state, state.term, None, "no contact with a majority")
     else:  # stay leader, but refuse requests so that callers do not wait for ever
-        state.leader, state.role_change_reason = None, "no contact with a majority"
+        state.leader = None
+        state.role_change_reason = "no contact with a majority"
         reads.refuse_all(state)

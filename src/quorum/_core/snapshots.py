@@ -36,7 +36,8 @@ def take_if_due(state: State) -> None:
     is_due = _is_due_by_bytes(state) or _is_due_by_entries(state)
     # On request the same state is saved again: its file may be damaged.
     if state.snapshot_requested or (is_due and state.applying_index > state.log.mark.index):
-        state.snapshotting, state.snapshot_requested = True, False
+        state.snapshotting = True
+        state.snapshot_requested = False
         state.unsnapshotted_bytes = 0
         state.effects.append(Snapshot(state.log.mark_at(state.applying_index)))
 
@@ -81,7 +82,8 @@ def tail_length(state: State, tail_bytes: int | None, stop: Index) -> int:
     A follower that is receiving entries continues to get them, even if a snapshot is smaller,
     because it would not be ready while it installs one.
     """
-    log, config = state.log, state.config
+    log = state.log
+    config = state.config
     payloads = log.slice(max(log.first, stop - config.tail_entries), stop).payloads
     sizes = list(accumulate(map(len, reversed(payloads))))
     length = len(sizes) if tail_bytes is None else bisect_right(sizes, tail_bytes)
@@ -99,7 +101,9 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
     up. A follower that `thrift` has deferred needs the entries that were held back, unless it has
     stopped answering.
     """
-    log, config, keep = state.log, state.config, tail
+    log = state.log
+    config = state.config
+    keep = tail
     for name, peer in state.peers.items():
         if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
             peer.snapshot = 0
@@ -122,7 +126,8 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
 def on_compacted(state: State, event: Compacted) -> None:
     """Our snapshot is durable: "discard the log up through lastIncludedIndex", but for a tail."""
     state.snapshotting = False
-    log, mark = state.log, event.mark
+    log = state.log
+    mark = event.mark
     # A trim may overtake pending writes, so it must not cover the one that installs a snapshot.
     if not event.keep_tail and log.mark.index <= mark.index <= state.gate.durable:
         log.compact(mark, 0)
@@ -178,7 +183,8 @@ def _install(state: State, mark: SnapshotMark) -> None:
     state.log.reset(mark)
     state.gate.truncated(1)  # nothing of the old log counts any more
     state.commit = state.applying_index = mark.index
-    state.cached_entries, state.first_unsaved_index = None, None
+    state.cached_entries = None
+    state.first_unsaved_index = None
     state.unsnapshotted_bytes = 0
     state.installed_snapshot = mark
     repair.on_state_replaced(state)

@@ -60,7 +60,8 @@ def _cgroups() -> Iterator[tuple[Path, _Layout]]:
     for line in _read(PROCESS / "cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers or "memory" in controllers.split(","):
-            layout, own = _V1 if controllers else _V2, Path(path.lstrip("/"))
+            layout = _V1 if controllers else _V2
+            own = Path(path.lstrip("/"))
             for group in (own, *own.parents):
                 yield CGROUPS / layout.mount / group, layout
 

@@ -18,8 +18,11 @@ DEPTH_MAX: Final = 32
 
 TUPLE_TAG: Final = 60
 """The CBOR tag of a tuple. Like the tags for failures, it is specific to quorumkit."""
-_FAILED, _WITHOUT_RESULT, _RESULTS = 58, 59, 61
-_POSITIVE_BIGNUM, _NEGATIVE_BIGNUM = 2, 3
+_FAILED = 58
+_WITHOUT_RESULT = 59
+_RESULTS = 61
+_POSITIVE_BIGNUM = 2
+_NEGATIVE_BIGNUM = 3
 
 _ENCODERS: Final[dict[type, Any]] = {
     tuple: lambda out, it: out.encode_semantic(TUPLE_TAG, list(it)),

@@ -46,7 +46,9 @@ def _is_shadowed(library: str) -> bool:
 def hash_files(namespace: Mapping[str, Any]) -> str | None:
     """Hash the module with these globals, and all that it imports; None if one cannot be read."""
     root = _spec_of(namespace)
-    specs, seen, hashes = [root], {root.name}, set[bytes]()
+    specs = [root]
+    seen = {root.name}
+    hashes = set[bytes]()
     for spec in specs:  # the list grows meanwhile
         try:
             content, names = _read(spec)
@@ -151,7 +153,8 @@ def _find_spec(name: str) -> ModuleSpec | None:
 
 
 def _spec_of(namespace: Mapping[str, Any]) -> ModuleSpec:
-    name, file = str(namespace.get("__name__")), namespace.get("__file__")
+    name = str(namespace.get("__name__"))
+    file = namespace.get("__file__")
     return namespace.get("__spec__") or ModuleSpec(name, None, origin=file)  # a script has none
 
 

@@ -326,7 +326,8 @@ class ServerTraceback(Exception):
 
     @classmethod
     def _format(cls, summary: TracebackException) -> ServerTraceback:
-        text, half = "".join(summary.format()).rstrip(), TRACEBACK_CHARACTERS_MAX // 2
+        text = "".join(summary.format()).rstrip()
+        half = TRACEBACK_CHARACTERS_MAX // 2
         if len(text) > TRACEBACK_CHARACTERS_MAX:
             text = f"{text[:half]}\n...\n{text[-half:]}"
         return cls("\n" + text.encode(errors="replace").decode())

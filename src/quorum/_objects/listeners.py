@@ -31,7 +31,8 @@ class Listener:
     def __init__(self, path: Path, function: Callable[..., Any], state: object) -> None:
         self.changed: set[Topic] = set()
         """The owner clears this when it has dealt with the changes."""
-        self._path, self._is_tracked = path, function in TRACKED
+        self._path = path
+        self._is_tracked = function in TRACKED
         self._values = self._immutable_values(state)
 
     def notify(self, topics: set[Topic], state: object) -> None:
@@ -43,7 +44,8 @@ class Listener:
 
     def _fields_differ(self, state: object) -> bool:
         """Return whether anything outside the tables may have changed since the last call."""
-        old, new = self._values, self._immutable_values(state)
+        old = self._values
+        new = self._immutable_values(state)
         self._values = new
         return old is None or new is None or not all(map(is_, old, new))
 

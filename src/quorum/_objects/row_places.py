@@ -104,7 +104,8 @@ def locate_rows(annotation: Any, outer: tuple[type, ...] = ()) -> RowLocation | 
     if len(members) != 1:  # `Sequence` is such a union, of a list and a tuple
         options = {locate_rows(member, outer) for member in members}
         return RowLocation(list) if options == {RowLocation(list), RowLocation(tuple)} else None
-    kind, arguments = get_origin(members[0]) or members[0], get_args(members[0])
+    kind = get_origin(members[0]) or members[0]
+    arguments = get_args(members[0])
     if not isinstance(kind, type) or kind in outer or kind in CUSTOM_TYPES:
         return None
     if kind is tuple and arguments and ... not in arguments:

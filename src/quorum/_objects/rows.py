@@ -108,7 +108,8 @@ class Rows(_SplitResult):
         """Return the spans that lead from `base` to this result, and each collection's new rows."""
         if base is None:
             return [[(NEW, len(rows))] for rows in self.collections], self.collections
-        old, new = map(_identities, base.collections), map(_identities, self.collections)
+        old = map(_identities, base.collections)
+        new = map(_identities, self.collections)
         spans = list(map(spans_between, old, new))
         return spans, list(map(new_items, spans, self.collections))
 
@@ -136,7 +137,8 @@ def _are_same(old: Sequence[Any], new: Sequence[Any]) -> bool:
         is_replaced = list(map(ne, _identities(old), _identities(new)))
     else:
         is_replaced = list(map(is_not, old, new))
-    old, new = tuple(compress(old, is_replaced)), tuple(compress(new, is_replaced))
+    old = tuple(compress(old, is_replaced))
+    new = tuple(compress(new, is_replaced))
     if has_more_values(new, INLINE_VALUES_MAX):
         return False
     return is_immutable(new) and not has_changed(old, new)
@@ -176,7 +178,8 @@ class RowsFingerprint:  # noqa: PLW1641 - `__eq__` makes it unhashable
             return other == self.digest != b""
         if self.digest and other.digest:
             return self.digest == other.digest
-        ours, theirs = self.rows(), other.rows()
+        ours = self.rows()
+        theirs = other.rows()
         return ours is not None and theirs is not None and ours.is_same(theirs)
 
 
@@ -233,7 +236,8 @@ class ReceivedRows(_SplitResult):
         found = location.collections_in(result)
         if found is None or sum(map(len, found)) < rows_min:
             return None
-        envelope, collections = location.with_rows(result, repeat(())), tuple(map(tuple, found))
+        envelope = location.with_rows(result, repeat(()))
+        collections = tuple(map(tuple, found))
         are_immutable = is_shared or all(map(is_immutable, chain.from_iterable(collections)))
         return cls(location, envelope, collections, are_immutable)
 

@@ -70,7 +70,8 @@ class QueuedCall(Generic[R]):
         `request` is the encoded call. If the call cannot be encoded yet, it is the `Write`
         for `encode_call`, and the call gets a batch of its own. So does a `Query` for a thread.
         """
-        self._batches, self._finish = batches, finish
+        self._batches = batches
+        self._finish = finish
         self.command: CommandMethod | None = command
         self.request: Any = request
         self.writes: bool = batches.writes
@@ -107,9 +108,12 @@ class QueuedCall(Generic[R]):
 
     def cancel(self) -> None:
         """Leave the call out of further attempts. If no call is left, cancel the batch's task."""
-        batch, self.batch, self.is_done = self.batch, None, True
+        batch = self.batch
+        self.batch = None
+        self.is_done = True
         if batch is not None:
-            self._latency_seconds, batch.has_cancelled_call = batch.waited, True
+            self._latency_seconds = batch.waited
+            batch.has_cancelled_call = True
             batch.cancel_if_abandoned()
         elif (made_at := self._batches.throttle.waiting.get(self)) is not None:
             self._latency_seconds = trio.current_time() - made_at
@@ -133,7 +137,8 @@ class QueuedCall(Generic[R]):
         except BaseException as error:  # noqa: BLE001 - raised where the caller waits
             self.fail(error, seconds)
             return
-        self.is_done, self.batch = True, None
+        self.is_done = True
+        self.batch = None
         self._batches.meter.record(seconds)
         self._reply(Result(result))
 
@@ -158,7 +163,8 @@ class QueuedCall(Generic[R]):
     def _complete(self, outcome: Any, seconds: float) -> None:
         if self.is_done:
             return
-        self.is_done, self._latency_seconds = True, seconds
+        self.is_done = True
+        self._latency_seconds = seconds
         self.batch = None  # break the cycle, which would keep the batch until a garbage collection
         if self._task is not None:
             reschedule(self._task, outcome)
@@ -274,7 +280,8 @@ class Batches:
         self._bytes_max = bytes_max
         self._open_batch: CallBatch | None = None
         """The batch that takes further calls."""
-        self._bytes_left, self._calls_max = 0.0, 0
+        self._bytes_left = 0.0
+        self._calls_max = 0
         self._batch_ended: Wakeup | None = None
         """Wakes the task that serves the waiting calls, if there is one."""
         self._was_single_call = True
@@ -306,13 +313,15 @@ class Batches:
         self._start(self._run, batch := CallBatch(self, call))
         bytes_left = min(BATCH_BYTES_MAX, self._bytes_max) - size
         if bytes_left > 0:
-            self._open_batch, self._bytes_left = batch, bytes_left
+            self._open_batch = batch
+            self._bytes_left = bytes_left
             self._calls_max = min(BATCH_CALLS_MAX, self.throttle.batch_calls_max)
         return batch
 
     def _refuse_or_send(self, now: float) -> None:
         for call, made_at in self.throttle.take_overdue(now).items():
-            waited, refusal = now - made_at, self.throttle.refusal(now)
+            waited = now - made_at
+            refusal = self.throttle.refusal(now)
             outage = Unavailable("earlier calls have no answer yet: check that most servers are up")
             call.fail(refusal or unavailable(waited, outage, in_doubt=False), waited)
         while calls := self.throttle.take_batch():
@@ -322,7 +331,8 @@ class Batches:
             self._open_batch = None  # later calls have a later deadline
 
     async def _serve_waiting_calls(self, batch_ended: Wakeup) -> None:
-        throttle, due = self.throttle, inf
+        throttle = self.throttle
+        due = inf
         try:
             while throttle.waiting and not self.nursery.cancel_scope.cancel_called:
                 if (now := trio.current_time()) - due >= SUSPENDED_SECONDS:
@@ -339,7 +349,8 @@ class Batches:
     async def perform(self, batch: CallBatch) -> None:
         """Send a batch in this task, and end all its calls."""
         self._was_single_call = len(batch.calls) == 1
-        throttle, is_answered = self.throttle, False
+        throttle = self.throttle
+        is_answered = False
         try:
             if batch.calls:
                 await self._perform(batch)

@@ -166,7 +166,8 @@ def find_query(machine: Replicated[Any], name: str) -> tuple[Path, CommandMethod
     Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
     """
     *fields, method = name.split(".")
-    path, state = tuple(fields), machine.state
+    path = tuple(fields)
+    state = machine.state
     query = (
         getattr(type(part_of(state, path)), method, None)
         if path in machine.commands.paths
@@ -283,12 +284,14 @@ class QueryRunner:
     async def _encode_copy(self, query: Query, keys: tuple[bytes, ...], result: Any) -> bytes:
         """Encode a result that is not part of the state, so that commands need not wait."""
         assert query.encode is not None
-        answer, encode = self._last_answers.answer_for(keys, result), partial(query.encode, result)
+        answer = self._last_answers.answer_for(keys, result)
+        encode = partial(query.encode, result)
         if answer is None and not is_large(result):
             answer = encode()
         while answer is None:
             async with self._offload_limiter:
-                answer, started_at = self._last_answers.answer_for(keys, result), perf_counter()
+                answer = self._last_answers.answer_for(keys, result)
+                started_at = perf_counter()
                 answer = answer or await self._collect(await self._start_encoding(encode))
                 self._warn_if_slow(query, started_at)
         self._last_answers.keep(keys, result, answer)
@@ -333,7 +336,8 @@ class QueryRunner:
         async with self._turn_of(query) as may_run:
             if may_run:
                 refuse_if_diverged(self.server)
-                index, result = self.server.applied_index, await self._run_in_thread(query)
+                index = self.server.applied_index
+                result = await self._run_in_thread(query)
                 if not query.is_slow_to_export(result):
                     return query.export(result)
                 finish = partial(self._export_large, query, result, index)

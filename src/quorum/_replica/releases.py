@@ -126,7 +126,8 @@ def _encode_if_known(machine: Replicated[Any], call: Write) -> bytes | None:
     if machine.library_version < OLDEST_LIBRARY_VERSION:
         return None
     try:
-        schema, encoded = machine.schema, machine.encode_call(*call)
+        schema = machine.schema
+        encoded = machine.encode_call(*call)
     except NotUpgraded:
         return None
     # The machine's thread may have activated another schema meanwhile.
@@ -195,7 +196,8 @@ async def activate_release(
     overwrite.
     """
     server._library_version = lambda: machine.library_version  # noqa: SLF001 - of this package
-    has_failed, completed_switch = False, 0
+    has_failed = False
+    completed_switch = 0
     if _is_single_server_upgrade(server, machine):
         with suppress(QuorumError), trio.move_on_after(OWN_ELECTION_SECONDS):
             await server.wait_leader()

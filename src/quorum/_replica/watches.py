@@ -109,7 +109,8 @@ class Watcher(ABC):
         if (watch := self.watch) is not None:
             del watch.callers[self]
             watch.new_callers.pop(self, None)
-            self.watch, watch.was_used = None, True
+            self.watch = None
+            watch.was_used = True
 
 
 @define(eq=False)
@@ -242,7 +243,8 @@ class Watches:
 
     def add(self, key: Hashable, query: Query, caller: Watcher) -> None:
         """Like `wait`, but return at once. The caller waits until it is woken, or leaves."""
-        loop, name = self._loop, (query.path, query.code)
+        loop = self._loop
+        name = (query.path, query.code)
         loop.pending.raise_if_closed()
         if name not in self._groups:
             self._groups[name] = _WatchGroup(self.runner, query, self._groups)
@@ -268,7 +270,9 @@ class _WatchGroup:
     def __init__(
         self, runner: QueryRunner, first: Query, groups: dict[Hashable, _WatchGroup]
     ) -> None:
-        self._runner, self._server, self._machine = runner, runner.server, runner.machine
+        self._runner = runner
+        self._server = runner.server
+        self._machine = runner.machine
         self._groups = groups
         self.watches: dict[Hashable, _SharedWatch] = {}
         self._active_watches: set[_SharedWatch] = set()
@@ -297,7 +301,8 @@ class _WatchGroup:
         if (watch := self.watches.get(key)) is None:
             watch = self.watches[key] = _SharedWatch(query)
             self._active_watches.add(watch)
-        watch.callers[caller], caller.watch = None, watch
+        watch.callers[caller] = None
+        caller.watch = watch
         # The last result is never handed out. If the query reads a clock, the caller's may be
         # newer although no entry has been applied.
         if self._is_outdated(watch) or watch.last.fingerprint != caller.known_fingerprint:
@@ -330,7 +335,8 @@ class _WatchGroup:
 
     async def _run_round(self, deadline: float) -> None:
         """Run the outdated queries that are not throttled, and wait for a reason to do so again."""
-        index, idle = self._server.applied_index, trio.CancelScope(deadline=deadline)
+        index = self._server.applied_index
+        idle = trio.CancelScope(deadline=deadline)
         self._idle_scope = idle
         due = await self._find_due_watches()
         slice_ends = self._now() + SLICE_SECONDS
@@ -405,7 +411,8 @@ class _WatchGroup:
         """Refresh a watch, and charge the time to it and to the group."""
         started_at = self._now()
         await self._refresh_or_release(watch)
-        ended_at, share = self._now(), self._time_share()
+        ended_at = self._now()
+        share = self._time_share()
         watch.milliseconds = int((ended_at - started_at) * 1000)
         watch.budget.spend(started_at, ended_at, share / len(self._recently_due))
         self.budget.spend(started_at, ended_at, share)
@@ -431,7 +438,8 @@ class _WatchGroup:
             watch.release_all()
 
     async def _refresh(self, watch: _SharedWatch) -> None:
-        query, index = watch.query, self._server.applied_index
+        query = watch.query
+        index = self._server.applied_index
         watch.run_count += 1
         self._awaited_watches.pop(watch, None)
         with noting_reads() as topics:

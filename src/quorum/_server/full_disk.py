@@ -59,8 +59,12 @@ class FullDisk:
         refuses_commands: bool,
     ) -> None:
         """`refuses_commands` is false for an on-disk state machine, which decides for itself."""
-        self._core, self._applier, self._snapshots, self._inbox = core, applier, snapshots, inbox
-        self._config, self._refuses_commands = config, refuses_commands
+        self._core = core
+        self._applier = applier
+        self._snapshots = snapshots
+        self._inbox = inbox
+        self._config = config
+        self._refuses_commands = refuses_commands
         self._disk_filled = trio.Event()
 
     async def reclaim_space(self, error: DiskFull, failures: int) -> None:
@@ -83,7 +87,8 @@ class FullDisk:
         Only whole segments can be deleted, so this first waits until the last entries are applied.
         That wait is limited, because the applier may need a snapshot that the stalled write blocks.
         """
-        core, config = self._core, self._config
+        core = self._core
+        config = self._config
         log_event(
             WARNING,
             "disk_full",
@@ -114,7 +119,8 @@ class FullDisk:
         self, folder: Path | None, transfer_leadership: Callable[[], Awaitable[None]]
     ) -> None:
         """Return when space has become free. Meanwhile try once to let another server lead."""
-        free_min, has_tried_transfer = await _free_bytes(folder), False
+        free_min = await _free_bytes(folder)
+        has_tried_transfer = False
         while (free := await _free_bytes(folder)) < free_min + FREED_BYTES_MIN:
             free_min = min(free_min, free)
             if self._core.statistics().match and not has_tried_transfer:

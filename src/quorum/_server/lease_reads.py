@@ -51,7 +51,8 @@ class LeaseReads:
 
     def close(self) -> None:
         """Stop serving reads, because the server is shutting down."""
-        self._closed, self._valid_until = True, -inf
+        self._closed = True
+        self._valid_until = -inf
         publish, self.publish = self.publish, None
         if publish is not None:
             publish(-inf)

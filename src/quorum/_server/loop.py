@@ -178,7 +178,9 @@ class Loop:
 
     def _connect_machine(self, check: int, code: CommandCode | None) -> None:
         """Make the parts that apply entries, and that take snapshots and digests."""
-        host, storage, offloader = self.host, self.storage, Offloader(fork=self.config.fork)
+        host = self.host
+        storage = self.storage
+        offloader = Offloader(fork=self.config.fork)
         self.offloader = offloader
         self.digests: DigestTaker | None = None
         self.recorder: Recorder | None = None
@@ -246,7 +248,8 @@ class Loop:
 
     async def start(self, nursery: trio.Nursery, *, stop: Callable[[], None]) -> None:
         """Start all parts; call `stop` when one of them fails."""
-        self.nursery, self._stop = nursery, stop
+        self.nursery = nursery
+        self._stop = stop
         self._register_addresses(self.core.statistics().members)
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
@@ -267,7 +270,9 @@ class Loop:
 
     def close(self, error: MakeError) -> None:
         """Stop the loop, and fail all pending and future requests."""
-        self.is_closed, self._is_idle, self.closed_at = True, False, self._now()
+        self.is_closed = True
+        self._is_idle = False
+        self.closed_at = self._now()
         self.shield(is_on=False)
         self.role_state = Announce(Role.FOLLOWER, self.role_state.term, None)
         self.pending.close(error)
@@ -321,7 +326,8 @@ class Loop:
     # The main loop.
 
     async def _run(self) -> None:
-        inbox, pending = self.inbox, self.pending
+        inbox = self.inbox
+        pending = self.pending
         while self.failure is None:
             self._step_core([*inbox.take(), *pending.gather()])
             await inbox.wait()
@@ -388,7 +394,8 @@ class Loop:
             events = self._perform(effects, machine_effects) if effects else ()
             # Apply last, so that no message waits for the state machine.
             if machine_effects and not events:
-                events, machine_effects = self._run_machine(machine_effects), []
+                events = self._run_machine(machine_effects)
+                machine_effects = []
             if not events:
                 break
         self.inbox.set_alarm(

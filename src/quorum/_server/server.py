@@ -322,8 +322,10 @@ class Server:
 
     async def _raise_when_stalled(self) -> None:
         """Raise `DiskStalled` once a write of the log, or a step of a snapshot, takes too long."""
-        config, snapshots = self._loop.config, self._loop.snapshots
-        work, deadline = None, inf
+        config = self._loop.config
+        snapshots = self._loop.snapshots
+        work = None
+        deadline = inf
         while not self.statistics().stalled and trio.current_time() < deadline:
             await trio.sleep(config.heartbeat)
             if snapshots.disk_work is not work:
@@ -334,7 +336,8 @@ class Server:
 
     def _best_successor(self) -> NodeId:
         statistics = self.statistics()
-        match, voters = dict(statistics.match), statistics.members.voters
+        match = dict(statistics.match)
+        voters = statistics.members.voters
         versions = dict(statistics.versions)
         candidates = [
             (versions[name] != NO_VERSION, name not in statistics.diverged, match[name], at, name)
@@ -489,8 +492,10 @@ def _members_after_change(
     members: Members, old: NodeId | None, new: NodeId | None, address: str | None
 ) -> Members:
     """Return the members to ask for, so that `old` leaves, `new` joins, or both."""
-    voters, learners = set(members.voters), set(members.learners) - {old}
-    joining, addresses = set(members.joining), dict(members.addresses)
+    voters = set(members.voters)
+    learners = set(members.learners) - {old}
+    joining = set(members.joining)
+    addresses = dict(members.addresses)
     replacing = dict(members.replacing)
     if new is None:
         voters -= {old}

@@ -55,7 +55,9 @@ class SnapshotSender:
             scope.cancel()
 
     async def _run(self, effect: SendSnapshot) -> None:
-        to, mark, ok = effect.to, effect.mark, False
+        to = effect.to
+        mark = effect.mark
+        ok = False
         with self._transfers[to] as scope:
             try:
                 mark, data = await (self.export() if self.export else self._open_snapshot(mark))
@@ -78,7 +80,8 @@ class SnapshotSender:
             except (OSError, ProtocolError) as error:
                 attempts += 1
                 if isinstance(error, Interrupted) and error.offset != offset:
-                    offset, attempts = error.offset, 0
+                    offset = error.offset
+                    attempts = 0
                 await self._back_off(to, message.mark, error)
                 if attempts >= ATTEMPTS_MAX or not self._is_useful(to, message.mark):
                     return False

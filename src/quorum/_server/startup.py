@@ -136,12 +136,14 @@ async def _load_and_build_loop(  # noqa: PLR0917 - the arguments of `open_server
     check: int,
 ) -> Loop:
     """Load the storage, and return the loop with the state from before the restart."""
-    machine, loaded = host.machine, await storage.load()
+    machine = host.machine
+    loaded = await storage.load()
     await host.open(storage)
     recovered = await finish_recovery(name, host, storage, loaded)
     if recovered is not loaded and isinstance(links, TcpLinks):
         superseded.note_former_members(links, loaded.mark.members)
-    on_disk_mark, config = host.applied_mark(recovered), host.adapt(config)
+    on_disk_mark = host.applied_mark(recovered)
+    config = host.adapt(config)
     check_version(machine, recovered.mark.version, recovered.mark.index)
     code = command_code_of(machine) if host.observer is None else None
     has_digest = machine.has_digest and host.observer is None
@@ -241,7 +243,8 @@ async def open_server(
         loop = await _load_and_build_loop(
             name, host, storage, links, config, random or Random(), check
         )
-        loop.pending.timeout, stored_mark = timeout, loop.core.snapshot_mark
+        loop.pending.timeout = timeout
+        stored_mark = loop.core.snapshot_mark
         async with trio.open_nursery() as nursery:
             try:
                 with short_switch_interval(), trio.CancelScope() as block:

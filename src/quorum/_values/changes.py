@@ -53,7 +53,8 @@ def has_changed(old: Any, new: Any) -> bool:
 def _int_field_differs(old: Any, new: Any) -> bool:
     """Return True if an integer field differs. An index or a total often reveals a change."""
     for name in field_names(type(old)) or ():
-        before, after = getattr(old, name, None), getattr(new, name, None)
+        before = getattr(old, name, None)
+        after = getattr(new, name, None)
         if type(before) is int is type(after) and before != after:
             return True
     return False
@@ -63,16 +64,21 @@ def _any_changed(old: list[Any], new: list[Any], depth_max: int) -> bool:
     """Compare two columns of equal length, which is much faster than comparing value by value."""
     if not any(is_replaced := list(map(is_not, old, new))):
         return False
-    old, new = list(compress(old, is_replaced)), list(compress(new, is_replaced))
-    kinds, new_kinds = _classes_of(old), _classes_of(new)
+    old = list(compress(old, is_replaced))
+    new = list(compress(new, is_replaced))
+    kinds = _classes_of(old)
+    new_kinds = _classes_of(new)
     if kinds != new_kinds:
-        old, new = list(map(_comparable, old, new_kinds)), list(map(_comparable, new, kinds))
-        kinds, new_kinds = _classes_of(old), _classes_of(new)
+        old = list(map(_comparable, old, new_kinds))
+        new = list(map(_comparable, new, kinds))
+        kinds = _classes_of(old)
+        new_kinds = _classes_of(new)
     if kinds != new_kinds or depth_max == 0:
         return True
     for kind in set(kinds):
         is_chosen = [other is kind for other in kinds]
-        before, after = list(compress(old, is_chosen)), list(compress(new, is_chosen))
+        before = list(compress(old, is_chosen))
+        after = list(compress(new, is_chosen))
         if _any_instance_changed(kind, before, after, depth_max):
             return True
     return False

@@ -85,11 +85,14 @@ class Columns:
         With `for_rows`, a proof trusts a frozen dataclass or attrs class to have only its fields.
         Looking at its `__dict__` would make Python create one, at 64 bytes for each stored row.
         """
-        self._serializer_for, self._for_rows = cache(serializer_for), for_rows
+        self._serializer_for = cache(serializer_for)
+        self._for_rows = for_rows
         self._layout_of = cache(self._new_layout)
         self._layout = self._new_layout(kind, 0)
-        self.row, self.scalars = self._layout.row, self._layout.scalars
-        """See `Layout`."""
+        self.row = self._layout.row
+        """See `Layout.row`."""
+        self.scalars = self._layout.scalars
+        """See `Layout.scalars`."""
 
     def pack(self, value: Any, *, verify: bool = True) -> Column:
         """Return the column of one value. With `verify`, raise unless it survives a round trip."""
@@ -111,7 +114,8 @@ class Columns:
 
     def _choose_layout(self, kind: Any, rows: Layout, layout_of: Callable[[Any], Layout]) -> Layout:
         """Return the layout of a type. `layout_of` returns that of a type inside it."""
-        origin, members = get_origin(kind) or kind, members_of(kind)
+        origin = get_origin(kind) or kind
+        members = members_of(kind)
         if members != (kind,):
             return _union_layout(members, rows, layout_of)
         if is_untyped(kind):
@@ -128,7 +132,8 @@ class Columns:
         self, annotation: Any, rows: Layout, layout_of: Callable[[Any], Layout]
     ) -> Layout:
         kind = get_origin(annotation) or annotation
-        hints, type_arguments = field_hints(kind), type_arguments_of(annotation)
+        hints = field_hints(kind)
+        type_arguments = type_arguments_of(annotation)
         fields = {
             name: layout_of(substitute_type_vars(hints.get(name, Any), type_arguments))
             for name in field_names(kind) or ()

@@ -87,7 +87,8 @@ def needs_no_type(kind: Any) -> bool:
     """Return whether the values of a type are decoded correctly without their annotation."""
 
     def is_plain(member: Any, outer: tuple[Any, ...]) -> bool:
-        origin, parts = get_origin(member) or member, get_args(member)
+        origin = get_origin(member) or member
+        parts = get_args(member)
         if origin is Literal:
             return SCALARS.issuperset(map(type, parts))
         if is_typeddict(origin):

@@ -89,7 +89,8 @@ class LastAnswers:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[bytes, tuple[object, bytes]] = OrderedDict()
-        self._size_bytes, self._lock = 0, Lock()
+        self._size_bytes = 0
+        self._lock = Lock()
 
     def answer_for(self, keys: Sequence[bytes], result: object) -> bytes | None:
         """Return the encoding of a result, if this call had the same one last time."""

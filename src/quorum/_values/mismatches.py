@@ -76,9 +76,11 @@ class TolerantSerializer:
     @cached_property
     def _classes(self) -> dict[str, Any]:
         """The classes that a label can name: those that each reader is sure to have imported."""
-        kinds, known = [self._annotation], list[Any]()
+        kinds = [self._annotation]
+        known = list[Any]()
         for kind in kinds:  # the list grows meanwhile
-            origin, inner = get_origin(kind) or kind, list(get_args(kind))
+            origin = get_origin(kind) or kind
+            inner = list(get_args(kind))
             if _is_record(origin):
                 inner += field_hints(origin).values()
                 known += getattr(sys.modules.get(origin.__module__), "__dict__", {}).values()
@@ -88,7 +90,8 @@ class TolerantSerializer:
         return {cls.__name__: cls for cls in known_classes}
 
     def _new_hooks(self, kind: Any) -> Hooks:
-        members, serializer = members_of(kind), Form(kind)
+        members = members_of(kind)
+        serializer = Form(kind)
         classes = [get_origin(member) or member for member in members]
         by_parts = self._hooks_by_parts(members[0]) if len(members) == 1 else None
         hooks = by_parts or Hooks(serializer.plain, serializer.typed)
@@ -121,7 +124,8 @@ class TolerantSerializer:
 
     def _hooks_by_parts(self, kind: Any) -> Hooks | None:
         """Return the hooks of a record or a container, which label only the parts that need it."""
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        origin = get_origin(kind) or kind
+        arguments = get_args(kind)
         if is_model(origin):
             return model_hooks(origin, self.hooks_of)
         if _is_record(origin) and not has_overrides(origin):
@@ -145,7 +149,8 @@ class TolerantSerializer:
         return deque_hooks(container_hooks) if origin is deque else container_hooks
 
     def _record_hooks(self, kind: Any) -> Hooks:
-        origin, hooks_of = get_origin(kind) or kind, self.hooks_of
+        origin = get_origin(kind) or kind
+        hooks_of = self.hooks_of
         hints = {name: field_hint(kind, name) for name in field_names(origin) or ()}
         make = record_maker(origin)
         return Hooks(

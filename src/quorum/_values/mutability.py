@@ -110,7 +110,8 @@ def parts_getter(kind: Any) -> Callable[[Any], Iterable[Any]]:
 
 def estimated_bytes(root: Any) -> int:
     """Return the approximate size of the data in a value, which must not contain itself."""
-    to_visit, size = [root], 0
+    to_visit = [root]
+    size = 0
     for value in to_visit:  # the list grows meanwhile
         kind = type(value)
         if kind is str or kind is bytes:
@@ -193,7 +194,8 @@ def _copy_records(kind: Any, records: Collection[Any]) -> Collection[Any]:
     if not (new or is_mutable_class(kind)):
         return records
     if _is_plain_record(kind):
-        copies, new = list(map(object.__new__, repeat(kind, len(records)))), old | new
+        copies = list(map(object.__new__, repeat(kind, len(records))))
+        new = old | new
     else:
         copies = list(map(record_copier(kind), records))
     for name, column in new.items():

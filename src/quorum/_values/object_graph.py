@@ -112,7 +112,8 @@ def has_more_values(root: object, limit: int) -> bool:
 @per_type
 def _shape(kind: type) -> tuple[bool, Callable[[Any], Collection[Any]] | None]:
     """Return whether values of a class are strings, and a quicker `_parts` if they have any."""
-    is_string, names = issubclass(kind, _STRINGS), field_names(kind) or ()
+    is_string = issubclass(kind, _STRINGS)
+    names = field_names(kind) or ()
     if len(names) > 1:
         return is_string, attrgetter(*names)
     if kind in (list, tuple):
@@ -137,7 +138,8 @@ def exceeds_depth(root: object, depth_max: int) -> bool:
 
 def records_in(root: object) -> list[Any]:
     """Return the root and every distinct record nested in it."""
-    found, to_visit = {id(root): root}, deque(_parts(root))
+    found = {id(root): root}
+    to_visit = deque(_parts(root))
     while to_visit:
         value = to_visit.popleft()
         if id(value) not in found:
@@ -305,7 +307,8 @@ def _have_same_behaviour(value: Any, copy: Any, depth_max: int) -> bool:
     if isinstance(value, deque):
         return bool(value.maxlen == copy.maxlen)
     if isinstance(value, defaultdict) and isinstance(copy, defaultdict):
-        factory, copied_factory = value.default_factory, copy.default_factory
+        factory = value.default_factory
+        copied_factory = copy.default_factory
         if factory is None or copied_factory is None or factory is copied_factory:
             return factory is copied_factory
         return difference(factory(), copied_factory(), depth_max - 1) is None

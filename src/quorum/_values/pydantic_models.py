@@ -117,7 +117,8 @@ def model_maker(kind: Any) -> Callable[[dict[str, Any], set[str]], Any]:
     """Return a function that makes a model from its values and its `model_fields_set`."""
     if kind.model_config.get("table"):
         return partial(_make_sqlmodel_row, kind)
-    names, is_simple = list(kind.model_fields), is_simple_model(kind)
+    names = list(kind.model_fields)
+    is_simple = is_simple_model(kind)
 
     def make(values: dict[str, Any], fields_set: set[str]) -> Any:
         if not is_simple or list(values) != names:
@@ -176,7 +177,8 @@ def _default_has_other_type(default: type, annotation: Any) -> bool:
 
 def _with_enum_values(kind: Any) -> Any:
     """Return an annotation in which each enum also admits the values of its members."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is Literal or isinstance(kind, EnumType):
         members = [member for member in arguments or kind if isinstance(member, Enum)]
         return Union[(kind, *dict.fromkeys(type(member.value) for member in members))]
@@ -197,7 +199,8 @@ def model_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
 
 def model_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of a model. `hooks_of` is called at their first use."""
-    required, make = required_fields(kind), model_maker(kind)
+    required = required_fields(kind)
+    make = model_maker(kind)
 
     @cache
     # Resolved at the first use, because a model may refer to itself.

@@ -162,7 +162,8 @@ def type_arguments_of(annotation: Any) -> dict[Any, Any]:
 
 def stored_type(annotation: Any) -> Any:
     """Return the `stored_as` of a registered class, with the annotation's type arguments."""
-    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    kind = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
     stored_as = CUSTOM_TYPES[kind].stored_as
     container = get_origin(stored_as) or stored_as
     arity = {dict: 2, Mapping: 2, list: 1, set: 1, frozenset: 1}.get(container)

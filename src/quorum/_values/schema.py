@@ -103,7 +103,8 @@ class Schema:
     @classmethod
     def of_arguments(cls, signature: inspect.Signature, hints: Mapping[str, Any]) -> Schema:
         """Describe the arguments of a method as a record."""
-        builder, fields = _Builder(), {}
+        builder = _Builder()
+        fields = {}
         for name, parameter in signature.parameters.items():
             required = parameter.default is parameter.empty
             default = None if required else constant(parameter.default)
@@ -178,7 +179,8 @@ class _Builder:
         return (len(self.nodes) - 1,)
 
     def type(self, kind: Any) -> Type:
-        origin, arguments = get_origin(kind) or kind, get_args(kind)
+        origin = get_origin(kind) or kind
+        arguments = get_args(kind)
         if origin in (Annotated, Final):
             return self.type(arguments[0] if arguments else Any)
         if origin in (Union, UnionType, Sequence):
@@ -205,7 +207,8 @@ class _Builder:
         return Field(self.type(kind), UNKNOWN_DEFAULT)
 
     def _union_type(self, members: Sequence[Any]) -> Type:
-        tags, wrappers = tags_of(members), wrappers_of(members)
+        tags = tags_of(members)
+        wrappers = wrappers_of(members)
         positions: Type = ()
         for member in members:
             if member in wrappers:
@@ -229,7 +232,8 @@ class _Builder:
             return self._records[kind, tag]
         origin = get_origin(kind) or kind
         (position,) = self._records[kind, tag] = self.add(Node("record"))
-        hints, type_arguments = field_hints(origin), type_arguments_of(kind)
+        hints = field_hints(origin)
+        type_arguments = type_arguments_of(kind)
         fields = {tag: self.field(None, None)} if tag else {}
         for name, default in field_defaults(origin).items():
             field = self.field(substitute_type_vars(hints.get(name, Any), type_arguments), default)

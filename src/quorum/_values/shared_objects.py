@@ -95,7 +95,8 @@ def replace_at(root: object, paths: Iterable[ValuePath], function: Callable[[Any
 
 def name_of(root: object, path: ValuePath) -> str:
     """Return a path as Python would write it, like `jobs['sweep'].steps[0]`."""
-    walker, name = _Walker(), ""
+    walker = _Walker()
+    name = ""
     value: Any = root
     for step in path:
         is_field = field_names(value.__class__) is not None

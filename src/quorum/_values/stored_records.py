@@ -29,7 +29,8 @@ from quorum._values.records import field_defaults, only_checks_fields, only_stor
 
 def record_maker(kind: Any) -> Callable[[Mapping[str, Any]], Any]:
     """Return a function that makes a record from its fields. A missing field gets its default."""
-    names, make = field_names(kind) or (), _maker_with_init(kind)
+    names = field_names(kind) or ()
+    make = _maker_with_init(kind)
     if not only_checks_fields(kind):
         return make
     complete = _maker_without_init(kind)
@@ -44,7 +45,8 @@ def positional_maker(kind: Any) -> Callable[..., Any]:
         return cast("Callable[..., Any]", kind)
     if only_checks_fields(kind):
         return _maker_without_init(kind)
-    names, make = field_names(kind) or (), _maker_with_init(kind)
+    names = field_names(kind) or ()
+    make = _maker_with_init(kind)
     return lambda *values: make(dict(zip(names, values, strict=True)))
 
 

@@ -138,7 +138,8 @@ class Translator:
     def __init__(
         self, source: Schema | None, target: Schema, purpose: Purpose = Purpose.REQUEST
     ) -> None:
-        self._source, self._target = source or Schema((), ()), target
+        self._source = source or Schema((), ())
+        self._target = target
         self._purpose = purpose = Purpose.ANSWER if source is None else purpose
         self._drops_unknown_fields = purpose is Purpose.ANSWER
         self._fills_defaults = purpose is Purpose.WRITE
@@ -236,7 +237,8 @@ class Translator:
         """
         if not isinstance(value, Mapping):
             return None
-        ours, candidates = _match(self._source, source, value), _records(self._target, target)
+        ours = _match(self._source, source, value)
+        candidates = _records(self._target, target)
         for theirs in candidates:
             if _fits(
                 theirs, {_target_field_name(theirs, ours or _UNKNOWN, name): None for name in value}
@@ -248,7 +250,8 @@ class Translator:
     def _translate_record(
         self, value: Mapping[str, Any], ours: Node, theirs: Node
     ) -> dict[str, Any]:
-        fields, others = {}, {}
+        fields = {}
+        others = {}
         for name, item in value.items():
             source, default, _ = ours.fields.get(name, _NO_FIELD)
             if (new_name := _target_field_name(theirs, ours, name)) in theirs.fields:
@@ -325,7 +328,8 @@ class Translator:
     def _translate_column(self, column: Column, size: int, source: Type, target: Type) -> Column:
         if self._is_unchanged(source, target):
             return column
-        ours, theirs = self._source.only_node(source), self._target.only_node(target)
+        ours = self._source.only_node(source)
+        theirs = self._target.only_node(target)
         match column:
             case ["optional", flags, present]:
                 return [
@@ -392,7 +396,8 @@ class Translator:
                 yield Difference(path, "member" if is_union else "type")
             elif (position, counterpart) not in seen:
                 seen.add((position, counterpart))
-                ours, theirs = self._source.nodes[position], self._target.nodes[counterpart]
+                ours = self._source.nodes[position]
+                theirs = self._target.nodes[counterpart]
                 yield from self._node_differences(ours, theirs, path, seen)
 
     def _node_differences(
@@ -416,7 +421,8 @@ class Translator:
         for name in self._absent_fields(ours, theirs):
             yield Difference(f"{path}.{name}", "absent")
         for name, field in ours.fields.items():
-            inner, new_name = f"{path}.{name}", _target_field_name(theirs, ours, name)
+            inner = f"{path}.{name}"
+            new_name = _target_field_name(theirs, ours, name)
             if (other := theirs.fields.get(new_name)) is None:
                 undeclared: Any = "field" if field.default else "required field"
                 yield Difference(inner, "dropped" if name in theirs.former else undeclared)

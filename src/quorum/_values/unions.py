@@ -90,7 +90,8 @@ def members_of(kind: Any) -> tuple[Any, ...]:
 
 
 def _members(kind: Any) -> Iterator[Any]:
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is Annotated:
         yield from _members(arguments[0])
     elif origin in (Union, UnionType):
@@ -176,8 +177,10 @@ class _Union:
 
     def __init__(self, kind: Any, hooks_of: Callable[[Any], Hooks]) -> None:
         members = members_of(kind)
-        self._kind, self._hooks_of = kind, hooks_of
-        self._records, self._tags = _records(members), tags_of(members)
+        self._kind = kind
+        self._hooks_of = hooks_of
+        self._records = _records(members)
+        self._tags = tags_of(members)
         self._wrappers = wrappers_of(members)
         self._members_by_tag = {tag: member for member, tag in self._wrappers.items()}
         self._scalars = {member for member in members if member in _SCALARS}
@@ -291,7 +294,8 @@ def _is_record(member: Any) -> bool:
 def _records(members: Sequence[Any]) -> list[_Record]:
     records = []
     for member in filter(_is_record, members):
-        defaults, hints = field_defaults(_class_of(member)), field_hints(_class_of(member))
+        defaults = field_defaults(_class_of(member))
+        hints = field_hints(_class_of(member))
         literals = {
             name: [
                 choice.value if isinstance(choice, Enum) else choice

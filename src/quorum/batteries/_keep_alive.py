@@ -91,7 +91,8 @@ def keep_alive(leases: Any, key: str, value: Any, *, ttl: float = TTL) -> Any:
 async def _keep_alive(leases: TrioLeases[V], key: str, value: V, ttl: float) -> AsyncIterator[None]:
     if isinstance(leases, Client):
         leases = with_own_view(leases)
-    leased_key, period = _LeasedKey(leases, key, value, ttl), ttl / 3
+    leased_key = _LeasedKey(leases, key, value, ttl)
+    period = ttl / 3
     retry_after = min(RETRY_SECONDS, period)
     holder = LeaseHolder(
         leased_key.refresh, trio.current_time(), period, ttl, retry_after, RETRYABLE_ERRORS

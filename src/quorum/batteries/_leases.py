@@ -174,7 +174,8 @@ class Leases(Expiring, Generic[V]):
     def _after_recovery(self, at: Moment) -> None:
         """Skip the revisions that may have been lost, so that all watchers get `ChangesLost`."""
         self.revision = max(self.revision, at.index)
-        self.history, self.history_bytes = [], 0
+        self.history = []
+        self.history_bytes = 0
 
     def _matches(self, key: str, version: int | None, at: Moment) -> bool:
         """Expire what is due, then compare the key's version."""
@@ -238,7 +239,9 @@ class Changes:
     """
 
     def __init__(self, leases: Any, prefix: str = "", after: int | None = None) -> None:
-        self._leases, self._prefix, self._last_revision = leases, prefix, after
+        self._leases = leases
+        self._prefix = prefix
+        self._last_revision = after
         self._is_verified = not after
         """True once a server is known to have reached `after`. Until then, only its revision is
         watched."""
@@ -303,7 +306,8 @@ class Changes:
 
     def _verify(self, revision: int) -> None:
         if revision >= (self._last_revision or 0):
-            self._is_verified, self._may_be_future_revision = True, False
+            self._is_verified = True
+            self._may_be_future_revision = False
             self._request(HISTORY_MAX)
         elif self._may_be_future_revision:
             self._lost_reason = (
@@ -313,7 +317,8 @@ class Changes:
             self._may_be_future_revision = True
 
     def _request(self, limit: int) -> None:
-        self._limit, after = limit, self._last_revision if self._is_verified else None
+        self._limit = limit
+        after = self._last_revision if self._is_verified else None
         self._watch = self._leases.watch(Leases.changes, self._prefix, after, limit)
 
     @contextmanager

@@ -219,7 +219,9 @@ class Lock:
         """Release the lock; return False if the token does not hold it."""
         if not token or token != self.token:
             return False
-        self.token, self.holder, self.until = 0, "", 0.0
+        self.token = 0
+        self.holder = ""
+        self.until = 0.0
         return True
 
     def is_free(self) -> bool:
@@ -238,7 +240,9 @@ class Lock:
             return 0, blocked_until - at.time
         for waiter in (*earlier_waiters, ticket):
             self.waiters.pop(waiter, None)
-        self.token, self.holder, self.until = at.index, holder, at.time + lease
+        self.token = at.index
+        self.holder = holder
+        self.until = at.time + lease
         return self.token, _recovery_wait(self.recovered_at, at)
 
     def _has_expired(self, at: Moment) -> bool:
@@ -341,7 +345,8 @@ class _LockReference:
         self._lock: Any = lock
         self._kind: Any = Lock if name is None else Locks
         self._names = () if name is None else (name,)
-        self._holder, self.ttl = holder, ttl
+        self._holder = holder
+        self.ttl = ttl
         self._ticket = 0
         """This caller's place in the queue; 0 if it has none."""
 
@@ -350,7 +355,8 @@ class _LockReference:
 
     def lease_holder(self, token: int, requested_at: float) -> LeaseHolder:
         """Return the holder of a lease that was requested at `requested_at`."""
-        ttl, retry_on = self.ttl, (Indeterminate, Unavailable)
+        ttl = self.ttl
+        retry_on = (Indeterminate, Unavailable)
         period = (min(ttl, RECOVERY_WAIT) if isinstance(self._lock, Client) else ttl) / 3
         trusted_for = ttl * TRUSTED_FRACTION - STAMP_SECONDS
         retry_after = min(RETRY_SECONDS, period)
@@ -572,7 +578,8 @@ async def _renew_then_release(
     """Renew a lease during the block, and release the lock after it."""
     token = Token(number)
     token._holder = holder  # noqa: SLF001 - of this module
-    renewal_scope, was_held = trio.CancelScope(shield=True), None
+    renewal_scope = trio.CancelScope(shield=True)
+    was_held = None
     try:
         async with background_tasks() as nursery:
             with holder.guard(token):

@@ -68,7 +68,9 @@ def fits_into_result(item: Any) -> bool:
 
 def _measure(value: Any) -> tuple[int, int]:
     """Return the size of a value's contents, and the number of records in it."""
-    size, records, values = 0, 0, [value]
+    size = 0
+    records = 0
+    values = [value]
     while values:
         value = values.pop()
         size += VALUE_BYTES
@@ -91,7 +93,8 @@ def _measure(value: Any) -> tuple[int, int]:
                 if default is _COMPUTED:
                     contents, inner = _measure(item)
                     if contents > RECORD_BYTES:
-                        size, records = size + VALUE_BYTES + len(name) + contents, records + inner
+                        size = size + VALUE_BYTES + len(name) + contents
+                        records = records + inner
                 elif default is _REQUIRED or item != default:
                     values += (name, item)
         elif value is not None and not isinstance(value, float):

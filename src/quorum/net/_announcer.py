@@ -19,8 +19,10 @@ from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._net.streams import raw_stream
 from quorumkit._tasks.backoff import pauses
 
-PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.5, 60.0
-"""Seconds between two probes of a peer that does not answer at the best of its addresses."""
+PROBE_PAUSE_MIN = 0.5
+"""Seconds between the first two probes of a peer that does not answer at its best address."""
+PROBE_PAUSE_MAX = 60.0
+"""The limit to which that pause grows."""
 
 FOREIGN_REPORTS_MAX = 16
 """Unread reports of members in another cluster. More are dropped, and repeated at the next dial."""
@@ -41,9 +43,13 @@ class Announcer:
     ) -> None:
         self.own: OwnAddress = OwnAddress(given)
         self.has_fixed_port = False
-        self._id, self._peers, self._random = id, peers, random
-        self._dial, self._open_probe = dial, open_probe
-        self._members, self._members_index = Members(), 0
+        self._id = id
+        self._peers = peers
+        self._random = random
+        self._dial = dial
+        self._open_probe = open_probe
+        self._members = Members()
+        self._members_index = 0
         self._has_probed_itself = False
         self._report_foreign, self._foreign_reports = trio.open_memory_channel[ClusterId](
             FOREIGN_REPORTS_MAX
@@ -56,7 +62,8 @@ class Announcer:
 
     def update_membership(self, members: Members, index: Index) -> None:
         """Note the server's current configuration, and its index."""
-        self._members, self._members_index = members, index
+        self._members = members
+        self._members_index = index
         server_ids = dict(members.server_ids)
         for name, peer in self._peers.items():
             peer.update_membership(server_ids.get(name, ""), index)
@@ -111,7 +118,8 @@ class Announcer:
     def probe_itself(self, nursery: trio.Nursery, server_id: ServerId) -> None:
         """Probe the only member once, unless its port changes at each start."""
         if self.has_fixed_port and not self._has_probed_itself:
-            self._has_probed_itself, stored = True, self._stored_address()
+            self._has_probed_itself = True
+            stored = self._stored_address()
             addresses = candidates(self.announcement, stored, observed_host="")
             if addresses != [stored]:
                 nursery.start_soon(self._probe, self._id, server_id, addresses)

@@ -77,7 +77,8 @@ class FrameReader:
                 return [body]  # most reads bring exactly one frame
         buffer += data
         bodies: list[bytes] = []
-        start, stop = 0, len(buffer)
+        start = 0
+        stop = len(buffer)
         with memoryview(buffer) as view:
             while stop - start >= _FRAME.size:
                 length, checksum = _FRAME.unpack_from(view, start)

@@ -27,7 +27,8 @@ class OwnIdentity:
 
     def announce(self, hello: Hello, peers: Iterable[Peer]) -> None:
         """Send a new identity on all open connections."""
-        self.identity, self.frames = hello.identity, (frame(encode_hello(hello)),)
+        self.identity = hello.identity
+        self.frames = (frame(encode_hello(hello)),)
         for peer in peers:
             peer.clear_outbox()  # these frames belong to the earlier identity
             for connection in peer.connections:

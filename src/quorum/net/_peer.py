@@ -102,7 +102,8 @@ class Peer:
 
     def update_membership(self, member_id: ServerId, members_index: Index) -> None:
         """Note which data directory the configuration at this index names for the peer, if any."""
-        self._member_id, self._members_index = member_id, members_index
+        self._member_id = member_id
+        self._members_index = members_index
         self._sort_connections()
 
     def _sort_connections(self) -> None:
@@ -179,7 +180,8 @@ def frames_by_peer(sends: Sequence[Send]) -> Iterable[tuple[NodeId, Sequence[byt
     if len(sends) == 1:
         return ((sends[0].to, (frame(encode(sends[0].message)),)),)
     frames: dict[NodeId, list[bytes]] = {}
-    message, encoded = None, b""
+    message = None
+    encoded = b""
     for send in sends:
         # A message to several peers is one object, so encode it only once.
         if send.message is not message:

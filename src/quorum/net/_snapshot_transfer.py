@@ -74,7 +74,8 @@ class PartialSnapshot:
     async def restart(self, receiver: Receiver) -> None:
         """Discard the received data."""
         self.data.discard()
-        self.data, self.digest = await receiver.receive_snapshot(self.mark), sha256()
+        self.data = await receiver.receive_snapshot(self.mark)
+        self.digest = sha256()
 
     async def add(self, data: bytes) -> None:
         """Append the next bytes."""
@@ -194,7 +195,8 @@ async def _receive_chunks(
 
     If the sender starts at offset 0, the partial data is discarded.
     """
-    resume_offset, digest = partial.data.size, partial.digest.digest()
+    resume_offset = partial.data.size
+    digest = partial.digest.digest()
     offer = SnapshotChunk(resume_offset, resume_offset + len(digest), digest)
     await stream.send_all(frame(encode_chunk(offer)))
     bodies: list[bytes] = []

@@ -159,13 +159,15 @@ class TcpLinks(FindsCluster):
         self.certificate_expiry: CertificateExpiry | None = (
             watch_certificates(name, tls) if isinstance(tls, Tls) else None
         )
-        self._bind, self._listener = bind, listener
+        self._bind = bind
+        self._listener = listener
         self._handshakes = Handshakes()
         self._random = random or Random()
         self._heartbeat = config.heartbeat
         if bootstrap_wait is None:
             bootstrap_wait = _default_bootstrap_wait(config, bind) if bind or listener else 0.0
-        self._bootstrap_wait, self._awaits_initial_voters = bootstrap_wait, await_initial_voters
+        self._bootstrap_wait = bootstrap_wait
+        self._awaits_initial_voters = await_initial_voters
         self._peers: dict[NodeId, Peer] = {}
         self.announcer: Announcer = Announcer(
             name,
@@ -243,7 +245,8 @@ class TcpLinks(FindsCluster):
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """See `Link.run`."""
-        self._receiver, self._own_identity = receiver, OwnIdentity(receiver.identity)
+        self._receiver = receiver
+        self._own_identity = OwnIdentity(receiver.identity)
         listeners = await self._open_listeners()
         try:
             async with trio.open_nursery() as nursery:
@@ -277,9 +280,11 @@ class TcpLinks(FindsCluster):
     ) -> None:
         """See `Link.send_snapshot`."""
         peer = self._peers.get(to) or self._new_peer(to)
-        addresses, server_id = peer.addresses, ""
+        addresses = peer.addresses
+        server_id = ""
         if process := peer.process:  # it cannot store a new address before it has the snapshot
-            addresses, server_id = addresses + peer.candidates(process), process.server_id
+            addresses = addresses + peer.candidates(process)
+            server_id = process.server_id
         stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT, addresses, server_id)
         try:
             peer.ack_scope = wait = trio.CancelScope()
@@ -321,7 +326,8 @@ class TcpLinks(FindsCluster):
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
         deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
-            peer, started_at = self._peer(name), trio.current_time()
+            peer = self._peer(name)
+            started_at = trio.current_time()
             try:
                 stream, hello, _ = await self._connect(peer, Purpose.MESSAGES, peer.addresses)
             except DialError as error:
@@ -382,7 +388,8 @@ class TcpLinks(FindsCluster):
 
     async def _serve(self, raw: trio.SocketStream) -> None:
         """Serve another server's connection until it ends. Never raises."""
-        caller, host = None, peer_host(raw, "an unknown address")
+        caller = None
+        host = peer_host(raw, "an unknown address")
         try:
             with self._handshakes.limited(host, HANDSHAKE_TIMEOUT):
                 stream, hello, reader = await self._accept_handshake(raw)
@@ -434,7 +441,8 @@ class TcpLinks(FindsCluster):
 
     def _check_certificate(self, stream: TlsStream, hello: Hello) -> None:
         """Check a caller's certificate. It need not be a known member, as our log may be behind."""
-        sender, names = hello.sender, certificate_names(stream)
+        sender = hello.sender
+        names = certificate_names(stream)
         if sender not in names:
             raise ProtocolError(
                 f"it calls itself {sender}, its certificate is for {', '.join(names) or 'nobody'}"
@@ -442,7 +450,8 @@ class TcpLinks(FindsCluster):
 
     def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"
-        identity, announcement = self._receiver.identity, self.announcer.announcement
+        identity = self._receiver.identity
+        announcement = self.announcer.announcement
         return Hello(self.cluster, self.name, purpose, identity, announcement=announcement)
 
     def _check_cluster(self, name: NodeId, theirs: Identity) -> None:
@@ -484,9 +493,12 @@ class TcpLinks(FindsCluster):
         """Exchange messages until the connection ends."""
         assert self._receiver is not None
         assert self._nursery is not None
-        identity, announcement = hello.identity, hello.announcement
+        identity = hello.identity
+        announcement = hello.announcement
         self._check_cluster(peer.name, identity)
-        receiver, name, started_at = self._receiver, peer.name, trio.current_time()
+        receiver = self._receiver
+        name = peer.name
+        started_at = trio.current_time()
         connection = Connection(
             stream,
             reader,

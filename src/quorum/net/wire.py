@@ -84,8 +84,9 @@ __all__ = [
     "is_hello",
 ]
 
-_V8, _V9 = 8, 9
-"""The first byte of a body: the protocol version that introduced its layout."""
+_V8 = 8
+"""The first byte of a body is the protocol version that introduced its layout."""
+_V9 = 9
 
 CHUNK_BYTES_MAX = 1 << 20
 """The maximum payload of one `SnapshotChunk`, in bytes."""
@@ -136,11 +137,22 @@ class SnapshotChunk:
 
 
 # Message types. Never reuse a number.
-_APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
-_INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
-_FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
-_DIGESTS, _COMMIT_OFFER = 13, 14
-_HELLO, _CHUNK = 0x40, 0x41
+_APPEND_ENTRIES = 1
+_APPEND_REPLY = 2
+_REQUEST_VOTE = 3
+_VOTE_REPLY = 4
+_INSTALL_SNAPSHOT = 5
+_TIMEOUT_NOW = 6
+_READ_INDEX = 7
+_READ_INDEX_REPLY = 8
+_FORWARD = 9
+_FORWARD_REPLY = 10
+_CONFIRM_LEADER = 11
+_CONFIRM_REPLY = 12
+_DIGESTS = 13
+_COMMIT_OFFER = 14
+_HELLO = 0x40
+_CHUNK = 0x41
 
 _VERSIONS = {_VOTE_REPLY: (_V8, _V9), _COMMIT_OFFER: (_V9,)}
 """The layout versions of each message type. Unlisted types have only version 8."""
@@ -184,7 +196,8 @@ def decode(data: bytes) -> Message:
     """Decode the output of `encode`; raise ProtocolError for any other input."""
     if len(data) < _HEAD.size:
         raise ProtocolError(f"a message of {len(data)} bytes is cut short")
-    version, type_ = data[0], data[1]
+    version = data[0]
+    type_ = data[1]
     if version not in _VERSIONS.get(type_, (_V8,)):
         raise ProtocolError(f"a message of type {type_} has the unknown version {version}")
     reader = _READERS.get(type_)
@@ -219,7 +232,8 @@ def _encode(message: Message) -> bytes:
             numbers = (term, index, last_term, pre_vote, disrupt)
             return _REQUEST_VOTE_BODY.pack(_V8, _REQUEST_VOTE, *numbers)
         case VoteReply(term, granted, pre_vote, removed, time, candidate):
-            version, flags = _V9 if candidate else _V8, (granted, pre_vote, removed)
+            version = _V9 if candidate else _V8
+            flags = (granted, pre_vote, removed)
             head = _VOTE_REPLY_BODY.pack(version, _VOTE_REPLY, term, *flags, time)
             return head + candidate.encode()
         case InstallSnapshot(term, round_, mark):
@@ -261,7 +275,8 @@ def _pack_digests(message: Digests) -> bytes:
 
 
 def _pack_server_digests(row: ServerDigests) -> bytes:
-    name, environment = row.server.encode(), row.environment.encode("ascii")
+    name = row.server.encode()
+    environment = row.environment.encode("ascii")
     digests = [_DIGEST.pack(*astuple(digest)) for digest in row.digests]
     sizes = len(name), len(environment), len(digests)
     head = _DIGESTS_ROW.pack(*sizes, row.code, row.wanted, row.is_chosen)
@@ -285,7 +300,8 @@ def _read_append_entries(data: bytes) -> AppendEntries:
 def _read_append_reply(data: bytes) -> AppendReply:
     numbers = _APPEND_REPLY_BODY.unpack(data)
     _, _, term, round_, is_present, index, hint_index, hint_term, version, lease, release = numbers
-    match, read_lease = _optional(is_present, index), _lease_length(lease)
+    match = _optional(is_present, index)
+    read_lease = _lease_length(lease)
     return AppendReply(term, round_, match, hint_index, hint_term, version, read_lease, release)
 
 

@@ -190,7 +190,8 @@ class Pending(Generic[F, S]):
 
     def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> F:
         """Request a membership change. Set `leaves` if the change removes this server."""
-        size, limit = len(members.to_bytes()), MEMBERS_BYTES_MAX // 2
+        size = len(members.to_bytes())
+        limit = MEMBERS_BYTES_MAX // 2
         if size > limit:  # the joint configuration contains the old members as well
             raise ValueError(
                 f"the members and their addresses take {size} bytes, the limit is {limit}"
@@ -236,7 +237,9 @@ class Pending(Generic[F, S]):
     def admit(self, tag: Tag, first: Index, term: Term) -> None:
         """Record the log index and term assigned to a request."""
         group = self._pop_group(tag)
-        group.first, group.stop, group.term = first, first + group.entries, term
+        group.first = first
+        group.stop = first + group.entries
+        group.term = term
         group.commands.clear()
         self._appended_groups.append(group)
 
@@ -300,7 +303,8 @@ class Pending(Generic[F, S]):
         """Set a deadline for pending results, which may never arrive after a leader change."""
         expires = now + LEADER_LOST_TIMEOUTS * self._config.election_timeout
         for group in self._appended_groups:
-            group.expires, group.has_lost_leader = min(group.expires, expires), True
+            group.expires = min(group.expires, expires)
+            group.has_lost_leader = True
             self.deadline = min(self.deadline, group.expires)
 
     def disk_stalled(self) -> None:
@@ -340,7 +344,8 @@ class Pending(Generic[F, S]):
 
     def close(self, error: MakeError) -> None:
         """Fail all requests at shutdown. Later requests raise this error immediately."""
-        self._closed_error, self._pending_max = self._closed_error or error, 0
+        self._closed_error = self._closed_error or error
+        self._pending_max = 0
         for group in self._appended_groups:
             self._fail(group, interrupted)
         for (

@@ -121,11 +121,13 @@ class _Program:
     """Decides what each signal means before, during and after the run of the application."""
 
     def __init__(self, command: Sequence[str], broadcast_detector: BroadcastDetector) -> None:
-        self._command, self._broadcast_detector = command, broadcast_detector
+        self._command = command
+        self._broadcast_detector = broadcast_detector
         wanted = forwardable_signals() if command else (*ENDING_SIGNALS, *signals_named("SIGUSR1"))
         self._ignored = {number for number in wanted if signal.getsignal(number) == signal.SIG_IGN}
         self.caught = set(wanted) - self._ignored.intersection(RELOAD_SIGNALS)  # as under `nohup`
-        self.starting, self.is_open = trio.CancelScope(), False
+        self.starting = trio.CancelScope()
+        self.is_open = False
         self.stopping = trio.Event()
         self.status = 0
         self._application: Application | None = None
@@ -199,7 +201,8 @@ class _Program:
         pause = SAVE_PAUSE_SECONDS_MIN
         while True:
             await trio.sleep(pause)
-            started_at, statistics = trio.current_time(), server.statistics()
+            started_at = trio.current_time()
+            statistics = server.statistics()
             if statistics.applied > statistics.snapshot_index and not statistics.divergence:
                 with suppress(QuorumError):  # the server logs why it cannot save
                     await server.take_snapshot()

@@ -55,7 +55,8 @@ class Application:
         self, command: Sequence[str], variables: Mapping[str, str], ignored: Collection[int]
     ) -> None:
         self.name = command[0]
-        own_pid, follow_parent = str(os.getpid()), end_with_parent()
+        own_pid = str(os.getpid())
+        follow_parent = end_with_parent()
         pid_variables = [name for name in PID_VARIABLES if variables.get(name) == own_pid]
 
         def prepare() -> None:
@@ -143,7 +144,8 @@ class BroadcastDetector:
         """Return whether the signal that just arrived was a broadcast; False if in doubt."""
         if self._process is None:
             return IS_WINDOWS  # on Windows, every signal comes from the console
-        requests, answers = self._process.stdin, self._process.stdout
+        requests = self._process.stdin
+        answers = self._process.stdout
         assert requests is not None
         assert answers is not None
         await trio.sleep(BROADCAST_SECONDS)

@@ -267,7 +267,8 @@ class _CheckedJournal(JournalStorage):
 
     async def load(self) -> Recovered:
         """See `JournalStorage.load`. Also raises `ConfigError`."""
-        settings, loaded = self._settings, await super().load()
+        settings = self._settings
+        loaded = await super().load()
         log = Log(loaded.mark, loaded.entries, loaded.base_term)
         if settings.join and log.is_bootstrapped:
             await check_seeds(settings.join, _tls_of(settings), log.members, settings.data_dir)
@@ -322,7 +323,8 @@ def load_settings(
 def _secret_settings(secret: str | None, file: str | Path | None) -> dict[str, Any]:
     """Return both forms of the secret from one source, so that either replaces the other one."""
     if secret is None and file is None:
-        secret, file = os.environ.get(SECRET_VARIABLE), os.environ.get(FILE_VARIABLE)
+        secret = os.environ.get(SECRET_VARIABLE)
+        file = os.environ.get(FILE_VARIABLE)
     return {} if secret is None and file is None else {"secret": secret, "secret_file": file}
 
 

@@ -92,7 +92,9 @@ class Joiner:
     """Asks the servers at the `seeds` for the cluster, whenever its own server has no leader."""
 
     def __init__(self, server: Server, links: TcpLinks, seeds: Sequence[str]) -> None:
-        self._server, self._links, self._seeds = server, links, seeds
+        self._server = server
+        self._links = links
+        self._seeds = seeds
         self._has_been_member = False
         self._is_copy: dict[str, bool] = {}
         self._add_member_lock = trio.Lock()
@@ -120,7 +122,8 @@ class Joiner:
         return await handshake_with_all(cluster.names, cluster, self._links.tls, ANSWER_SECONDS_MAX)
 
     async def _poll_seed(self, seed: str) -> None:
-        outage, name = Outage(), self._server.name
+        outage = Outage()
+        name = self._server.name
         while True:
             statistics = self._server.statistics()
             self._has_been_member |= bool(statistics.members.cluster_id)
@@ -129,7 +132,8 @@ class Joiner:
                 if statistics.leader is None and not (statistics.removed or is_bootstrapping):
                     await self._join_through(seed)
             except (QuorumError, OSError, ValueError, trio.BrokenResourceError) as error:
-                reason, causes = str(error), error.errors if isinstance(error, DialError) else ()
+                reason = str(error)
+                causes = error.errors if isinstance(error, DialError) else ()
                 is_refused = any(isinstance(cause, WrongCluster) for cause in causes)
                 if is_refused and not (statistics.cluster_id or self._is_copy.get(seed)):
                     raise ConfigError(f"this server stops, as it cannot join: {reason}") from error

@@ -41,7 +41,8 @@ async def write_backup(
     target = await run(partial(choose_target, path, mark.members.cluster_id, mark.index, disk))
     unfinished = temporary_path(path)
     draft = await run(partial(Draft, disk or RealDisk(), unfinished, mark, sync=True))
-    state_offset, library_version = 0, INITIAL_LIBRARY_VERSION
+    state_offset = 0
+    library_version = INITIAL_LIBRARY_VERSION
     try:
         for offset in range(0, snapshot.size, CHUNK_BYTES):
             note_progress("saving the backup", offset, snapshot.size)

@@ -70,7 +70,8 @@ def _stored_log(directory: Path) -> Log | None:
     """Return the log of a stopped server; None if it has no journal with a readable header."""
     if (header := first_segment_header(RealDisk(), directory)) is None:
         return None
-    segments, path = read_segments(RealDisk(), directory), str(directory)
+    segments = read_segments(RealDisk(), directory)
+    path = str(directory)
     recovery = recover(segments, node=header.node, cluster=header.cluster, directory=path)
     recovered = recovery.replay.recovered()
     return Log(recovered.mark, recovered.entries, recovered.base_term)

@@ -149,7 +149,8 @@ class _RealSource:
         parts: list[bytes] = []
         while size > 0 and (data := system.read_at(self._descriptor, size, offset)):
             parts.append(data)
-            size, offset = size - len(data), offset + len(data)
+            size = size - len(data)
+            offset = offset + len(data)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def close(self) -> None:

@@ -110,7 +110,9 @@ class JournalIncoming:
     """An `IncomingSnapshot` in a file, written in threads."""
 
     def __init__(self, draft: Draft, save: Callable[[Draft], None], in_thread: _InThread) -> None:
-        self._draft, self._save, self._in_thread = draft, save, in_thread
+        self._draft = draft
+        self._save = save
+        self._in_thread = in_thread
 
     @property
     def size(self) -> int:
@@ -210,7 +212,8 @@ class JournalStorage:
         """A write that `persist_nowait` began and did not wait for."""
         self._disk_full_count = 0
         """How often in a row `persist` has found the disk full."""
-        self._write_seconds, self._write_count = 2 * FAST_WRITE_SECONDS, 0
+        self._write_seconds = 2 * FAST_WRITE_SECONDS
+        self._write_count = 0
 
     @property
     def is_full(self) -> bool:

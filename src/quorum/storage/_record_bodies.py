@@ -38,8 +38,11 @@ bytes. So each release can recognize the format of any other.
 
 NAME_BYTES_MAX = 255
 
-_SEGMENT_HEADER, _WRITE = 1, 2
-_ENTRIES, _RESET, _TRIM = 1, 2, 3
+_SEGMENT_HEADER = 1
+_WRITE = 2
+_ENTRIES = 1
+_RESET = 2
+_TRIM = 3
 _NO_NAME = 0xFFFF
 
 _SEGMENT_HEAD = struct.Struct("<BB")
@@ -75,7 +78,8 @@ Body: TypeAlias = SegmentHeader | Write
 
 def pack_segment_header(header: SegmentHeader) -> bytes:
     """Encode a segment header; raise ValueError if a name is too long."""
-    metadata, initial_members = header.metadata, header.initial_members.to_bytes()
+    metadata = header.metadata
+    initial_members = header.initial_members.to_bytes()
     return b"".join(
         (
             _SEGMENT_HEAD.pack(_SEGMENT_HEADER, VERSION),

@@ -147,7 +147,9 @@ def _recover(
         last_index = header.metadata.last
         last = _replay(segment, record, recovery)
         recovery.segments.append(SegmentSummary(segment.number, last_index, last.stop))
-        start, stop, size = last.start, last.stop, len(segment.data)
+        start = last.start
+        stop = last.stop
+        size = len(segment.data)
         recovery.last_record = LastRecord(start, segment.data[start:stop], size)
         last_segment = segment
     if last_segment is not None:
@@ -158,7 +160,8 @@ def chained_records(data: bytes, start: int, chain_end: ChainEnd) -> Iterator[Re
     """Yield the records of a segment from `start` on, as long as they continue the chain."""
     while (record := read_record(data, start)) is not None and record.continues(chain_end):
         yield record
-        start, chain_end = record.stop, record.chain_end
+        start = record.stop
+        chain_end = record.chain_end
 
 
 def corrupt(
@@ -178,7 +181,10 @@ def corrupt(
     )
     steps = ". ".join(filter(None, (how_to_rejoin(directory), advice)))
     error = CorruptJournal(f"{name} is damaged at byte {offset}: {problem}. {lost}. {steps}")
-    error.file, error.offset, error.what, error.intact = name, offset, problem, intact
+    error.file = name
+    error.offset = offset
+    error.what = problem
+    error.intact = intact
     return error
 
 
@@ -248,7 +254,8 @@ def _replay(segment: Segment, header: Record, recovery: Recovery) -> Record:
             raise corrupt(segment.name, record.start, str(error)) from error
         last = record
         recovery.records += 1
-    recovery.chain_end, recovery.file_size = last.chain_end, last.file_size
+    recovery.chain_end = last.chain_end
+    recovery.file_size = last.file_size
     return last
 
 

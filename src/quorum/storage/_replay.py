@@ -36,14 +36,21 @@ class LogMetadata:
 
         Raise ValueError, and change nothing, if the entries would leave a gap in the log.
         """
-        first, last, entries = self.first, self.last, effect.entries
+        first = self.first
+        last = self.last
+        entries = effect.entries
         if effect.reset is not None:
-            first, last = effect.reset.index + 1, effect.reset.index
+            first = effect.reset.index + 1
+            last = effect.reset.index
         if entries and not first <= entries.first <= last + 1:
             raise ValueError(f"entries from {entries.first} on do not fit a log {first} to {last}")
-        self.term, self.vote, self.first, self.last = effect.term, effect.vote, first, last
+        self.term = effect.term
+        self.vote = effect.vote
+        self.first = first
+        self.last = last
         if effect.reset is not None:
-            self.mark, self.base_term = effect.reset, effect.reset.term
+            self.mark = effect.reset
+            self.base_term = effect.reset.term
         if entries:
             self.last = entries.last
 
@@ -53,7 +60,9 @@ class LogMetadata:
 
     def trim(self, effect: Trim) -> None:
         """Make a snapshot current, and drop the log before `order.first`."""
-        self.mark, self.first, self.base_term = effect.mark, effect.first, effect.base_term
+        self.mark = effect.mark
+        self.first = effect.first
+        self.base_term = effect.base_term
         self.last = max(self.last, self.first - 1)
 
 
@@ -96,7 +105,8 @@ class Replay:
 
     def recovered(self) -> Recovered:
         """Return the recovered state; raise ValueError if the log has a gap."""
-        metadata, runs = self.metadata, self.runs
+        metadata = self.metadata
+        runs = self.runs
         expected = metadata.first
         for run in runs:
             if run.first != expected:

@@ -25,7 +25,8 @@ class Reserve:
         """True if a write has found the disk full since the last `fill`."""
         self.is_released_for_state_machine = False
         """While true, the log takes no commands. `fill` and `release_for_log` reset it."""
-        self._disk, self._path = disk, directory / RESERVE_NAME
+        self._disk = disk
+        self._path = directory / RESERVE_NAME
         self._lock = threading.Lock()
 
     def fill(self, size: int) -> None:

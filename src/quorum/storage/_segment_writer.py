@@ -85,7 +85,9 @@ class SegmentWriter:
         if self._fill_bytes:
             self._file.sync()
         seconds = perf_counter() - started_at
-        self.offset, self.chain_end, self._file_size = stop, chain_end, self._preallocated_end
+        self.offset = stop
+        self.chain_end = chain_end
+        self._file_size = self._preallocated_end
         return seconds
 
     def preallocate(self, body: Sequence[bytes], *, may_use_reserve: bool) -> int:

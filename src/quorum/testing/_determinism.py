@@ -73,10 +73,13 @@ def _digests(
     make: Callable[[], StateMachine], commands: Sequence[bytes], *, snapshots: bool
 ) -> list[bytes]:
     """Return the digest of state and result after each command."""
-    machine, digests, results = opened(make()), [], []
+    machine = opened(make())
+    digests = []
+    results = []
     for index, command in enumerate(commands, 1):
         if snapshots:
-            data, machine = snapshot_bytes(machine), opened(make())
+            data = snapshot_bytes(machine)
+            machine = opened(make())
             restore_bytes(machine, data)
         (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
         digests.append(_digest(machine, result))

@@ -84,7 +84,8 @@ class History:
 
     async def get(self, client: str, key: Hashable, call: Awaitable[T]) -> T:
         """Await the call, which gets the current value."""
-        invoked, invoked_at = next(self._sequence), trio.current_time()
+        invoked = next(self._sequence)
+        invoked_at = trio.current_time()
         value = await call
         access = Access(client, key, value, False, invoked, invoked_at)
         self.accesses.setdefault(key, []).append(self._with_return_time(access))

@@ -65,11 +65,13 @@ def _successors(
     ordered: Sequence[TimedOperation], remaining: int, state: Values
 ) -> Iterator[tuple[int, Values]]:
     """Apply each operation that was invoked before any of the remaining ones had returned."""
-    untried, first_return = remaining, inf
+    untried = remaining
+    first_return = inf
     while lowest_bit := untried & -untried:
         operation = ordered[lowest_bit.bit_length() - 1]
         if operation.invoked > first_return:
             return
         if (after := operation.after(state)) is not None:
             yield remaining ^ lowest_bit, after
-        untried, first_return = untried ^ lowest_bit, min(first_return, operation.returned)
+        untried = untried ^ lowest_bit
+        first_return = min(first_return, operation.returned)

@@ -166,14 +166,16 @@ def largest_payload(config: Config) -> int:
 async def send_largest(ann: Endpoint, bob: Endpoint) -> float:
     """Resend the largest message until it arrives; return that copy's latency in seconds."""
     size = largest_payload(ann.config)
-    large, arrived = append_entries(size), bob.mailbox.messages
+    large = append_entries(size)
+    arrived = bob.mailbox.messages
     expectation = (
         f"a message with {size} bytes of commands. Cut large messages into frames, or lower "
         f"`message_bytes_max` and `command_bytes_max`, and pass that `Config` to the checks"
     )
     with expecting(expectation, ann.config):
         while True:
-            started_at, before = trio.current_time(), len(arrived)
+            started_at = trio.current_time()
+            before = len(arrived)
             ann.link.send([Send("bob", large)])
             # When a later message is there, the large one has either arrived or been lost.
             await send_until_received(ann, bob, Send("bob", TimeoutNow(before)))
@@ -304,7 +306,8 @@ async def delivers_snapshots_whole(make: LinkFactory, config: Config = DEFAULTS)
     """When `send_snapshot` returns, the receiver has the whole snapshot, even a large one."""
     async with running(make, config, "ann", "bob") as (ann, bob):
         for size in (0, 5, min(3_000_000, 100 * largest_payload(config))):
-            message, data = InstallSnapshot(3, size, MARK), bytes(range(250)) * (size // 250 + 1)
+            message = InstallSnapshot(3, size, MARK)
+            data = bytes(range(250)) * (size // 250 + 1)
             with expecting(f"a snapshot of {size} bytes to arrive", config):
                 await ann.link.send_snapshot("bob", message, MemorySnapshot(data[:size]))
             assert ("ann", message, data[:size]) == bob.mailbox.snapshots[-1]
@@ -316,7 +319,8 @@ async def delivers_snapshots_whole(make: LinkFactory, config: Config = DEFAULTS)
 
 async def says_when_a_snapshot_did_not_arrive(make: LinkFactory, config: Config = DEFAULTS) -> None:
     """`send_snapshot` raises if there is no receiver, or if it could not save the snapshot."""
-    message, snapshot = InstallSnapshot(3, 1, MARK), MemorySnapshot(b"state")
+    message = InstallSnapshot(3, 1, MARK)
+    snapshot = MemorySnapshot(b"state")
 
     async def must_fail(link: Link, to: NodeId) -> None:
         with expecting("`send_snapshot` to give up", config), suppress(OSError, ProtocolError):

@@ -52,7 +52,8 @@ class Reference:
         self.refusal: str = ""
         """The reason of the last command that failed."""
         self.run: Run = run
-        self._machine, self._invariant = machine, invariant
+        self._machine = machine
+        self._invariant = invariant
         self._version = 1
         self._commands: dict[Index, Entries] = {}
         self._results: dict[Index, Any] = {}

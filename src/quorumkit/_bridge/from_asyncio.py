@@ -217,7 +217,8 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         self._was_entered = True
         body = asyncio.current_task()
         assert body is not None, "coroutines run in tasks"
-        self._body_task, self._initial_cancel_count = body, body.cancelling()
+        self._body_task = body
+        self._initial_cancel_count = body.cancelling()
         try:
             value = self._value = await self._callers.run(self._task.enter)
             set_lease_in_use(value, is_used=True)

@@ -154,7 +154,8 @@ class Portal:
 
     def close(self, problem: Exception | None) -> None:
         """Fail the refused calls, citing `problem` as the cause if there is one."""
-        self._ended, self._exit_error = True, self._exit_error or problem
+        self._ended = True
+        self._exit_error = self._exit_error or problem
         while self._refused_calls:
             try:
                 error, reply = self._refused_calls.popleft()
@@ -198,7 +199,8 @@ async def with_portal(
 
     On exit, the portal shuts down first, so no call reaches the value while it is being closed.
     """
-    portal, problem = Portal(), None
+    portal = Portal()
+    problem = None
     try:
         async with manager as value, trio.open_nursery() as portal.nursery:
             try:
@@ -236,7 +238,8 @@ class TrioThread:
         process = os.getpid()
         with self._lock:
             if self._portal_future is None or _has_ended(self._portal_future):
-                self._portal_future, self._reference_count = self._start(), 0
+                self._portal_future = self._start()
+                self._reference_count = 0
             started = self._portal_future
             self._reference_count += 1
         try:
@@ -287,7 +290,8 @@ class TrioThread:
         portal = self._portal
         if portal is None or portal.ended or portal.thread == get_ident():
             return
-        paused, forked = Event(), Event()
+        paused = Event()
+        forked = Event()
 
         def pause() -> None:
             paused.set()
@@ -304,7 +308,8 @@ class TrioThread:
 
     def _exit_blocks(self) -> None:
         """Exit the context managers that are still open when the interpreter exits."""
-        portal, thread = self._portal, self._thread
+        portal = self._portal
+        thread = self._thread
         if portal and thread and not portal.ended:
             portal.call_soon(lambda: portal.nursery.start_soon(portal.exit_blocks))
             thread.join(EXIT_SECONDS)

@@ -52,7 +52,8 @@ class UserLoop:
         return call
 
     async def _run(self, function: Callable[[], Any]) -> Any:
-        token, done = trio.lowlevel.current_trio_token(), trio.Event()
+        token = trio.lowlevel.current_trio_token()
+        done = trio.Event()
         tasks: list[asyncio.Task[Outcome[Any]]] = []
 
         def report(_task: object) -> None:

@@ -29,7 +29,8 @@ async def dial(dialer: Dialer, handshake: Callable[[socket.socket, Address], Awa
         DialError: each address was tried once, and none responded.
 
     """
-    loop, changed = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    changed = asyncio.Event()
 
     def wake_from_thread() -> None:
         with suppress(RuntimeError):  # the loop was closed during the lookup

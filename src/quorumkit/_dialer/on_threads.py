@@ -36,7 +36,8 @@ def dial(
         DialError: each address was tried once and none responded, or the timeout expired.
 
     """
-    changed, deadline = threading.Event(), time.monotonic() + timeout
+    changed = threading.Event()
+    deadline = time.monotonic() + timeout
     race = dialer.race(time.monotonic(), changed.set)
     running: dict[Attempt, Future[T]] = {}
     for lookup in race.lookups:

@@ -51,8 +51,10 @@ server, and may do so for each search domain."""
 ADDRESSES_MAX: Final = 16
 """The maximum number of IP addresses that are tried for one name."""
 
-BACKOFF_MIN, BACKOFF_MAX = 0.05, 1.0
+BACKOFF_MIN = 0.05
 """Seconds between two races: doubled after each one that fails, and varied at random."""
+BACKOFF_MAX = 1.0
+"""The limit to which that pause grows."""
 
 IDLE_PAUSE_FACTOR: Final = 10
 """A client without calls dials only to follow the members, so its pauses are this much longer."""
@@ -124,13 +126,15 @@ class _Server:
                 self.lookup_error = error.strerror or str(error)
             else:
                 known = [host for host in self.hosts if host in found]
-                self.hosts, self.lookup_error = list(dict.fromkeys(known + found)), ""
+                self.hosts = list(dict.fromkeys(known + found))
+                self.lookup_error = ""
                 self.problems = {
                     host: reason for host, reason in self.problems.items() if host in found
                 }
             self.lookup = None
         elif now >= self.lookup.started_at + LOOKUP_SECONDS_MAX:
-            self.lookup, self.lookup_error = None, f"no answer within {LOOKUP_SECONDS_MAX:g} s"
+            self.lookup = None
+            self.lookup_error = f"no answer within {LOOKUP_SECONDS_MAX:g} s"
 
     def describe(self) -> Iterable[str]:
         """Yield what is known to be wrong with this server."""
@@ -200,7 +204,8 @@ class Dialer:
 
     def update(self, servers: Iterable[Address]) -> None:
         """Replace the servers. Remaining servers keep their order, and new ones come after them."""
-        wanted, known = dict.fromkeys(servers), self.servers
+        wanted = dict.fromkeys(servers)
+        known = self.servers
         new = [address for address in wanted if address not in known]
         self._random.shuffle(new)
         self._servers = [server for server in self._servers if server.address in wanted]
@@ -262,7 +267,8 @@ class Race:
     def __init__(
         self, dialer: Dialer, servers: list[_Server], now: float, wake: Callable[[], object]
     ) -> None:
-        self._dialer, self._servers = dialer, servers
+        self._dialer = dialer
+        self._servers = servers
         self._running: dict[Attempt, float] = {}
         """The attempts under way, each with its start time."""
         self._errors: dict[Attempt, Exception] = {}
@@ -296,7 +302,8 @@ class Race:
             self.deadline = max(lookups) + RESOLUTION_DELAY
             return None
 
-        untried, started = self._untried_attempts(), None
+        untried = self._untried_attempts()
+        started = None
         if untried and now >= self._start_time(untried[0]):
             started = untried.pop(0)
             self._running[started] = self._tried_at[started.address] = now

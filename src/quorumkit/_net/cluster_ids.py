@@ -18,5 +18,6 @@ def split_id(cluster_id: str) -> tuple[str, int]:
 
 def succeeds(new: str, old: str) -> bool:
     """Return whether `new` stems from the same bootstrap as `old`, and was recovered later."""
-    (new_origin, new_index), (old_origin, old_index) = split_id(new), split_id(old)
+    (new_origin, new_index) = split_id(new)
+    (old_origin, old_index) = split_id(old)
     return new_origin == old_origin and new_index > old_index

@@ -30,7 +30,8 @@ class Encryption:
     """One end of a TLS connection, as bytes in and bytes out. Its methods raise `ssl.SSLError`."""
 
     def __init__(self, context: ssl.SSLContext, *, server_side: bool = False) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self.ssl_object: ssl.SSLObject = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side
         )
@@ -130,7 +131,8 @@ def send_now(stream: trio.abc.Stream, data: Bytes) -> Bytes:
 
     The data for a broken connection is dropped, because its reader gets the error.
     """
-    data, descriptor = encrypt_for(stream, data), _descriptor(raw_stream(stream))
+    data = encrypt_for(stream, data)
+    descriptor = _descriptor(raw_stream(stream))
     try:
         sent = 0 if descriptor < 0 else os.write(descriptor, data)
     except ConnectionError:

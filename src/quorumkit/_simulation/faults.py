@@ -64,13 +64,18 @@ class _Faults:
     """The faults of one run."""
 
     def __init__(self, run: Run, target: Target, names: Sequence[str], interval: float) -> None:
-        self._run, self._target, self._names, self._interval = run, target, names, interval
+        self._run = run
+        self._target = target
+        self._names = names
+        self._interval = interval
         self._down: list[str] = []
         self.ended = trio.Event()
 
     def inject(self, outages: trio.Nursery) -> None:
         """Draw one fault, and inject it."""
-        run, target, random = self._run, self._target, self._run.random
+        run = self._run
+        target = self._target
+        random = self._run.random
         leaders = target.leaders()
         victim = random.choice(leaders if leaders and random.random() < 0.4 else self._names)
         kind = random.choice(KINDS)

@@ -103,7 +103,8 @@ class Run:
         An error fails the run unless it is expected. A group of errors, as from a nursery, is
         expected if all errors in it are.
         """
-        task, end = trio.lowlevel.current_task(), "interrupted"
+        task = trio.lowlevel.current_task()
+        end = "interrupted"
         try:
             with trio.CancelScope() as self._workload_scopes[task]:
                 await self.call(work)
@@ -147,7 +148,8 @@ class Run:
 
     async def finish(self, *, grace_seconds: float) -> None:
         """Start no more workloads, and cancel any still running after this many seconds."""
-        self._is_ending, repeating = True, self._repeating_tasks
+        self._is_ending = True
+        repeating = self._repeating_tasks
         with trio.move_on_after(grace_seconds):
             while self._workload_scopes:  # noqa: ASYNC110 - in virtual time
                 await trio.sleep(grace_seconds / 100)

@@ -17,7 +17,8 @@ from trio._core import _run
 @contextmanager
 def seeded(seed: int) -> Iterator[None]:
     """Make trio schedule the tasks of this block in the same order in each run with this seed."""
-    state, was_deterministic = _run._r.getstate(), _run._ALLOW_DETERMINISTIC_SCHEDULING  # noqa: SLF001
+    state = _run._r.getstate()  # noqa: SLF001
+    was_deterministic = _run._ALLOW_DETERMINISTIC_SCHEDULING  # noqa: SLF001
     setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)  # noqa: B010 - it is final
     _run._r.seed(seed)  # noqa: SLF001
     try:

@@ -100,7 +100,8 @@ def _selected_seeds(seeds: Iterable[int]) -> Iterable[int]:
 
 
 def _run_seed(play: Play, seed: int, expected: tuple[type[Exception], ...]) -> Run:
-    run, clock = Run(seed, expected, Random(seed)), MockClock(autojump_threshold=0)
+    run = Run(seed, expected, Random(seed))
+    clock = MockClock(autojump_threshold=0)
 
     async def main() -> None:
         with run.scope:
@@ -158,13 +159,15 @@ class _LivelockDetector(trio.abc.Instrument):
 
     def __init__(self, run: Run) -> None:
         self._run = run
-        self._now, self._steps = 0.0, 0
+        self._now = 0.0
+        self._steps = 0
         self._is_reported = False
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         """See `trio.abc.Instrument`."""
         if (now := trio.current_time()) != self._now:
-            self._now, self._steps = now, 0
+            self._now = now
+            self._steps = 0
         self._steps += 1
         if self._steps < LIVELOCK_STEPS_MAX:
             return
@@ -185,7 +188,8 @@ class _LivelockDetector(trio.abc.Instrument):
 def _skipping_real_sleep() -> Iterator[list[str]]:
     """Let `time.sleep` return at once in this thread; yield a list for its first caller."""
     locations: list[str] = []
-    real_sleep, thread = time.sleep, get_ident()
+    real_sleep = time.sleep
+    thread = get_ident()
 
     def sleep(seconds: float) -> None:
         if get_ident() != thread:

@@ -89,7 +89,8 @@ class LeaseHolder:
         From now on, expiry is final. Without a guard, a late renewal revives the lease.
         """
         lease.deadline = self.lease.deadline
-        self.lease, self._guarded_scope = lease, trio.CancelScope(deadline=lease.deadline)
+        self.lease = lease
+        self._guarded_scope = trio.CancelScope(deadline=lease.deadline)
         return self._guarded_scope
 
     def lose(self) -> None:
@@ -113,7 +114,8 @@ class LeaseHolder:
 
     async def renew(self) -> bool:
         """Renew once, retrying through an outage. Return False if the lease is lost."""
-        self._renewal_started_at, self.problem = trio.current_time(), "no leader has answered"
+        self._renewal_started_at = trio.current_time()
+        self.problem = "no leader has answered"
         while True:
             sent = trio.current_time()
             try:
@@ -132,7 +134,8 @@ class LeaseHolder:
             self.lease.deadline = self._guarded_scope.deadline = sent + self._validity_seconds
         else:
             self.lose()
-        self.sent, self.problem = sent, ""
+        self.sent = sent
+        self.problem = ""
         # A slow response must not count as a pause of this process.
         self._renewal_due_at = max(sent + self._period, trio.current_time())
         self._renewal_started_at = inf

@@ -43,7 +43,8 @@ async def shielded_tasks() -> AsyncIterator[trio.Nursery]:
     So the block can use them to clean up.
     """
     opened: list[trio.Nursery] = []
-    is_open, shield = trio.Event(), trio.CancelScope(shield=True)
+    is_open = trio.Event()
+    shield = trio.CancelScope(shield=True)
 
     async def host() -> None:
         with shield:

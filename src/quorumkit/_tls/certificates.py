@@ -34,8 +34,12 @@ X509_INVALID_PURPOSE = 26
 PEM_CERTIFICATE = re.compile(
     rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL
 )
-DER_LONG_FORM, DER_SEQUENCE, DER_UTC_TIME = 0x80, 0x30, 0x17
-DER_EXTENSIONS, DER_DNS_NAME, DER_URI = 0xA3, 0x82, 0x86
+DER_LONG_FORM = 0x80
+DER_SEQUENCE = 0x30
+DER_UTC_TIME = 0x17
+DER_EXTENSIONS = 0xA3
+DER_DNS_NAME = 0x82
+DER_URI = 0x86
 ALTERNATIVE_NAMES_OID = b"\x55\x1d\x11"
 FIRST_UTC_YEAR = "50"
 """Years with two digits are those from 1950 to 2049 (RFC 5280, 4.1.2.5.1)."""
@@ -129,7 +133,8 @@ class Certificates:
         oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
         on_error: Callable[[Exception], object] = lambda _: None,
     ) -> None:
-        self._certificate, self._key = absolute_path(certificate), absolute_path(key)
+        self._certificate = absolute_path(certificate)
+        self._key = absolute_path(key)
         self._authority = None if authority is None else absolute_path(authority)
         self.served_names: set[str] = set()
         """The names under which this program accepts connections, which a renewal must keep."""
@@ -167,7 +172,9 @@ class Certificates:
             for file, is_authority in ((self._certificate, False), (self._authority, True))
             if file is not None
         )
-        self._client, self._server, self._loaded_stats = client, server, stats
+        self._client = client
+        self._server = server
+        self._loaded_stats = stats
 
     def _accept(
         self, names: frozenset[str], client: ssl.SSLContext, server: ssl.SSLContext
@@ -220,7 +227,8 @@ class Certificates:
         try:
             self.reload()
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-            self._rejected_stats, self._retry_at = stats, time.monotonic() + POLL_SECONDS
+            self._rejected_stats = stats
+            self._retry_at = time.monotonic() + POLL_SECONDS
             if not is_rejected:
                 self._on_error(error)
 
@@ -249,7 +257,8 @@ def _handshake_in_memory(
     client_context: ssl.SSLContext, server_context: ssl.SSLContext
 ) -> ssl.SSLObject:
     """Return the client's end after a handshake, or raise the `ssl.SSLError` of either end."""
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
     client = client_context.wrap_bio(to_client, to_server)
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
     for _ in range(HANDSHAKE_ROUNDS):
@@ -297,7 +306,8 @@ class CertificateExpiry:
 
     def warnings(self) -> list[CertificateWarning]:
         """Return the current warnings, most urgent first."""
-        now, found = self._wall_clock(), []
+        now = self._wall_clock()
+        found = []
         for protocol, expiry in sorted(self._expiries(), key=lambda pair: pair[1].time):
             seconds_left = expiry.time.timestamp() - now
             if seconds_left < WARNING_SECONDS:
@@ -376,7 +386,8 @@ def _expiry_times(file: FilePath) -> Iterator[datetime]:
 def _der_values(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and the content of each value (X.690, 8.1); raise `ValueError` if cut off."""
     while data:
-        (tag, size), start = data[:2], 2
+        (tag, size) = data[:2]
+        start = 2
         if size >= DER_LONG_FORM:
             start += size - DER_LONG_FORM
             size = int.from_bytes(data[2:start])

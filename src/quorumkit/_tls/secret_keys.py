@@ -51,7 +51,8 @@ class SecretCertificates:
         self._server.num_tickets = 0  # sessions are not resumed
 
         # `ssl` loads keys only from files. This one is useless without the password in our memory.
-        own, password = Ed25519PrivateKey.generate(), secrets.token_hex().encode()
+        own = Ed25519PrivateKey.generate()
+        password = secrets.token_hex().encode()
         encryption = BestAvailableEncryption(password)
         encrypted = own.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
         with _temporary_file() as file:

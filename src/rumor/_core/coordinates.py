@@ -114,7 +114,8 @@ class Vivaldi:
 
     def _update_vivaldi(self, other: Coordinate, round_trip: float) -> None:
         """Do one step of the paper's algorithm (Figure 3)."""
-        local, estimated_rtt = self.point, distance(self.point, other)
+        local = self.point
+        estimated_rtt = distance(self.point, other)
         relative_error = abs(estimated_rtt - round_trip) / round_trip
         weight = local.error / max(local.error + other.error, ZERO_THRESHOLD)
         gain = ERROR_GAIN * weight

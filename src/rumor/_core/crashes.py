@@ -94,12 +94,15 @@ def monitor_successor(state: State) -> None:
 
 def dial(state: State) -> None:
     """Open a stream to the member to monitor, in place of the current one."""
-    monitor, peer = state.monitor, _next_to_monitor(state)
+    monitor = state.monitor
+    peer = _next_to_monitor(state)
     if _process_identity(peer) != _process_identity(monitor.peer):
         monitor.redialed_at = -inf
-    monitor.peer, monitor.ticket = peer, None
+    monitor.peer = peer
+    monitor.ticket = None
     if peer is not None:
-        monitor.ticket, ping = state.next_sequence(), StreamPing(peer.name)
+        monitor.ticket = state.next_sequence()
+        ping = StreamPing(peer.name)
         state.effects.append(SendRequest(monitor.ticket, peer.address, peer.name, ping, hold=True))
         _dial_after(state, RENEW_PERIODS)
 
@@ -112,10 +115,8 @@ def on_stream_ended(state: State, ticket: int) -> None:
     if state.now < monitor.redialed_at + state.config.probe_interval:  # rule 5
         _dial_after(state, RETRY_PERIODS)
         return
-    monitor.redialed_at, monitor.check_deadline = (
-        state.now,
-        state.now + _scaled_probe_timeout(state),
-    )
+    monitor.redialed_at = state.now
+    monitor.check_deadline = state.now + _scaled_probe_timeout(state)
     dial(state)
 
 
@@ -128,7 +129,8 @@ def on_request_failed(state: State, ticket: int) -> None:
         _dial_after(state, RETRY_PERIODS)
         return
     monitor.refusing_peers[monitor.peer.name] = monitor.peer
-    monitor.refused_at, monitor.check_deadline = state.now, state.now + _scaled_probe_timeout(state)
+    monitor.refused_at = state.now
+    monitor.check_deadline = state.now + _scaled_probe_timeout(state)
     _ping(state, monitor.peer)
     state.schedule.set(
         (TimerKind.CRASH_CHECK, 0), state.now + ACK_FRACTION * _scaled_probe_timeout(state)
@@ -163,7 +165,8 @@ def on_ack(state: State, source: Name) -> None:
     monitor = state.monitor
     if source in monitor.refusing_peers:
         monitor.refusing_peers.clear()
-        monitor.check_deadline, monitor.changes = -inf, None
+        monitor.check_deadline = -inf
+        monitor.changes = None
 
 
 def _dial_after(state: State, periods: int) -> None:

@@ -53,7 +53,9 @@ class OriginProgress:
             return 0
         out_of_order = {number for number in self.out_of_order if number > count}
         lost = count - self.count - (len(self.out_of_order) - len(out_of_order))
-        self.count, self.highest, self.out_of_order = count, max(self.highest, count), out_of_order
+        self.count = count
+        self.highest = max(self.highest, count)
+        self.out_of_order = out_of_order
         self._advance()
         return lost
 

@@ -195,7 +195,8 @@ def reconnect(state: State) -> None:
     Each failed member is tried by about one member in each interval, whatever the size of the
     cluster, and the seeds by a few. A member that is alone tries at each probe interval.
     """
-    config, others = state.config, state.members.others
+    config = state.config
+    others = state.members.others
     interval = config.reconnect_interval if others else config.probe_interval
     if others and state.members.died_since(state.now - RECENT_INTERVALS * interval):
         interval /= RECENT_SPEEDUP

@@ -52,7 +52,8 @@ def begin_period(state: State) -> None:
         _on_probe_failed(state, state.probe)
     if state.has_left:
         return
-    scale, config = state.awareness.scale, state.config
+    scale = state.awareness.scale
+    config = state.config
     state.schedule.set((TimerKind.PROBE, 0), state.now + scale * config.probe_interval)
     target = _next_target(state)
     if target is None:
@@ -80,7 +81,8 @@ def _coalesce_timers(state: State) -> None:
 
 def send_indirect_probes(state: State) -> None:
     """Ask k others to ping the target, because this member's own link may be bad (§3.1)."""
-    probe, config = state.probe, state.config
+    probe = state.probe
+    config = state.config
     assert probe is not None
     target = state.members.get(probe.target)
     if target is None:
@@ -106,7 +108,8 @@ def _choose_helpers(state: State, target: Name) -> list[Peer]:
 
     After a mass failure the survivors thus find each other, and share what they have detected.
     """
-    count, unresponsive = state.config.tuning.indirect_probes, state.awareness.pending_penalties
+    count = state.config.tuning.indirect_probes
+    unresponsive = state.awareness.pending_penalties
     excluded = {target, *state.suspicions}
     helpers = state.members.sample(count, state.random, without={*excluded, *unresponsive})
     if unresponsive and len(helpers) < count:

@@ -108,7 +108,8 @@ class RecordSet:
             size = self.size_with(change.key, change.value)
             if size > RECORDS_BYTES_CEILING:
                 break  # no correct member sends it
-            self.version, self.size = change.version, size
+            self.version = change.version
+            self.size = size
             if change.value is None:
                 self.entries.pop(change.key, None)
             else:
@@ -138,6 +139,8 @@ class RecordSet:
             return []
         changed: Changed = [(key, None) for key in self.entries if key not in entries]
         changed += [(key, value) for key, (_, value) in entries.items() if value != self.get(key)]
-        self.version, self.entries, self.size = delta.version, entries, size
+        self.version = delta.version
+        self.entries = entries
+        self.size = size
         self.early = {at: change for at, change in self.early.items() if at > delta.version}
         return changed

@@ -93,7 +93,8 @@ def on_deltas(state: State, deltas: tuple[RecordDelta, ...], *, rebroadcast: boo
 
 def on_member(state: State, current: Peer | None, peer: Peer) -> None:
     """Drop an exited process's records; request the records of a member that returns."""
-    records, name = state.records, peer.name
+    records = state.records
+    name = peer.name
     record_set = records.sets.get(name)
     if record_set is not None and (peer.health not in LIVE or peer.run_id != record_set.run_id):
         floor = max(record_set.version, _version_floor(state, record_set))
@@ -158,7 +159,8 @@ def next_request(state: State) -> tuple[Name, tuple[RecordVersion, ...]] | None:
 
     Each member that announced a version is asked once; anti-entropy repairs a failed request.
     """
-    missing, sets = state.records.missing, state.records.sets
+    missing = state.records.missing
+    sets = state.records.sets
     overdue: list[MissingVersion] = []
     for name, wanted in list(missing.items()):
         if wanted.due > state.now:
@@ -182,7 +184,8 @@ def next_request(state: State) -> tuple[Name, tuple[RecordVersion, ...]] | None:
 
 def send_batch(state: State) -> None:
     """Forward the changes that have arrived since the last batch."""
-    records, config = state.records, state.config
+    records = state.records
+    config = state.config
     items, records.outbox = records.outbox, {}
     records.next_batch_at = state.now + BATCH_INTERVALS * config.gossip_interval
     successor = state.members.successor
@@ -250,7 +253,8 @@ def _emit_changes(state: State, record_set: RecordSet, before: int, changed: Cha
 
 
 def _note_missing(state: State, version: RecordVersion, source: Name, intervals: float) -> None:
-    missing, name = state.records.missing, version.name
+    missing = state.records.missing
+    name = version.name
     due = state.now + intervals * state.config.gossip_interval
     known = missing.get(name)
     if known and known.due <= due and not _has_version(state.records.sets.get(name), known.version):

@@ -62,7 +62,8 @@ class Schedule(Generic[Key]):
         return key
 
     def _drop_stale(self) -> None:
-        heap, due = self._heap, self._due
+        heap = self._heap
+        due = self._due
         while heap and due.get(heap[0][2]) is not heap[0]:
             heappop(heap)
         self.deadline = heap[0][0] if heap else inf

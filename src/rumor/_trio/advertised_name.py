@@ -40,7 +40,8 @@ class AdvertisedName:
     """Chooses the IP address to advertise, for an agent that listens at the host `bind_host`."""
 
     def __init__(self, name: Address, bind_host: str) -> None:
-        self._name, self._bind_host = name, bind_host
+        self._name = name
+        self._bind_host = bind_host
         self._hosts: list[str] = []
         """The last good answer, without the addresses at which no other machine reaches us."""
         self._outage = Outage()

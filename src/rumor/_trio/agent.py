@@ -56,7 +56,8 @@ class Agent(Driver):
         """All known members by name, including this one and any that have failed or left."""
         changes, members = self._members
         if changes != self._swim.changes:
-            peers, changed = self._swim.members, self._swim.changed_since(changes)
+            peers = self._swim.members
+            changed = self._swim.changed_since(changes)
             updated = {} if changed is None else members.copy()
             for name in peers if changed is None else changed:
                 if name in peers:

@@ -78,7 +78,8 @@ class DatagramTransport:
 
     def warn_key_mismatch(self, host: str) -> None:
         """Log that no key decrypts a host's message, unless that was logged recently."""
-        now, warned = trio.current_time(), self._warned_at
+        now = trio.current_time()
+        warned = self._warned_at
         for old in [peer for peer, since in warned.items() if now - since >= MISMATCH_SECONDS]:
             del warned[old]
         if host not in warned and len(warned) < MISMATCHES_MAX:

@@ -46,7 +46,10 @@ NAMES_BYTES_MAX: Final = 400
 
 ERROR_BYTES_MAX: Final = 200
 
-LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
+LIST = b"l"
+INSTALL = b"i"
+USE = b"u"
+REMOVE = b"r"
 CHECK = b"c"
 """Like `LIST`, but it fails at a member that counts another as failed."""
 _RETRY_HINT = "Repeat the call when all members answer"
@@ -180,7 +183,8 @@ class ClusterKeys:
         return bytes((len(keys),)) + fingerprints + error.encode()[:ERROR_BYTES_MAX]
 
     def _apply_operation(self, query: Query) -> None:
-        operation, key = query.payload[:1], query.payload[1:]
+        operation = query.payload[:1]
+        key = query.payload[1:]
         if operation == CHECK and (failed := self._failed_members()):
             raise ConfigError(f"it counts {', '.join(failed)} as failed")
         if operation in (LIST, CHECK):

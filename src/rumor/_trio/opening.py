@@ -102,7 +102,8 @@ async def open_agent(
     file = open_snapshot(snapshot, label, name, rejoin_after_leave=rejoin_after_leave)
     before = Snapshot() if file is None else file.state
     async with closing_port(await open_port(bind, listener=listener)) as port:
-        address, run_id = advertise or port.address, rng.getrandbits(RUN_ID_BITS)
+        address = advertise or port.address
+        run_id = rng.getrandbits(RUN_ID_BITS)
         advertised_name = None
         if advertise is not None and _is_host_name(advertise[0]):
             advertised_name = AdvertisedName(advertise, port.address[0])

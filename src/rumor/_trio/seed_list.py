@@ -42,7 +42,8 @@ class SeedList:
             while callable(seed) and self._seeds.get(checksum, seed) != seed:
                 checksum += 1  # two functions have the same name
             self._seeds.pop(checksum, None)
-            self._seeds[checksum], checksums[checksum] = seed, None
+            self._seeds[checksum] = seed
+            checksums[checksum] = None
         while len(self._seeds) > max(self.count_max, len(checksums)):
             dropped = next(iter(self._seeds))
             del self._seeds[dropped]
@@ -85,7 +86,8 @@ class SeedList:
         """Log a seed whose lookups keep failing, and its recovery. A join reports its own error."""
         if checksum not in self._seeds:
             return
-        outage, seed = self._outages.setdefault(checksum, Outage()), self._seed_text(checksum)
+        outage = self._outages.setdefault(checksum, Outage())
+        seed = self._seed_text(checksum)
         if (problem := self._lookup_errors.get(checksum)) is None:
             if outage.ended():
                 text = "the seed %(seed)s is resolved again"

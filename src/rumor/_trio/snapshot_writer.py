@@ -95,7 +95,8 @@ class SnapshotWriter:
 
     def _pending_records(self) -> list[Record]:
         """Return the records of all changes since the last call."""
-        swim, state = self._swim, self._file.state
+        swim = self._swim
+        state = self._file.state
         changed, self._dirty_members = self._dirty_members, {}
         records = [
             record
@@ -113,7 +114,8 @@ class SnapshotWriter:
 
     def _event_count_records(self) -> list[Record]:
         """Return the records of the counts of user events that differ from the file."""
-        counts, saved_counts = self._swim.event_counts, self._file.state.counts
+        counts = self._swim.event_counts
+        saved_counts = self._file.state.counts
         current = {(counted.name, counted.series): counted for counted in counts if counted.count}
         changed = [
             (COUNT, *astuple(counted))

@@ -117,7 +117,9 @@ class _Cluster(Generic[A]):
         size: int,
         config: Config,
     ) -> None:
-        self._run, self._nursery, self._application = run, nursery, application
+        self._run = run
+        self._nursery = nursery
+        self._application = application
         self._config = config
         self._network = MemoryNetwork(run.draw_random())
         self._addresses = {
@@ -129,7 +131,8 @@ class _Cluster(Generic[A]):
 
     async def converge(self, outcome: Callable[[Mapping[Name, A]], object]) -> None:
         """Perhaps stop one member for good; the others must converge and stay converged."""
-        run, period = self._run, self._config.probe_interval
+        run = self._run
+        period = self._config.probe_interval
         if len(self.names) > 1 and (victim := run.random.choice([None, *self.names])):
             run.note_fault("crashes", f"{victim} crashes, and stays away")
             await self.crash(victim)
@@ -138,7 +141,9 @@ class _Cluster(Generic[A]):
             + CONVERGENCE_PERIODS * period
             + 3 * self._config.tuning.exchange_interval
         )
-        stable_periods, error, earlier = 0, None, run.interruption
+        stable_periods = 0
+        error = None
+        earlier = run.interruption
         while stable_periods < STABLE_PERIODS and (stable_periods or trio.current_time() < limit):
             await trio.sleep(period)
             error = await run_check(outcome, dict(self._running))
@@ -152,7 +157,8 @@ class _Cluster(Generic[A]):
 
     async def _run_member(self, name: Name, *, task_status: trio.TaskStatus[None]) -> None:
         """Run one process of a member, from its start to its crash."""
-        address, stopped_event = self._addresses[name], trio.Event()
+        address = self._addresses[name]
+        stopped_event = trio.Event()
         with trio.CancelScope() as scope:
             async with open_agent(
                 name,

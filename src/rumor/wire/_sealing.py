@@ -126,13 +126,16 @@ class Sealer:
         """
         if not packet or packet[0] != VERSION:
             raise NotAuthentic("not sealed")
-        nonce, sealed = packet[1 : 1 + NONCE_BYTES], packet[1 + NONCE_BYTES :]
+        nonce = packet[1 : 1 + NONCE_BYTES]
+        sealed = packet[1 + NONCE_BYTES :]
         plain = self._keyring.decrypt(nonce, sealed, self._associated_data(b"datagram"))
         if len(plain) < HEAD_BYTES:
             raise NotAuthentic("sealed, but not a datagram")
-        run_id, recipient_run_id = plain[:RUN_ID_BYTES], plain[RUN_ID_BYTES : 2 * RUN_ID_BYTES]
+        run_id = plain[:RUN_ID_BYTES]
+        recipient_run_id = plain[RUN_ID_BYTES : 2 * RUN_ID_BYTES]
         counter = plain[2 * RUN_ID_BYTES : HEAD_BYTES - 1]
-        kind, body = plain[HEAD_BYTES - 1 : HEAD_BYTES], plain[HEAD_BYTES:]
+        kind = plain[HEAD_BYTES - 1 : HEAD_BYTES]
+        body = plain[HEAD_BYTES:]
         if (
             recipient_run_id == self._run_id
             and run_id not in self._replay_windows
@@ -202,7 +205,8 @@ class Sealer:
 
     def open_frame(self, sealed: bytes, *, purpose: bytes, binding: bytes) -> bytes:
         """Open a frame, or raise `NotAuthentic`."""
-        nonce, rest = sealed[:NONCE_BYTES], memoryview(sealed)[NONCE_BYTES:]
+        nonce = sealed[:NONCE_BYTES]
+        rest = memoryview(sealed)[NONCE_BYTES:]
         return self._keyring.decrypt(nonce, rest, self._associated_data(purpose, binding))
 
     def _associated_data(self, purpose: bytes, binding: bytes = b"") -> bytes:

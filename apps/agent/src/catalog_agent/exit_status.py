@@ -5,7 +5,8 @@ from __future__ import annotations
 from quorumkit import describe_errno
 
 DONE, FAILED, USAGE, NO_START, NO_AGENT, TAKEN, LOST, ONLY_HERE = range(8)
-NOT_STARTABLE, NO_PROGRAM = 126, 127
+NOT_STARTABLE = 126
+NO_PROGRAM = 127
 
 
 class Failure(Exception):

@@ -172,7 +172,8 @@ class Token:
 
 
 def _tokenize(expression: str) -> Iterator[Token]:
-    at, end = 0, len(expression.rstrip())
+    at = 0
+    end = len(expression.rstrip())
     while at < end:
         match = TOKEN.match(expression, at)
         if match is None:
@@ -180,7 +181,8 @@ def _tokenize(expression: str) -> Iterator[Token]:
         kind = str(match.lastgroup)
         text = match[kind]
         if kind == "text":
-            quote, text = text[0], text[1:-1]
+            quote = text[0]
+            text = text[1:-1]
             if quote == '"':
                 text = ESCAPE.sub(lambda escape: ESCAPED.get(escape[1], escape[1]), text)
         yield Token(kind, text, match.start(kind))
@@ -301,7 +303,8 @@ class Parser:
         """Return the description of the values, after a check that it has this selector."""
         if self.fields is None:
             return None
-        kind, name = _type_of(self.fields, selector), ".".join(selector)
+        kind = _type_of(self.fields, selector)
+        name = ".".join(selector)
         fits = {
             "==": kind in (str, int, bool),
             "in": kind is str or kind == [str] or (isinstance(kind, dict) and ANY_KEY in kind),

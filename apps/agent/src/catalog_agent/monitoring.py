@@ -46,9 +46,11 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
             # The leader also knows the servers that are alive but do not keep up.
             tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
             report = evolve(report, failure_tolerance=tolerance)
-    overview, versions = to_json(report), await load_versions(catalog)
+    overview = to_json(report)
+    versions = await load_versions(catalog)
     for node in overview["nodes"]:
-        host, port = node["address"], node["port"]
+        host = node["address"]
+        port = node["port"]
         node["endpoint"] = host if port is None else format_address((host, port))
         node["version"] = versions.get(node["name"])
     return {**overview, "servers": _servers(report, health)}

@@ -51,8 +51,10 @@ async def open_agent(
 
 async def add_features(agent: Agent) -> None:
     """Add events, the overview and the execution of queries to an agent, and start their tasks."""
-    node, config = agent.node, agent.node.config
-    registrar, lookups = node.registrar, node.lookups
+    node = agent.node
+    config = agent.node.config
+    registrar = node.registrar
+    lookups = node.lookups
     assert registrar is not None and lookups is not None, "the registry has services"  # noqa: PT018
     events = UserEvents(node.gossip, lambda: registrar.local.services, node.random)
     node.offers.add(events, Overviews(node, lookups.view), QueryExecution(node))

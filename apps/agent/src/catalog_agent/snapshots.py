@@ -61,7 +61,8 @@ def archived(index: int, data: bytes) -> bytes:
     with tarfile.open(fileobj=target, mode="w") as archive:
         for name, content in (files | {"SHA256SUMS": sums.encode()}).items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.mode = len(content), 0o600
+            entry.size = len(content)
+            entry.mode = 0o600
             archive.addfile(entry, BytesIO(content))
         end = target.tell() + END_MARK_BYTES
     target.truncate(end)  # Consul's command refuses the padding that `tarfile` adds after the mark

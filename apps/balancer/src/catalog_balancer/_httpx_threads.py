@@ -26,7 +26,8 @@ class ExclusiveTransports:
     def __init__(self, make: Callable[[], Any], limits: Any) -> None:
         """Take a function that makes an `HTTPTransport`, and the `Limits` for the idle ones."""
         self._make = make
-        count, seconds = limits.max_keepalive_connections, limits.keepalive_expiry
+        count = limits.max_keepalive_connections
+        seconds = limits.keepalive_expiry
         self._idle_max = inf if count is None else count
         self._idle_seconds = inf if seconds is None else seconds
         self._open: set[Any] = set()
@@ -74,7 +75,8 @@ class _Stream:
     """A response body that runs `cleanup` once: when reading stops, or when it is closed."""
 
     def __init__(self, stream: Any, cleanup: ExitStack) -> None:
-        self._stream, self._cleanup = stream, cleanup
+        self._stream = stream
+        self._cleanup = cleanup
 
     def __iter__(self) -> Iterator[bytes]:
         with self._cleanup:

@@ -59,7 +59,9 @@ class Middleware:
     async def _send(
         self, balancer: Balancer, request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
     ) -> aiohttp.ClientResponse:
-        url, host, send = request.url, request.host, request.send
+        url = request.url
+        host = request.host
+        send = request.send
         in_memory = isinstance(request.body, bytes | aiohttp.BytesPayload)
         timeout = request.session.timeout.sock_read or request.session.timeout.total
         exchange = Exchange(
@@ -153,7 +155,8 @@ def _end_with_body(exchange: Exchange, body: aiohttp.StreamReader) -> None:
 
 async def _receive_if_short(response: aiohttp.ClientResponse) -> None:
     """Wait for a body that fits into aiohttp's buffer, so that a failure in it can be retried."""
-    length, content = response.content_length, response.content
+    length = response.content_length
+    content = response.content
     if length is None or content.at_eof() or "Content-Encoding" in response.headers:
         return
     try:

@@ -190,7 +190,8 @@ class Registered:
             nonlocal registration, answered, is_ending
             if not message["type"].startswith("lifespan."):
                 raise RuntimeError("the application does not support the lifespan protocol")
-            answered, is_ending = True, message["type"] != "lifespan.startup.complete"
+            answered = True
+            is_ending = message["type"] != "lifespan.startup.complete"
             if not is_ending:
                 registration = _Registration(self.service, access, self._healthy, self._drain)
                 self._registration = registration
@@ -373,7 +374,8 @@ class _Registration:
 
         First wait until its event loop has run a callback, which a frozen one never does.
         """
-        answered, own_loop = trio.Event(), EventLoop()
+        answered = trio.Event()
+        own_loop = EventLoop()
         self._loop.call_soon(self.keep_sigterm)  # for an instance that gets no requests
         self._loop.call_soon(partial(own_loop.call_soon, answered.set))
         await answered.wait()

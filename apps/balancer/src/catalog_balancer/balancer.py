@@ -92,7 +92,8 @@ class Balancer:
         endpoints = tuple(endpoints)
         with self._locked() as pool:
             pool.update(endpoints)
-            self.endpoints, self.outage = endpoints, ""
+            self.endpoints = endpoints
+            self.outage = ""
             before, self._addresses = self._addresses, pool.addresses()
             if before and not self._addresses:
                 has_failed = any(
@@ -173,7 +174,8 @@ class Balancer:
         """Log ejections and returns. Do not hold the lock, because a handler may call a service."""
         for endpoint, failure in changes:
             reason = failure.partition(":")[0]  # an error's text may contain the request's URL
-            service, name = self.service, f"{endpoint.name} at {endpoint.address}"
+            service = self.service
+            name = f"{endpoint.name} at {endpoint.address}"
             if reason:
                 text = "service %(service)r: %(instance)s is ejected until it recovers: %(reason)s"
                 log_event(
@@ -294,7 +296,8 @@ class Pick:
 
     def explain(self) -> str:
         """Describe the failure, naming the service and each of its instances."""
-        service, outage = self._balancer.service, self._balancer.outage
+        service = self._balancer.service
+        outage = self._balancer.outage
         with self._balancer._locked() as pool:
             reasons = pool.explain()
         if outage:

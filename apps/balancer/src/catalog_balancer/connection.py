@@ -88,8 +88,10 @@ class AgentAccess:
         cache_dir: str | Path | None = None,
     ) -> None:
         self._cache_dir = cache_dir
-        self.address, self.tls = _agent(address), _tls(tls)
-        self._secret, self._registry_type = secret, registry_type
+        self.address = _agent(address)
+        self.tls = _tls(tls)
+        self._secret = secret
+        self._registry_type = registry_type
         self._token_file = os.environ.get("CATALOG_TOKEN_FILE", "") if token is None else ""
         self.token = os.environ.get("CATALOG_TOKEN", "") if token is None else token
         if self._token_file:
@@ -128,7 +130,8 @@ class AgentAccess:
                 trio.open_nursery() as nursery,
             ):
                 while True:
-                    token, scope = self._current_token(), trio.CancelScope()
+                    token = self._current_token()
+                    scope = trio.CancelScope()
                     nursery.start_soon(run, client, scope)
                     while token == self._current_token():  # noqa: ASYNC110 - a file has no event
                         await trio.sleep(TOKEN_POLL_SECONDS if self._token_file else inf)

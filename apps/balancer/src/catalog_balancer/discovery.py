@@ -133,7 +133,8 @@ class Balancers:
             return None if ":" in host or host in ("", "localhost") else self[host]
         if not host.endswith((".consul", ".consul.")) or not (found := DNS_NAME.fullmatch(host)):
             return None
-        name, tag = found["name"] or found["srv_name"], found["tag"] or found["srv_tag"]
+        name = found["name"] or found["srv_name"]
+        tag = found["tag"] or found["srv_tag"]
         return self._balancer(_Target(name, tag or "", found["datacenter"] or ""))
 
     def _balancer(self, target: _Target) -> Balancer:
@@ -180,7 +181,8 @@ class _Watcher:
         """The balancers in use. The map is replaced, never modified, so readers need no lock."""
         self._released_balancers: WeakValueDictionary[_Target, Balancer] = WeakValueDictionary()
         """Balancers that are no longer updated, kept while the program refers to them."""
-        self._access, self._follow = access, follow
+        self._access = access
+        self._follow = follow
         self._lock = threading.Lock()
         self._added = trio.lowlevel.ParkingLot()
         self._tasks: dict[_Target, trio.CancelScope] = {}
@@ -362,7 +364,8 @@ class _ServiceFollower:
             self.instances[datacenter] = self.instances[datacenter] or instances
             self.publish()
         elif not self.has_agent_copy and not self.balancer.endpoints:
-            self.instances[""], self.from_disk = instances, True
+            self.instances[""] = instances
+            self.from_disk = True
             self.publish()
             _report_outage(self.balancer, FROM_SAVED_LIST)
 
@@ -384,7 +387,8 @@ class _ServiceFollower:
                 self.has_agent_copy = True
                 replaces = self.from_disk or (copy.instances and not self.knows_distant())
                 if replaces and not self.answered.is_set():
-                    self.instances[""], self.from_disk = copy.instances, False
+                    self.instances[""] = copy.instances
+                    self.from_disk = False
                     self.publish()
                     _report_outage(
                         self.balancer, "no server has answered, so this is the agent's copy"
@@ -456,7 +460,8 @@ class _ServiceFollower:
 
 async def _local_instances(client: catalog.Catalog, name: str) -> list[catalog.Instance]:
     """Return the instances of a service that are registered with the agent itself."""
-    info, checks = await client.call(AgentStatus.info), await client.call(Registrar.checks)
+    info = await client.call(AgentStatus.info)
+    checks = await client.call(Registrar.checks)
     node = catalog.Node(info.name, parse_address(info.address)[0])
 
     def states(service_id: str | None) -> tuple[CheckState, ...]:
@@ -472,10 +477,13 @@ async def _local_instances(client: catalog.Catalog, name: str) -> list[catalog.I
 
 
 def _endpoint(instance: catalog.Instance, priority: int) -> Endpoint:
-    service, node = instance.service, instance.node
-    host, port = instance.address, service.port
+    service = instance.service
+    node = instance.node
+    host = instance.address
+    port = service.port
     if priority and (wan := service.tagged_addresses.get("wan")):
-        host, port = wan.address, wan.port or port
+        host = wan.address
+        port = wan.port or port
     elif priority and not service.address:
         host = node.tagged_addresses.get("wan", host)
     warns = instance.status is catalog.Status.WARNING

@@ -110,7 +110,8 @@ class Connections(Generic[T]):
 
     def __init__(self, make: Callable[[], T], close: Callable[[T], None]) -> None:
         """Take the functions that make and close a pool. Any thread may call `close`."""
-        self._make, self._close = make, close
+        self._make = make
+        self._close = close
         self._pools: dict[tuple[Balancer, str], dict[str, T]] = {}
 
     def of(self, balancer: Balancer, address: str, host: str) -> T:

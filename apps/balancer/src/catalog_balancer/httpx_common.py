@@ -40,7 +40,8 @@ class _Transport:
 
     def __init__(self, balancers: Balancers, kind: Callable[..., Any], **settings: Any) -> None:
         trust_env = settings.get("trust_env", True)
-        verify, cert = settings.pop("verify", True), settings.pop("cert", None)
+        verify = settings.pop("verify", True)
+        cert = settings.pop("cert", None)
         tls = self.library.create_ssl_context(verify, cert, trust_env)  # once, because it is slow
         self._balancers = balancers
         self._limits = settings.pop("limits", None) or self.library.Limits(
@@ -261,7 +262,9 @@ class _Body:
         is_failure: Callable[[Exception], bool],
         slot: ExitStack,
     ) -> None:
-        self._stream, self._exchange, self._is_failure = stream, exchange, is_failure
+        self._stream = stream
+        self._exchange = exchange
+        self._is_failure = is_failure
         self._slot = slot
 
     def __iter__(self) -> Iterator[bytes]:

@@ -150,7 +150,8 @@ class OutlierDetector:
         """The instances that the registry reports as usable."""
         self.epoch = 0
         """Increases with the epoch of any instance."""
-        self._ejection, self._ejection_max = ejection, ejection_max
+        self._ejection = ejection
+        self._ejection_max = ejection_max
         self._total = Counts()
         self._last_error_at: dict[Health, float] = {}
         """The time of each instance's last error answer since the last success of any instance."""
@@ -249,7 +250,8 @@ class OutlierDetector:
             self._begin_epoch(health, None)
 
     def _begin_epoch(self, health: Health, ejected: Failure | None) -> None:
-        health.ejected, health.own = ejected, Counts()
+        health.ejected = ejected
+        health.own = Counts()
         health.streaming_since = None
         health.epoch += 1
         self.epoch += 1
@@ -298,7 +300,8 @@ class OutlierDetector:
         return self._total - health.total_before - health.own
 
     def _is_outlier(self, health: Health, failure: Failure, *, has_reserve: bool) -> bool:
-        own, others = health.own, self._peer_counts(health)
+        own = health.own
+        others = self._peer_counts(health)
         if (
             failure is Failure.NO_ANSWER
             and self._median_failure_rate(health) ** health.consecutive <= CHANCE
@@ -327,7 +330,8 @@ class OutlierDetector:
     def _eject(self, health: Health, failure: Failure, duration: float, now: float) -> None:
         self._begin_epoch(health, failure)
         health.duration = min(max(duration, self._ejection), self._ejection_max)
-        health.changed_at, health.probe_at = now, now + health.duration
+        health.changed_at = now
+        health.probe_at = now + health.duration
         health.total_before = self._total
 
     def _ejection_budget(self) -> int:

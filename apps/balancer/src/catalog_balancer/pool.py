@@ -322,7 +322,8 @@ class Pool:
             kind: the way in which it failed.
 
         """
-        state, health = attempt.state, attempt.state.health
+        state = attempt.state
+        health = attempt.state.health
         state.in_flight -= 1
         state.failures += bool(failure) and kind is not Failure.CLIENT_ERROR
         if attempt.epoch != health.epoch:
@@ -348,7 +349,8 @@ class Pool:
         """
         if self._logged_epoch == self._outliers.epoch:
             return []
-        self._logged_epoch, changes = self._outliers.epoch, []
+        self._logged_epoch = self._outliers.epoch
+        changes = []
         for state in self._states.values():
             is_ejected = state.health.ejected is not None
             if is_ejected == state.is_logged_as_ejected:
@@ -410,7 +412,8 @@ class Pool:
         if not failure or kind is Failure.CLIENT_ERROR:
             self._outliers.succeeded(health, now=now)
             return
-        attempt.state.failure, attempt.is_charged = failure, True
+        attempt.state.failure = failure
+        attempt.is_charged = True
         self._outliers.failed(
             health,
             kind,
@@ -430,7 +433,8 @@ class Pool:
         waiting = [
             state.health.probe_at for state in self._usable if not _is_selectable(state.health, now)
         ]
-        self._rotation, self._rotation_until = _Rotation(choices), min(waiting, default=inf)
+        self._rotation = _Rotation(choices)
+        self._rotation_until = min(waiting, default=inf)
         self._rotation_epoch = self._outliers.epoch
 
     def _filter(self, usable: Sequence[_State], now: float) -> list[_State]:
@@ -453,7 +457,8 @@ class Pool:
         self._outliers.count_attempt(state.health.tier)
         is_probe = state.health.ejected is not None and state.health.probe_at <= now
         if is_probe:  # the next one is due only if this one takes very long
-            state.health.probe_at, self._rotation_until = now + self.config.ejection_max, -inf
+            state.health.probe_at = now + self.config.ejection_max
+            self._rotation_until = -inf
         return Attempt(state.endpoint, now, is_probe, state, state.health.epoch, key is not None)
 
     def _better_of_two(self, first: _State, rotation: _Rotation, now: float) -> _State:
@@ -483,7 +488,8 @@ class Pool:
         """Update the retry budget, which is a token bucket."""
         elapsed = 0.0 if self._budget_at is None else now - self._budget_at
         earned = deposit + elapsed * self.config.retry_rate
-        self._budget, self._budget_at = min(self._budget + earned, self.config.retry_burst), now
+        self._budget = min(self._budget + earned, self.config.retry_burst)
+        self._budget_at = now
 
 
 def _is_host(text: str) -> bool:

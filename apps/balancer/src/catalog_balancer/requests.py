@@ -54,9 +54,11 @@ class _InstanceRequest(requests.PreparedRequest):
     ) -> None:
         super().__init__()
         url = urlsplit(str(request.url))
-        self.balancer, self.address = balancer, instance.address
+        self.balancer = balancer
+        self.address = instance.address
         self.service_host = url.hostname or ""
-        self.method, self.body = request.method, request.body
+        self.method = request.method
+        self.body = request.body
         self.url = url._replace(netloc=instance.address).geturl()
         self.headers = request.headers.copy()
         self.headers.setdefault("Host", url.netloc.rpartition("@")[2])
@@ -213,7 +215,8 @@ class Adapter(HTTPAdapter):
         if exchange.retry_status(response.status_code):
             response.close()
             return None
-        response.request, response.url = request, str(request.url)  # for redirects and cookies
+        response.request = request  # for redirects and cookies
+        response.url = str(request.url)
         if options.get("stream"):
             return _StreamedResponse(response, exchange)
         exchange.end()

@@ -40,7 +40,8 @@ class UserFollow:
         """Use the caller's asyncio loop, if it has one and the previous loop has stopped."""
         if self._running_loop is None or self._running_loop.is_closed():
             with suppress(RuntimeError):
-                self._loop, self._running_loop = UserLoop(), asyncio.get_running_loop()
+                self._loop = UserLoop()
+                self._running_loop = asyncio.get_running_loop()
 
     async def __call__(self, client: catalog.Catalog, balancer: Balancer) -> None:
         """Run the function until it ends or is cancelled; the background thread calls this."""

@@ -108,7 +108,8 @@ def _validate(path: Path) -> None:
 
 def _problems_of_node(settings: Settings, found: dict[str, Any]) -> Iterator[str]:
     """Yield what is wrong with a database machine whose sections are valid, each on its own."""
-    raft, data = Path(settings.data_dir), Path(found["postgresql"]["data_dir"]).resolve()
+    raft = Path(settings.data_dir)
+    data = Path(found["postgresql"]["data_dir"]).resolve()
     if any(folder.resolve().is_relative_to(data) for folder in (raft, *raft.parents)):
         yield (
             f"quorum.data_dir {raft} is inside postgresql.data_dir, which Patroni may delete or "

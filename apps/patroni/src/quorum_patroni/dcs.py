@@ -157,7 +157,8 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
 
     def _acquire_or_renew(self) -> bool:
         async def acquire(leases: Any) -> bool:
-            key, name = self.leader_path, self._name
+            key = self.leader_path
+            name = self._name
             lock = await leases.read(Leases.get, key)
             if lock is None:
                 return bool(await leases.do(Leases.put, key, name, self._ttl, 0))

@@ -35,7 +35,8 @@ class Store:
     def __init__(
         self, section: Mapping[str, Any], on_change: Callable[[Change[str]], None]
     ) -> None:
-        self._section, self._on_change = section, on_change
+        self._section = section
+        self._on_change = on_change
         self._lock = Lock()
         self._leases = self._open()
 
@@ -63,7 +64,8 @@ class Store:
 
     def avoid_leadership(self) -> None:
         """Start transferring Raft leadership to another server, if this server is the leader."""
-        leases, portal = self._leases.inner, self._leases.callers.portal
+        leases = self._leases.inner
+        portal = self._leases.callers.portal
         if isinstance(leases, Replica) and leases.server.is_leader:
             portal.post(lambda _: portal.nursery.start_soon(_resign, leases.server), lambda _: None)
             portal.flush()
@@ -77,7 +79,8 @@ class Store:
         section = self._section
         manager: Any
         if section.get("patronictl"):
-            servers, tls = server_addresses(section), tls_settings(section)
+            servers = server_addresses(section)
+            tls = tls_settings(section)
             secret: dict[str, Any] = {name: section.get(name) for name in ("secret", "secret_file")}
             manager = quorum.connect(
                 servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS, **secret

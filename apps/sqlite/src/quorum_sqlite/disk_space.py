@@ -72,7 +72,8 @@ class DiskAwareMachine(PagesAndSchedules):
 
     def _bytes_to_apply(self, pages: int) -> int:
         """Return the space for this many further pages. Those of small commits stay in memory."""
-        staged, recent = len(self._staged) + pages, self.file.changes.length
+        staged = len(self._staged) + pages
+        recent = self.file.changes.length
         is_small = staged <= MEMORY_PAGES_MAX and staged + recent < RECENT_FRAMES_MAX
         if not pages or (is_small and not self.redo_log.has_skipped):
             return 0
@@ -128,7 +129,9 @@ class DiskSpace:
     """Knows how many bytes each server can store before its free space is down to the floor."""
 
     def __init__(self, machine: DiskAwareMachine, writer: Writer, name: str) -> None:
-        self._machine, self._writer, self._name = machine, writer, name
+        self._machine = machine
+        self._writer = writer
+        self._name = name
         self._voters: Sequence[str] = ()
         self._had_free_space = True
         self._compacted_id = b""
@@ -149,7 +152,8 @@ class DiskSpace:
     def check(self, size: int) -> None:
         """Raise `NoRoom` unless this server and a majority can store a commit of this size."""
         # It goes into frames and into the database file, and passes through the two logs.
-        needed, voters = 2 * size + min(2 * size, LOG_BYTES_MAX), self._voters
+        needed = 2 * size + min(2 * size, LOG_BYTES_MAX)
+        voters = self._voters
         written = max(0, size - MEMORY_PAGES_MAX * PAGE)  # this server has these frames already
         free_by_server = self._machine.state.room | {self._name: self._local_free_bytes() + written}
         full = [name for name in voters if free_by_server.get(name, needed) < needed]
@@ -179,7 +183,8 @@ class DiskSpace:
             self._machine.stopping.set()
 
     async def _handle_low_space(self, server: quorum.Server, free_bytes: int) -> None:
-        state, has_peers = self._machine.state, len(self._voters) > 1
+        state = self._machine.state
+        has_peers = len(self._voters) > 1
         if self._machine.is_waiting and server.is_leader and has_peers:
             await server.transfer_leadership()  # or its backlog would stop all writers
         reported = state.room.get(self._name)

@@ -76,13 +76,15 @@ def serve(
 @contextmanager
 def _child_process(settings: str) -> Iterator[None]:
     """Run `quorum_sqlite.process`, which describes the messages, until the block exits."""
-    owner, (ours, theirs) = os.getpid(), socket.socketpair()
+    owner = os.getpid()
+    (ours, theirs) = socket.socketpair()
     ours.settimeout(None)  # the application may have set a default
     with ours, ours.makefile(encoding="utf-8") as answers:
         with theirs:
             ours.sendall(f"{settings}\n".encode())
             child = _start(theirs)
-        answer, is_stopping = "", Event()
+        answer = ""
+        is_stopping = Event()
         try:
             with suppress(ConnectionError):  # it has ended before it read the settings
                 answer = answers.readline()

@@ -48,7 +48,8 @@ def write_all(descriptor: int, data: bytes, offset: int) -> None:
     """Write all of the data at this offset, or raise `OSError`."""
     while data:  # on a full disk the first write is short, and the second one raises the error
         count = os.pwrite(descriptor, data, offset)
-        data, offset = data[count:], offset + count
+        data = data[count:]
+        offset = offset + count
 
 
 def write_records(descriptor: int, records: Mapping[int, bytes], size: int) -> None:
@@ -67,7 +68,9 @@ class FrameFile:
     """
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.name, self.count = directory, "", 0
+        self.directory = directory
+        self.name = ""
+        self.count = 0
         self.spills = True
         """Without this, frames wait in memory until `flush`, however many they are."""
         self._descriptor = -1
@@ -171,7 +174,8 @@ class PageMap:
         self.file.write(frame, page)
         if frame == len(self):
             self._checksums.append(0)
-        self._frames[number], self._checksums[frame] = frame, checksum(number, page)
+        self._frames[number] = frame
+        self._checksums[frame] = checksum(number, page)
 
     def frame_with(self, number: int, page_checksum: int) -> int | None:
         """Return the frame of a page, if it has this checksum."""
@@ -214,7 +218,8 @@ class Frames:
 
     def add(self, number: int, page: bytes) -> None:
         """Append a version of a page."""
-        page_checksum, adopted = checksum(number, page), self._adopted
+        page_checksum = checksum(number, page)
+        adopted = self._adopted
         frame = None if adopted is None else adopted.frame_with(number, page_checksum)
         if frame is None:
             self.file.write(frame := self.file.count, page)

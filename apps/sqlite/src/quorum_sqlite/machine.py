@@ -165,7 +165,9 @@ class PageMachine(StateMachine, OnDisk):
         return self.state.queue[:1] == [sender] and self.state.turns == turn
 
     def _apply(self, sender: str, kind: Step, arguments: list[Any]) -> None:
-        state, queue, before = self.state, self.state.queue, list(self.state.queue)
+        state = self.state
+        queue = self.state.queue
+        before = list(self.state.queue)
         match kind, arguments:
             case Step.WRITE, [base, *write] if self._is_current_state(base):
                 self._write(sender, *write)
@@ -205,7 +207,8 @@ class PageMachine(StateMachine, OnDisk):
             self._staged.file.spills = parts > SMALL_PARTS_MAX
         for number, patches in changes.items():
             self._staged.add(number, patched(self.page(number), patches))
-        state.staged_id, state.staged_parts = id, part + 1
+        state.staged_id = id
+        state.staged_parts = part + 1
         if state.staged_parts % PROGRESS_PARTS == 0:
             log.info("%d %% of a large commit have arrived", 100 * state.staged_parts // parts)
         if state.staged_parts < parts:
@@ -213,8 +216,11 @@ class PageMachine(StateMachine, OnDisk):
         staged = self._replace_staged()
         self._commit(staged, id, count)
         state.wanted |= {number: id for number in state.wanted if number in staged}
-        state.id, state.count, state.last_writes[sender] = id, count, id
-        state.staged_id, state.staged_parts = b"", 0
+        state.id = id
+        state.count = count
+        state.last_writes[sender] = id
+        state.staged_id = b""
+        state.staged_parts = 0
 
     def _replace_staged(self, adopted: PageMap | None = None) -> Frames:
         old, self._staged = self._staged, Frames(self.directory, adopted)
@@ -259,7 +265,8 @@ class PageMachine(StateMachine, OnDisk):
             path.unlink(missing_ok=True)
         self.checkpoints = Checkpoints(directory, self.lock, self.shared.drop_unpinned)
         index, state, self.file, self._staged = self.checkpoints.load()
-        self.state, self.redo_log = State(**state), RedoLog(directory, index)
+        self.state = State(**state)
+        self.redo_log = RedoLog(directory, index)
         for payloads in self.redo_log.replay():
             self._apply_all(map(cbor2.loads, payloads))
         self._is_open = True
@@ -312,7 +319,9 @@ class PageMachine(StateMachine, OnDisk):
                 (self.directory / f"incoming{suffix}").rename(path.with_suffix(suffix))
             with self.lock:
                 self.shared.seal()
-                self.state, self._staged, self.file = State(**state), staged, PageFile(path)
+                self.state = State(**state)
+                self._staged = staged
+                self.file = PageFile(path)
                 self.on_change()
 
         return install

@@ -55,7 +55,8 @@ def declare(database: str | Path) -> str:
 
 def write_pointer(database: Path, directory: Path) -> None:
     """Lead the connections to this name to the server of this directory."""
-    database, directory = database.resolve(), directory.resolve()
+    database = database.resolve()
+    directory = directory.resolve()
     if not _points_to(database, directory):
         _write_atomically(*_pointer_file(database, directory))
 

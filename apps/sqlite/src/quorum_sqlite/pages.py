@@ -39,7 +39,8 @@ def differences(old: bytes, new: bytes) -> Patches:
     """Return the runs of blocks that differ. For a small row they are a tenth of its pages."""
     if old in (DAMAGED, ZEROS):
         return [(0, new)]
-    patches, start = [], None
+    patches = []
+    start = None
     for offset in range(0, PAGE + _BLOCK, _BLOCK):
         if old[offset : offset + _BLOCK] != new[offset : offset + _BLOCK]:
             start = offset if start is None else start
@@ -111,7 +112,8 @@ class PageFile:
 
     def __init__(self, path: Path, closed: tuple[Frames, ...] = ()) -> None:
         self.path = path
-        self._pages, self._checksums = self._open(path), self._open(path.with_suffix(".checksums"))
+        self._pages = self._open(path)
+        self._checksums = self._open(path.with_suffix(".checksums"))
         self.changes = _without_recent(closed, path.parent)
         """The changes of the current state."""
         self.views: WeakSet[View] = WeakSet()
@@ -165,7 +167,8 @@ class PageFile:
 
     def read_stored(self, numbers: range) -> list[bytes]:
         """Return consecutive pages, with two system calls. Some may be `DAMAGED`."""
-        data, checksums = _read(self._pages, numbers, PAGE), self.stored_checksums(numbers)
+        data = _read(self._pages, numbers, PAGE)
+        checksums = self.stored_checksums(numbers)
         return [
             page if page and stored == packed_checksum(number, page) else DAMAGED
             for number, page, stored in zip(numbers, data, checksums, strict=True)
@@ -263,11 +266,13 @@ class View:
     """
 
     def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
-        self.state_id, self.count = state_id, count
+        self.state_id = state_id
+        self.count = count
         self.count_in_file = count
         self.kept = PageMap(file.path.parent)
         """Pages that the database file has had when this view began."""
-        self._file, self._changes = file, file.changes
+        self._file = file
+        self._changes = file.changes
         self._overlays: list[PageMap] = []
         self._ahead: dict[range, list[bytes]] = {}
         file.views.add(self)
@@ -275,7 +280,8 @@ class View:
     def later(self, length: int, state_id: bytes, count: int) -> View:
         """Return the view of a later state, given its number of recent frames."""
         view = View(self._file, state_id, count)
-        view.kept, view._changes = self.kept, self._changes._replace(length=length)
+        view.kept = self.kept
+        view._changes = self._changes._replace(length=length)
         return view
 
     def reads_from_file(self, number: int) -> bool:
@@ -293,7 +299,8 @@ class View:
             self._overlays = [merged]
         self._overlays.append(pages)
         self._ahead.clear()
-        self.state_id, self.count = state_id, count
+        self.state_id = state_id
+        self.count = count
 
     def read(self, number: int) -> bytes:
         """Return a page, or `DAMAGED`."""

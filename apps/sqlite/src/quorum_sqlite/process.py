@@ -56,7 +56,8 @@ def main(parent_pid: int) -> None:
 
 
 async def _serve(given: dict[str, Any], parent: socket.socket, parent_pid: int) -> None:
-    database, http = given.pop("database"), given.pop("http")
+    database = given.pop("database")
+    http = given.pop("http")
     settings = load_settings(default_cluster="sqlite", **given)
     async with (
         open_database(settings, None if database is None else Path(database)) as server,

@@ -37,7 +37,8 @@ class RedoLog:
     """The entries that were applied after the checkpoint with this index."""
 
     def __init__(self, directory: Path, index: int) -> None:
-        self._path, self._complete = directory / "redo", directory / "complete"
+        self._path = directory / "redo"
+        self._complete = directory / "complete"
         self._path.touch()
         self._path.chmod(0o600)
         self.index = index
@@ -49,7 +50,8 @@ class RedoLog:
     def replay(self) -> Iterator[Sequence[bytes]]:
         """Yield the payloads of each run that continues the checkpoint, and drop all others."""
         with self._path.open("r+b") as file:
-            end, size = 0, self._path.stat().st_size
+            end = 0
+            size = self._path.stat().st_size
             while end + _HEADER.size < size:
                 length, checksum = _HEADER.unpack(file.read(_HEADER.size))
                 record = file.read(min(length, size))
@@ -59,12 +61,14 @@ class RedoLog:
                 if previous != self.index:
                     break
                 yield payloads
-                self.index, end = last, file.tell()
+                self.index = last
+                end = file.tell()
             file.truncate(end)
 
     def append(self, last: int, payloads: Sequence[bytes]) -> None:
         """Add a run. A full disk stops no server here, but makes the log incomplete."""
-        record, self.index = cbor2.dumps([self.index, last, payloads]), last
+        record = cbor2.dumps([self.index, last, payloads])
+        self.index = last
         try:
             with self._path.open("ab") as file:
                 file.write(_HEADER.pack(len(record), crc32(record)) + record)
@@ -74,12 +78,14 @@ class RedoLog:
 
     def skip(self, last: int) -> None:
         """Leave a run out."""
-        self.index, self.has_skipped = last, True
+        self.index = last
+        self.has_skipped = True
 
     def clear(self, index: int) -> None:
         """Begin again after a checkpoint."""
         os.truncate(self._path, 0)
-        self.index, self.has_skipped = index, False
+        self.index = index
+        self.has_skipped = False
 
     def is_complete(self, last_index: int) -> bool:
         """Return whether no applied entry was lost. `last_index` is the end of Raft's log."""

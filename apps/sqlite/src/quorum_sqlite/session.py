@@ -109,8 +109,11 @@ class Session:
         transactions: OpenTransactions,
         disk_space: DiskSpace,
     ) -> None:
-        self._stream, self._writer, self._read_barrier = stream, writer, read_barrier
-        self._machine, self._transactions = writer.machine, transactions
+        self._stream = stream
+        self._writer = writer
+        self._read_barrier = read_barrier
+        self._machine = writer.machine
+        self._transactions = transactions
         self._disk_space = disk_space
         self._view: View | None = None
         self._attach_to: tuple[int, int] | None = None
@@ -118,7 +121,8 @@ class Session:
         self._turn: Turn | None = None
         self._speculation_deadline: float | None = None
         """Is set while the connection has the turn, but has not confirmed that it writes."""
-        self._complete, self._owner = complete, _describe_peer(stream)
+        self._complete = complete
+        self._owner = _describe_peer(stream)
         self._is_stale = False
         """True if the transaction has begun without a barrier."""
         self._upgrade_barrier: Event | None = None
@@ -182,7 +186,8 @@ class Session:
         pages: Mapping[int, bytes] = {},
         shared: tuple[int, int] = (0, 0),
     ) -> None:
-        text, count = reason.encode()[:REASON_BYTES_MAX], self._view.count if self._view else 0
+        text = reason.encode()[:REASON_BYTES_MAX]
+        count = self._view.count if self._view else 0
         header = REPLY.pack(code, len(text), len(pages), count, state_tag(self._cached_id), *shared)
         numbers = pack(f"={len(pages)}I", *pages)
         try:
@@ -221,7 +226,8 @@ class Session:
         with self._machine.lock:
             view = self._machine.view()
             shared = self._machine.shared.share(self._machine.file, view.state_id, view.count)
-        self._view, self._cached_id = view, view.state_id
+        self._view = view
+        self._cached_id = view.state_id
         self._reply(shared=shared)
         if kind == Request.BEGIN_WRITE:
             self._speculation_deadline = monotonic() + GUESS_SECONDS
@@ -231,7 +237,9 @@ class Session:
         self._transactions.sessions.add(self)
         with self._machine.lock:
             self._view = self._machine.shared.view(shared_id, last)
-        self._attach_to, self._cached_id, self._is_stale = None, self._view.state_id, True
+        self._attach_to = None
+        self._cached_id = self._view.state_id
+        self._is_stale = True
 
     def _valid_view(self) -> View:
         if self._view is None:
@@ -269,7 +277,8 @@ class Session:
 
     def _read_ahead(self) -> None:
         """In a long scan, read and check the next pages while SQLite works on the last ones."""
-        view, last = self._valid_view(), self._last_read
+        view = self._valid_view()
+        last = self._last_read
         if len(last) >= SCAN_PAGES_MIN and last.stop < view.count:
             with self._machine.lock, suppress(OSError):  # the request for them reports the error
                 view.read_ahead(self._range_from(last.stop, view))
@@ -324,7 +333,8 @@ class Session:
             view = self._valid_view()
             if 0 in self._dirty_pages:
                 with self._machine.lock:
-                    old, new = view.read(0), self._dirty_pages[0]
+                    old = view.read(0)
+                    new = self._dirty_pages[0]
                 if view.count == 0 or old[_CHANGE_COUNTER] != new[_CHANGE_COUNTER]:
                     self._commit(view, had_schema=any(old[SCHEMA_COOKIE]))
         except OutcomeUnknown:
@@ -336,7 +346,8 @@ class Session:
     def _commit(self, view: View, *, had_schema: bool) -> None:
         if self._turn is None:
             raise TurnLost
-        pages, first = self._dirty_pages, self._dirty_pages[0]
+        pages = self._dirty_pages
+        first = self._dirty_pages[0]
         if int.from_bytes(first[_PAGE_SIZE]) != PAGE:
             raise RequestFailed(f"Pages must have {PAGE} bytes. Use `quorum-sqlite import`.")
         # `Connection.backup` also copies the mark of a file in WAL mode.

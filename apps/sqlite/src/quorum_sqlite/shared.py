@@ -59,7 +59,8 @@ FRAMES_MAX = int(_LIBRARY.quorum_frames_max())
 
 def _index_function(name: str, *arguments: Any) -> Any:
     function = _LIBRARY[name]
-    function.argtypes, function.restype = (c_void_p, *arguments), None
+    function.argtypes = (c_void_p, *arguments)
+    function.restype = None
     return function
 
 
@@ -111,7 +112,8 @@ class SharedPages:
     def set_lease(self, end: float) -> None:
         """Let transactions begin without a request until this `lease_time`, and no longer."""
         if (end := max(0.0, end)) != self._lease_end:
-            self._lease_end, self._last_lease_end = end, end or self._last_lease_end
+            self._lease_end = end
+            self._last_lease_end = end or self._last_lease_end
             self._write_times()
 
     def has_lease(self) -> bool:
@@ -185,8 +187,10 @@ class _SharedFile:
     """The index of one file of recent frames. It numbers them from 1."""
 
     def __init__(self, file: PageFile, state_id: bytes, count: int) -> None:
-        self.id, self.last = int.from_bytes(os.urandom(8)), 0
-        self._frames, self._path = file.changes.recent, file.path.with_name(SHARED_NAME)
+        self.id = int.from_bytes(os.urandom(8))
+        self.last = 0
+        self._frames = file.changes.recent
+        self._path = file.path.with_name(SHARED_NAME)
         self._states: dict[int, tuple[bytes, int]] = {}
         """The ID and the number of pages of each state, by its last frame."""
         self._first = View(file, state_id, count)

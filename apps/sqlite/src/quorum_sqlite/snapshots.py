@@ -51,8 +51,11 @@ class _Snapshot(RawIOBase):
     def __init__(
         self, header: bytes, staged: Frames, numbers: list[int], view: View, lock: Condition
     ) -> None:
-        self._header, self._staged, self._numbers = header, staged, numbers
-        self._view, self._lock = view, lock
+        self._header = header
+        self._staged = staged
+        self._numbers = numbers
+        self._view = view
+        self._lock = lock
         self._size = len(header) + PAGE * (len(numbers) + view.count)
         self._offset = 0
 
@@ -99,7 +102,9 @@ class _Snapshot(RawIOBase):
 
 def read_snapshot(chunks: Iterable[bytes], path: Path) -> tuple[dict[str, Any], Frames]:
     """Write the database of a snapshot to a file, durably. Return its state and staged pages."""
-    pages, file, staged = split(chunks), PageFile(path), Frames(path.parent)
+    pages = split(chunks)
+    file = PageFile(path)
+    staged = Frames(path.parent)
     header = read_header(pages)
     for number in header["staged"]:
         staged.add(number, next(pages))
@@ -117,7 +122,8 @@ def _enumerate_with_progress(pages: Iterator[bytes], count: int) -> Iterator[tup
 
 def read_header(pages: Iterator[bytes]) -> dict[str, Any]:
     """Consume the first pages of a snapshot."""
-    data, start = next(pages), len(MAGIC) + 8
+    data = next(pages)
+    start = len(MAGIC) + 8
     if not data.startswith(MAGIC):
         raise UnsupportedFormat(
             "this state is not of this release of quorumkit-sqlite: export it with the release "
@@ -154,7 +160,8 @@ class Digests:
     def checksums(self, view: View) -> Iterator[bytes]:
         """Yield the checksums of all pages. Raise `OSError` if a corrupt page is found."""
         if monotonic() - self._verified_since >= VERIFY_SECONDS:
-            self._batch_checksums, self._verified_since = {}, monotonic()
+            self._batch_checksums = {}
+            self._verified_since = monotonic()
         for first in range(0, view.count, PAGES_MAX):
             numbers = _batch(first, view)
             with self._lock:

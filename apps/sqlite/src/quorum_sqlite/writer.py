@@ -82,7 +82,9 @@ class Writer:
     """
 
     def __init__(self, machine: PageMachine, name: str, *, silence_timeout: float) -> None:
-        self.machine, self._lock, self._name = machine, machine.lock, name
+        self.machine = machine
+        self._lock = machine.lock
+        self._name = name
         self._probe_interval = silence_timeout / PROBES_MAX
         self._waiters: deque[Turn] = deque()
         self.is_catching_up = False
@@ -149,21 +151,23 @@ class Writer:
 
     def _update(self) -> None:
         """Re-evaluate the queue after any change. The caller holds the lock."""
-        state, commit = self.machine.state, self._commit
+        state = self.machine.state
+        commit = self._commit
         if commit is not None and (state.id != commit.base or state.turns != self._turns):
             commit.is_committed = state.last_writes.get(self._name) == commit.id
             commit.ended.set()
             self._commit = None
         if state.turns != self._turns:
-            self._turns, self._turn, self._is_turn_used = state.turns, None, False
+            self._turns = state.turns
+            self._turn = None
+            self._is_turn_used = False
         if state.signs_of_life != self._signs_of_life:
-            self._signs_of_life, self._last_holder_contact, self._probes = (
-                state.signs_of_life,
-                monotonic(),
-                0,
-            )
+            self._signs_of_life = state.signs_of_life
+            self._last_holder_contact = monotonic()
+            self._probes = 0
         if self._waiters and self._may_begin():
-            self._turn, self._is_turn_used = self._waiters.popleft(), True
+            self._turn = self._waiters.popleft()
+            self._is_turn_used = True
             self._turn.granted_at = monotonic()
             self._turn.granted.set()
         if self._commit or (self._waiters and state.queue != [self._name]) or len(state.queue) > 1:
@@ -216,7 +220,8 @@ class Writer:
         return cbor2.dumps([self._name, [step], self._turns])
 
     def _log_long_turn(self) -> None:
-        turn, is_wanted = self._turn, self._waiters or len(self.machine.state.queue) > 1
+        turn = self._turn
+        is_wanted = self._waiters or len(self.machine.state.queue) > 1
         if turn is None or turn.is_logged or not is_wanted:
             return
         if (seconds := monotonic() - turn.granted_at) >= LONG_TURN_SECONDS:
@@ -229,7 +234,8 @@ class Writer:
 
     def _write_steps(self) -> list[list[Any]]:
         """Return the next part of the commit."""
-        commit, machine = self._commit, self.machine
+        commit = self._commit
+        machine = self.machine
         if commit is None:
             return []
         part, parts = self._progress_of(commit)
@@ -274,7 +280,9 @@ class Writer:
 
     def _repair_steps(self) -> list[list[Any]]:
         """Supply the pages that other servers want, and ask for those that are damaged here."""
-        state, file, steps = self.machine.state, self.machine.file, []
+        state = self.machine.state
+        file = self.machine.file
+        steps = []
         pages = [(number, since, file.read(number)) for number, since in state.wanted.items()]
         if sound := [(number, since, page) for number, since, page in pages if page != DAMAGED]:
             steps.append([Step.REPAIR, sound])

@@ -81,7 +81,8 @@ def rows_in(registry: BaseRegistry, buckets: Iterable[Bucket]) -> AccessRows:
 
 def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
     """Return the replicated rows by bucket, in key order."""
-    part, split = registry.tokens, defaultdict[Bucket, Rows](dict)
+    part = registry.tokens
+    split = defaultdict[Bucket, Rows](dict)
     tables: dict[str, Rows] = {
         "tokens": {key: token for key, token in part.token_rows.scan().items() if not token.local},
         "policies": part.policy_rows.scan(),

@@ -54,7 +54,9 @@ class AccessControl:
         authorizer: Authorizer,
     ) -> None:
         config = membership.config
-        self._acl, self._name, self._authorizer = config.acl, config.name, authorizer
+        self._acl = config.acl
+        self._name = config.name
+        self._authorizer = authorizer
         self._servers = servers
         registry_type: Any = servers.registry_type
         self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
@@ -141,7 +143,8 @@ class AccessControl:
 
         Return None if each call must be checked, for example because the token may be invalid.
         """
-        mode, version = self.enforcement.value, self._servers.routes("").local_version()
+        mode = self.enforcement.value
+        version = self._servers.routes("").local_version()
         if version is None or not self.may_share():
             return None
         if mode.enabled and not self._token_cache.is_valid_at(version, token):
@@ -180,10 +183,12 @@ class AccessControl:
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
         bearer = await self._resolve_token(request, call.token)
-        caller, required = self._checked_caller(request, call.token, bearer), needs()
+        caller = self._checked_caller(request, call.token, bearer)
+        required = needs()
         if caller.missing(required) and not self._report_only:  # it may just have been granted
             bearer = await self._resolve_token(request, call.token, fresh=True)
-            caller.permissions, required = permissions_of(bearer), needs()
+            caller.permissions = permissions_of(bearer)
+            required = needs()
         self._authorizer.check(request, caller, required)
         if _is_write(call, required) or self._report_only:
             result = await run(caller)
@@ -253,7 +258,8 @@ class AccessControl:
     def _checked_caller(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:
         report = partial(self._authorizer.report, request)
         caller = CheckedCaller(bearer, report_only=self._report_only, report=report)
-        caller.token, caller.agent = secret, self._name
+        caller.token = secret
+        caller.agent = self._name
         return caller
 
 

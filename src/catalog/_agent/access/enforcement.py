@@ -46,7 +46,8 @@ class EnforcementFollower:
 
     def __init__(self, membership: Membership, servers: Servers) -> None:
         config = self._config = membership.config
-        self._gossip, self._agents = membership.gossip, membership.agents
+        self._gossip = membership.gossip
+        self._agents = membership.agents
         self.servers: Servers = servers.with_token("")
         self.configured: Enforcement = configured_enforcement(config.acl, config.datacenter)
         """The first value, which counts only in a cluster that has never had access control."""
@@ -155,7 +156,8 @@ class EnforcementFollower:
     def _adopt(self, value: Enforcement) -> None:
         if self._is_confirmed and value == self.value:
             return
-        self.value, self._is_confirmed = value, True
+        self.value = value
+        self._is_confirmed = True
         log_event(INFO, "acl_mode", "access control: %(mode)s", mode=str(value))
         self._warn_of_disagreement()
         for notify in self.on_change:
@@ -170,14 +172,16 @@ class EnforcementFollower:
 
     async def _advertise(self) -> None:
         self._agents.read()
-        me, enabled = self._agents.me, self.value.enabled
+        me = self._agents.me
+        enabled = self.value.enabled
         if me.alive and me.metadata.access_control != enabled:
             # The setting `meta` of a client agent may leave no room for the hint.
             with suppress(rumor.AgentClosed, rumor.TooLarge):
                 await self._gossip.set_meta(evolve(me.metadata, access_control=enabled).to_meta())
 
     def _warn_of_disagreement(self) -> str:
-        ours, theirs = self.configured, self.value
+        ours = self.configured
+        theirs = self.value
         if not self._is_confirmed or ours == theirs or not (ours.enabled or theirs.enabled):
             return ""
         text = (

@@ -57,7 +57,9 @@ class KnownTokens:
         saved: SavedTokens | None,
         has_expired: Callable[[float | None], bool],
     ) -> None:
-        self._servers, self._nursery, self._saved_tokens = servers, nursery, saved
+        self._servers = servers
+        self._nursery = nursery
+        self._saved_tokens = saved
         self._has_expired = has_expired
         self._watched_tokens: dict[str, _WatchedToken] = {}
         self._backoff_until = -inf
@@ -124,7 +126,8 @@ class KnownTokens:
     async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
         servers = self._servers.with_token(secret)
         if not fresh:
-            version, watched = self._local_version(), self._watched_tokens.get(secret)
+            version = self._local_version()
+            watched = self._watched_tokens.get(secret)
             bearer, age = await servers.read_stale_with_age(Tokens.resolve)
             if watched and version and age < inf and version == self._local_version():
                 watched.resolved = version, bearer
@@ -147,7 +150,8 @@ class KnownTokens:
             watched = _WatchedToken(bearer, 0.0)
             self._save_and_notify(secret, bearer)
             self._nursery.start_soon(self._watch, secret, watched)
-        self._watched_tokens[secret], watched.used_at = watched, trio.current_time()
+        self._watched_tokens[secret] = watched
+        watched.used_at = trio.current_time()
         if len(self._watched_tokens) > TOKENS_MAX:
             self._watched_tokens.pop(next(iter(self._watched_tokens))).scope.cancel()
 

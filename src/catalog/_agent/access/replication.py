@@ -62,7 +62,8 @@ class Replication:
 
     def __init__(self, authorizer: Authorizer) -> None:
         self.status = ReplicationStatus()
-        self._authorizer, self._comparer = authorizer, Comparer()
+        self._authorizer = authorizer
+        self._comparer = Comparer()
 
     async def run(self, primary: Primary, servers: Servers, followed: str) -> NoReturn:
         """Copy each change, and raise the first error.
@@ -70,7 +71,8 @@ class Replication:
         `followed` is the ID of the cluster from which the current copy came; empty if unknown.
         """
         try:
-            after, cluster_id = None, await primary.cluster_id()
+            after = None
+            cluster_id = await primary.cluster_id()
             while True:
                 is_followed = followed == cluster_id
                 ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
@@ -150,7 +152,8 @@ def _accessors(rows: AccessRows) -> set[str]:
 def _diff_batches(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
     """Yield the changes that make the rows equal. No token comes before its policies."""
     for table in ("policies", "roles", "tokens"):
-        old, new = getattr(ours, table), getattr(theirs, table)
+        old = getattr(ours, table)
+        new = getattr(theirs, table)
         keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
         for at in range(0, len(keys), ROWS_MAX):
             rows = {key: new.get(key) for key in keys[at : at + ROWS_MAX]}

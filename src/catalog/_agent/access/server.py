@@ -67,11 +67,15 @@ class AccessServer:
         enforcement: EnforcementFollower,
         ask_elsewhere: Callable[[AgentCall], Awaitable[Any]],
     ) -> None:
-        self._config, self._authorizer = membership.config, authorizer
-        self._agents, self._enforcement = membership.agents, enforcement
-        self._operator, self._connections = membership.operator, membership.network.connections
+        self._config = membership.config
+        self._authorizer = authorizer
+        self._agents = membership.agents
+        self._enforcement = enforcement
+        self._operator = membership.operator
+        self._connections = membership.network.connections
         self._call_datacenter = ask_elsewhere
-        self._replication, self._comparer = Replication(authorizer), Comparer()
+        self._replication = Replication(authorizer)
+        self._comparer = Comparer()
         self._is_set_up = trio.Event()
         """Set once the log has the mode, and this server's management token."""
         self._servers: Servers | None = None
@@ -175,7 +179,8 @@ class AccessServer:
         return Token(str(uuid4()), secret, description, created=self._authorizer.wall_clock())
 
     async def _bootstrap_locally(self, token: Token) -> Token:
-        servers, directory = self._require_local_server(), self._config.data_dir
+        servers = self._require_local_server()
+        directory = self._config.data_dir
         if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
         # The configured token counts as a bootstrap, and must not come second.
@@ -232,7 +237,8 @@ class AccessServer:
 
     async def _set_up(self, tokens: quorum.Replica[Tokens]) -> None:
         """Give a new cluster its first mode, and create the configured management token."""
-        configured, datacenter = self._enforcement.configured, self._config.datacenter
+        configured = self._enforcement.configured
+        datacenter = self._config.datacenter
         stored, current_mode, written_in = await tokens.read(_mode_and_origin)
         cluster_id = tokens.server.statistics().cluster_id
         target_mode = current_mode
@@ -317,7 +323,9 @@ class AccessServer:
         return split_id(info.epoch or "")[0]
 
     async def _delete_expired(self, tokens: quorum.Replica[Tokens]) -> None:
-        results, (expires, accessor) = tokens.watch(_first_to_expire), (inf, "")
+        results = tokens.watch(_first_to_expire)
+        expires = inf
+        accessor = ""
         while True:
             with trio.move_on_after(max(0.0, expires - self._authorizer.wall_clock())):
                 expires, accessor = await anext(results)

@@ -143,7 +143,9 @@ class RecordPublisher:
 
     async def _flush(self) -> None:
         keys = self._dirty_keys | self._failed_keys
-        self._dirty_keys, failed, self._failed_keys = {}, self._failed_keys, {}
+        self._dirty_keys = {}
+        failed = self._failed_keys
+        self._failed_keys = {}
         try:
             # The checks of the node come first: without them an instance would look healthy.
             for key in dict.fromkeys((NODE, *keys) if keys else ()):

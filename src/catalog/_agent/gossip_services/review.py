@@ -32,7 +32,9 @@ class TokenReview:
     def __init__(
         self, local: LocalState, may_register: MayRegister, on_change: Callable[[], None]
     ) -> None:
-        self._local, self._may_register, self._on_change = local, may_register, on_change
+        self._local = local
+        self._may_register = may_register
+        self._on_change = on_change
         self.denied: set[tuple[str, str]] = set()
         """Pairs of a service name and a token."""
         self._mode_changed = trio.Event()

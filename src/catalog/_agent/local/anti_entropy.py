@@ -40,7 +40,9 @@ class AntiEntropy:
         may_return: Callable[[str], bool],
         accepted: Callable[[], None],
     ) -> None:
-        self._local, self._writer, self._interval = local, writer, interval
+        self._local = local
+        self._writer = writer
+        self._interval = interval
         self._may_reregister = may_return
         """Tells whether a program may register a service again after the agent's restart."""
         self._on_accepted = accepted
@@ -51,12 +53,15 @@ class AntiEntropy:
         """The agent's start time, and the times of the next full sync and the next output sync."""
         self._indexes: dict[str, int] = {}
         """The index of the last write of each registration."""
-        self._is_full_sync_due, self._compares_outputs = True, True
+        self._is_full_sync_due = True
+        self._compares_outputs = True
         self._catalog_keys: set[str] = set()
         """The keys of the registrations that the catalog may have."""
         self._errors: dict[str, Exception] = {}
         """Why the catalog does not have a registration, by its key."""
-        self._outage, self._writes, self._wakeup = Outage(), GroupCommit(self._sync), trio.Event()
+        self._outage = Outage()
+        self._writes = GroupCommit(self._sync)
+        self._wakeup = trio.Event()
 
     async def write(self, key: str) -> int:
         """Return the index at which the catalog has a registration as it is now.
@@ -93,9 +98,11 @@ class AntiEntropy:
 
     async def _run_round(self, now: float) -> None:
         """Write what has changed, or compare everything if it is time to."""
-        is_full_sync, syncs_outputs = now >= self._full_sync_at, now >= self._output_sync_at
+        is_full_sync = now >= self._full_sync_at
+        syncs_outputs = now >= self._output_sync_at
         if is_full_sync:
-            self._is_full_sync_due, self._compares_outputs = True, syncs_outputs
+            self._is_full_sync_due = True
+            self._compares_outputs = syncs_outputs
         is_starting = now < self._started_at + REREGISTER_SECONDS
         try:
             await self._writes.commit()
@@ -138,7 +145,8 @@ class AntiEntropy:
 
     async def _compare(self, changed: Iterable[str]) -> list[str]:
         """Return the keys of the registrations that differ in the catalog."""
-        local, reply = self._local, await self._writer.read()
+        local = self._local
+        reply = await self._writer.read()
         # The node may be that of an agent whose name differs only in case.
         view = reply.value if reply.value and reply.value.node.name == local.node.name else None
         stored = catalog_state_of(view, local.node.role)

@@ -68,7 +68,8 @@ def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool)
     service = ours.service and ours.service.without_credentials()
     if service and theirs.service and service.enable_tag_override and not ours.retagged:
         service = evolve_unchecked(service, tags=theirs.service.tags)
-    states, known = ours.states, {state.id: state for state in theirs.checks}
+    states = ours.states
+    known = {state.id: state for state in theirs.checks}
     if service != theirs.service or states.keys() != known.keys():
         return True
     for check_id, before in known.items():

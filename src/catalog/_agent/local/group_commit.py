@@ -61,7 +61,8 @@ class GroupCommit:
 
     async def _write_for_group(self) -> None:
         group, self._arrived_callers = self._arrived_callers, 0
-        self._is_writing, started_at = True, trio.current_time()
+        self._is_writing = True
+        started_at = trio.current_time()
         self._last_started += 1
         try:
             await self._write()
@@ -71,6 +72,7 @@ class GroupCommit:
             raise
         finally:
             now = trio.current_time()
-            self._is_writing, self._expected_callers = False, group + self._arrived_callers
+            self._is_writing = False
+            self._expected_callers = group + self._arrived_callers
             self._pause_until = now + min(now - started_at, PAUSE_SECONDS_MAX)
             self._waiters.unpark_all()

@@ -67,9 +67,11 @@ class CheckRun:
         """
         self._reported_at = now
         if status is Status.CRITICAL:
-            self._failures, self._successes = self._failures + 1, 0
+            self._failures = self._failures + 1
+            self._successes = 0
         else:
-            self._successes, self._failures = self._successes + 1, 0
+            self._successes = self._successes + 1
+            self._failures = 0
         settled = self._apply_thresholds(status)
         return settled is not None and self._set_status(settled, output, now=now)
 
@@ -114,7 +116,8 @@ class CheckRun:
         return Status.WARNING if warning is not None and self._failures >= warning else None
 
     def _set_status(self, status: Status, output: str, *, now: float) -> bool:
-        before, former_output = self.state.status, self.state.output
+        before = self.state.status
+        former_output = self.state.output
         if status is not before or output != self.state.output:
             self.state = evolve_unchecked(self.state, status=status, output=clip(output))
         if status is not Status.CRITICAL:

@@ -127,7 +127,8 @@ class SavedRegistrations:
     def completed_by(self, instances: Mapping[str, SavedInstance]) -> dict[str, SavedInstance]:
         """Return each service's record. Where `instances` disagree with this file, it counts."""
         services = {service.id: service for service in self.services}
-        drained, accepted = set(self.drained), set(self.accepted)
+        drained = set(self.drained)
+        accepted = set(self.accepted)
         completed = {}
         for key in dict.fromkeys([*services, *self.maintenance, *self.drained, *instances]):
             instance = instances.get(key) or SavedInstance(InstanceRecord())

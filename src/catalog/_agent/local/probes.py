@@ -92,7 +92,8 @@ async def _drop_custom_headers(request: httpx.Request) -> None:
     """Remove a check's headers after a redirect to another host or port, or from HTTPS to HTTP."""
     if (check := request.extensions.get("check")) is None:
         return
-    target, original = request.url, request.url.join(check.url)
+    target = request.url
+    original = request.url.join(check.url)
     if target.netloc != original.netloc or target.scheme not in (original.scheme, "https"):
         for name in dict(check.headers):
             if name.lower() not in ("host", "content-length"):  # httpx has corrected these

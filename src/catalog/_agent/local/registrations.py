@@ -374,7 +374,8 @@ class LocalState:
             The IDs of the affected checks, and the IDs of the affected services.
 
         """
-        expired, removed = [], []
+        expired = []
+        removed = []
         for check_id in self._deadlines.due(now=now):
             if (key := self._owners.get(check_id)) is None:
                 continue  # another check has just removed its service
@@ -506,7 +507,8 @@ class LocalState:
     def _set_marks(self, key: str, registration: Registration) -> None:
         for mark in registration.marks:
             del self._owners[mark.id]
-        record, marks = registration.record, []
+        record = registration.record
+        marks = []
         if record.overrides.maintenance is not None:
             marks.append(maintenance_check(key, record.overrides.maintenance))
         if reason := record.down_reason:

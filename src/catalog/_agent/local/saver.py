@@ -33,13 +33,15 @@ class Saver:
             QuorumError: they cannot be written; they are written with the next change.
 
         """
-        files, wanted = self.files, self._version
+        files = self.files
+        wanted = self._version
         if files is None:
             return
         async with self._save_lock:
             if self._saved_version >= wanted:
                 return
-            version, saved = self._version, self.local.saved()
+            version = self._version
+            saved = self.local.saved()
             instances = self.local.saved_instances()
 
             def write() -> None:
@@ -58,7 +60,9 @@ class Saver:
 
     async def run(self) -> None:
         """Save the results of checks, and changes that nobody waits for, until cancelled."""
-        local, files, confirmed = self.local, self.files, -inf
+        local = self.local
+        files = self.files
+        confirmed = -inf
         try:
             while files is not None:
                 with suppress(QuorumError):  # the next request that changes something reports it
@@ -66,7 +70,8 @@ class Saver:
                 await trio.sleep(SAVE_SECONDS)
                 now = trio.current_time()
                 if local.has_new_results:
-                    local.has_new_results, confirmed = False, now
+                    local.has_new_results = False
+                    confirmed = now
                     await trio.to_thread.run_sync(files.save_results, local.results(now=now))
                 elif now >= confirmed + CONFIRM_SECONDS and local.has_checks:
                     confirmed = now

@@ -100,10 +100,12 @@ class NodeWriter:
         return await self._send(self.servers(token), key)
 
     async def _send(self, servers: Servers, key: str) -> int:
-        node, known = self._local.node.name, self._local.in_raft(key)
+        node = self._local.node.name
+        known = self._local.in_raft(key)
         if known is None:
             return await servers.do(Services.deregister_service, node, key)
-        service, states = known.service and known.service.without_credentials(), known.states
+        service = known.service and known.service.without_credentials()
+        states = known.states
         return await servers.do(
             Services.sync, node, service, tuple(states.values()), retag=known.retagged
         )

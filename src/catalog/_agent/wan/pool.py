@@ -207,7 +207,8 @@ def plan_pool_changes(
     neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]
 ) -> PoolChanges:
     """Compare the servers of this data centre with the members of the WAN pool, by WAN name."""
-    to_join, to_force_leave = [], []
+    to_join = []
+    to_force_leave = []
     for known in neighbours:
         if not known.server or not known.metadata.wan:
             continue

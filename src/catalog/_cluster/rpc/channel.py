@@ -76,9 +76,12 @@ class FrameStream:
     """Sends and receives frames; `write` must run in a task. Methods raise `TRANSPORT_ERRORS`."""
 
     def __init__(self, stream: trio.abc.Stream, frame_bytes_max: int) -> None:
-        self.stream, self._frame_bytes_max = stream, frame_bytes_max
-        self._receive_buffer, self._send_buffer = bytearray(), bytearray()
-        self._has_unsent, self._senders = trio.Event(), trio.lowlevel.ParkingLot()
+        self.stream = stream
+        self._frame_bytes_max = frame_bytes_max
+        self._receive_buffer = bytearray()
+        self._send_buffer = bytearray()
+        self._has_unsent = trio.Event()
+        self._senders = trio.lowlevel.ParkingLot()
         self.last_contact = trio.current_time()
         """The time at which the last bytes arrived."""
 

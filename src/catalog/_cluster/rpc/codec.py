@@ -67,7 +67,8 @@ def decode_result(offer: Offer, body: bytes) -> Any:
 
 @cache
 def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
-    hints, names = get_type_hints(method), method.__dict__["offer"].signature.parameters
+    hints = get_type_hints(method)
+    names = method.__dict__["offer"].signature.parameters
     return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
 
 

@@ -99,7 +99,9 @@ class Connection:
         deltas: codec.DeltaCodec | None = None,
     ) -> None:
         self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
-        self._address, self._identity, self._peer_cluster_id = address, identity, cluster_id
+        self._address = address
+        self._identity = identity
+        self._peer_cluster_id = cluster_id
         self._call_numbers = count(1)
         self._pending: dict[int, _PendingCall] = {}
         self._decode_delta = deltas.new_decoder() if deltas else None
@@ -122,7 +124,9 @@ class Connection:
         await self._channel.wait_writable()
         if self.ended.is_set():
             raise Unreachable(f"the agent at {self._address} takes no requests")
-        number, pending, sent_at = next(self._call_numbers), _PendingCall(), trio.current_time()
+        number = next(self._call_numbers)
+        pending = _PendingCall()
+        sent_at = trio.current_time()
         self._pending[number] = pending
         self._channel.put(Frame(CALL, number, name, body))
         try:
@@ -179,7 +183,8 @@ class Connection:
                     self._close()
                 nursery.cancel_scope.cancel()
         except* TRANSPORT_ERRORS as group:
-            text, why = "connection to the agent at %(address)s: %(error)s", str(first_error(group))
+            text = "connection to the agent at %(address)s: %(error)s"
+            why = str(first_error(group))
             log_event(INFO, "connection_lost", text, address=self._address, error=why)
 
     def _close(self) -> None:
@@ -190,7 +195,8 @@ class Connection:
 
     async def _monitor_liveness(self, scope: trio.CancelScope) -> None:
         """Close the connection when it is idle or retired, or when the agent hangs."""
-        channel, pings = self._channel, 0
+        channel = self._channel
+        pings = 0
         while self._pending or (
             self.usable and trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX
         ):
@@ -237,8 +243,12 @@ class Connections:
     ) -> None:
         self.identity: ClusterIdentity = handshake.identity
         """The cluster of this end. No call goes to an agent of another one."""
-        self._nursery, self._handshake, self._random = nursery, handshake, random or Random()
-        self._source, self._open_stream, self._deltas = source, open_stream, deltas
+        self._nursery = nursery
+        self._handshake = handshake
+        self._random = random or Random()
+        self._source = source
+        self._open_stream = open_stream
+        self._deltas = deltas
         self._open_connections: dict[Address, Connection] = {}
         self._dialers: dict[Address, Dialer] = {}
         self._attempts: dict[Address, _DialAttempt] = {}
@@ -276,7 +286,8 @@ class Connections:
         on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
         """Send a call to one of several agents. After a failure, retry for `timeout` seconds."""
-        deadline, pause = inf, pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
+        deadline = inf
+        pause = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
             try:
                 address = await self.reach(list(addresses()))

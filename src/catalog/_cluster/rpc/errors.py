@@ -53,11 +53,14 @@ NOT_UPGRADED: Final = "not upgraded: "
 def failure_of(number: int, error: Exception) -> Frame:
     """Return the frame that reports an error; raise `LookupError` if it has no code."""
     if isinstance(error, errors.Refused):
-        code, text = REFUSED + error.code, error.detail
+        code = REFUSED + error.code
+        text = error.detail
     elif isinstance(error, NotLeader | StateDiverged | Superseded):
-        code, text = "no-leader", error.reason
+        code = "no-leader"
+        text = error.reason
     elif isinstance(error, errors.NotUpgraded):
-        code, text = "bad-request", NOT_UPGRADED + reason_of(error)
+        code = "bad-request"
+        text = NOT_UPGRADED + reason_of(error)
     elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
         text = reason_of(error)
     else:

@@ -90,8 +90,10 @@ class Serving:
         self.local_turns: Turns = Turns()
         """The queue of the calls that only this agent can answer. A service would expire if its
         heartbeats waited behind thousands of subscribers."""
-        self._handshakes, self._refusals = Handshakes(), Outage()
-        self._by_purpose, self._by_host = Counter[tuple[str, bool]](), Counter[tuple[str, bool]]()
+        self._handshakes = Handshakes()
+        self._refusals = Outage()
+        self._by_purpose = Counter[tuple[str, bool]]()
+        self._by_host = Counter[tuple[str, bool]]()
 
     @property
     def connections(self) -> int:
@@ -158,7 +160,8 @@ class Serving:
 
     def _log_closed(self, host: str, error: Exception) -> None:
         """Rate-limit the warnings for each reason, because a refused caller keeps reconnecting."""
-        reason, level = str(error) or "too slow", DEBUG
+        reason = str(error) or "too slow"
+        level = DEBUG
         is_notable = isinstance(error, ProtocolError | HandshakeAborted)
         if is_notable and self._refusals.failed(reason, trio.current_time()):
             level = INFO if isinstance(error, HandshakeAborted) else WARNING
@@ -170,13 +173,18 @@ class _Calls:
     """The calls of one connection."""
 
     def __init__(self, serving: Serving, answer: Answer, offers: Offers, caller: Hello) -> None:
-        self._serving, self._answer, self._offers, self._caller = serving, answer, offers, caller
+        self._serving = serving
+        self._answer = answer
+        self._offers = offers
+        self._caller = caller
         self._in_flight: dict[int, trio.CancelScope | SharedCall] = {}
         self._finished: deque[tuple[SharedCall, Outcome]] = deque()
         """The shared calls whose responses have yet to be sent."""
-        self._has_sender, self._idle_sender = False, trio.lowlevel.ParkingLot()
+        self._has_sender = False
+        self._idle_sender = trio.lowlevel.ParkingLot()
         self._encode_delta = serving.deltas.new_encoder() if serving.deltas else None
-        self._sent_cluster_id, self._progress_at = serving.handshake.identity.id, -inf
+        self._sent_cluster_id = serving.handshake.identity.id
+        self._progress_at = -inf
 
     async def run(self, _hello: Hello, accept: Accept) -> None:
         """Serve calls until the caller disconnects or has been idle for too long."""
@@ -210,7 +218,8 @@ class _Calls:
         if refusal := self._refusal():
             channel.put(failure_of(frame.number, Overloaded(refusal)))
             return
-        size, shared_calls = CALL_BYTES + len(frame.body), self._serving.shared_calls
+        size = CALL_BYTES + len(frame.body)
+        shared_calls = self._serving.shared_calls
         self._serving.memory += size
         if shared_calls is None or not shared_calls.accepts(
             frame.label, is_alone=not self._in_flight

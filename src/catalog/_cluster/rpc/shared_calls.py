@@ -71,7 +71,10 @@ class SharedCalls:
     def __init__(
         self, nursery: trio.Nursery, may_share: Callable[[], bool], *, waits: str, reads: str
     ) -> None:
-        self._nursery, self._may_share, self._waits, self._reads = nursery, may_share, waits, reads
+        self._nursery = nursery
+        self._may_share = may_share
+        self._waits = waits
+        self._reads = reads
         self._open_runs: dict[tuple[str, bytes], _Run] = {}
 
     @property
@@ -93,7 +96,8 @@ class SharedCalls:
         if run is None or run.scope.cancel_called:
             run = self._open_runs[key] = _Run(key)
             self._nursery.start_soon(self._run, run, execute)
-        call.run, run.callers[call] = run, None
+        call.run = run
+        run.callers[call] = None
 
     async def _run(self, run: _Run, execute: Callable[[], Awaitable[Outcome]]) -> None:
         with run.scope:

@@ -18,7 +18,8 @@ class Slots:
     """At most `limit` connections. Further ones are refused with the message `refusal`."""
 
     def __init__(self, limit: int, refusal: str) -> None:
-        self._free, self._refusal = trio.Semaphore(limit), refusal
+        self._free = trio.Semaphore(limit)
+        self._refusal = refusal
         self._evictable: dict[trio.CancelScope, None] = {}
         """The connections that can be evicted, oldest first."""
 

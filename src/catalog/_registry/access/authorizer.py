@@ -183,7 +183,8 @@ class Authorizer:
     def report(self, request: Request, reason: str) -> None:
         """Log that a request would be denied, unless the same was logged a short while ago."""
         if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
-            self._reported_lines, self._reported_at = set(), self.wall_clock()
+            self._reported_lines = set()
+            self._reported_at = self.wall_clock()
         line = one_line(
             f"{request.name} would be denied: {reason} (from {request.host or 'this agent'})"
         )

@@ -110,7 +110,8 @@ class _Reader:
         return token
 
     def _tokenize(self, text: str) -> Iterator[_Token]:
-        at, line = 0, 1
+        at = 0
+        line = 1
         while at < len(text):
             token_match = TOKEN.match(text, at)
             if token_match is None:
@@ -121,7 +122,8 @@ class _Reader:
                 yield _Token("text", token_match["document"], line)
             elif not token_match["space"]:
                 yield _Token(token_match["sign"] or "word", token_match[0], line)
-            at, line = token_match.end(), line + token_match[0].count("\n")
+            at = token_match.end()
+            line = line + token_match[0].count("\n")
         yield _Token("end", "", line)
 
     def _unquote(self, quoted: str, line: int) -> str:

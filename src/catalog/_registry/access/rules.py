@@ -85,7 +85,8 @@ def _reject_duplicates(settings: Iterable[Setting]) -> None:
 
 def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
     """Yield the rules of one top-level word, which may have several names."""
-    word, place = setting.name.lower(), f"line {setting.line}"
+    word = setting.name.lower()
+    place = f"line {setting.line}"
     if word in UNNAMED:
         if setting.value:
             yield Rule(word, _parse_access(setting, word))

@@ -68,7 +68,8 @@ class Identity:
     @property
     def name_and_rules(self) -> tuple[str, tuple[Rule, ...]]:
         """The identity's rules, as `(name, rules)`. The name appears in explanations."""
-        read, write = Access.READ, Access.WRITE
+        read = Access.READ
+        write = Access.WRITE
         if self.kind == "service":
             rules: tuple[Rule, ...] = (
                 Rule("service", write, self.name),

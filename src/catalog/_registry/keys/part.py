@@ -207,7 +207,8 @@ class Keys(quorum.lowlevel.Expiring):
         elif (value, flags, session) == (old.value, old.flags, old.session):
             return old
         else:
-            created, lock = old.create_index, old.lock_index
+            created = old.create_index
+            lock = old.lock_index
         if session and (old is None or old.session != session):
             lock = max(lock or self._floor("swept").lock_index, self._floor("lost").lock_index) + 1
         new = KeyValue(key, value, flags, created, index, lock, session)

@@ -289,7 +289,8 @@ class Services(ServiceTables):
         keep_checks: bool,
     ) -> None:
         """Do `register_service`, and `register_check` for each of `results`, in one write."""
-        node_row, old = self._require_node(node), self._instance_to_change(node, service.id)
+        node_row = self._require_node(node)
+        old = self._instance_to_change(node, service.id)
         _require_raft(service)
         check_cas(cas, old and old.service, _SERVICE, service.id, node)
         if old is not None:
@@ -421,7 +422,8 @@ class Services(ServiceTables):
                 if state.id == GOSSIP_CHECK:
                     self._require_free(node, state.id, None)
                 self._remove_check(*found)
-        node_row, states = self._require_node(node), {state.id: state for state in checks}
+        node_row = self._require_node(node)
+        states = {state.id: state for state in checks}
         if service is None:
             self._put_checks(
                 node_row, states | ({GOSSIP_CHECK: node_row.health} if node_row.health else {})

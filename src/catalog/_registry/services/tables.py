@@ -171,14 +171,16 @@ class ServiceTables:
 
     def _view(self, name: str) -> View:
         """Return the instances of a service. Whatever has not changed stays the same object."""
-        lower, index = name.lower(), index_of(service_topic(name))
+        lower = name.lower()
+        index = index_of(service_topic(name))
         views = {} if quorum.current_call().is_command else self._views  # it may yet be undone
         view = views.get(lower)
         if view is None or view.index != index:
             known = {} if view is None else {instance.key: instance for instance in view.instances}
             instances = []
             for key, row in self.instance_rows.where("lower_name", lower).items():
-                node_row, old = self.node_rows[row.node], known.get(key)
+                node_row = self.node_rows[row.node]
+                old = known.get(key)
                 if old is None or old.modify_index != max(row.modify_index, node_row.modify_index):
                     old = node_row.join(row)
                 instances.append(old)
@@ -190,7 +192,8 @@ class ServiceTables:
     def _put_node(self, old: NodeRow | None, node: Node, states: States) -> None:
         """Give a node this description, and exactly these checks of its own."""
         before = {} if old is None else old.states
-        after, is_redefined = _with_indexes(states, before), old is None or old.node != node
+        after = _with_indexes(states, before)
+        is_redefined = old is None or old.node != node
         if old is not None and not is_redefined and after == before:
             return
         node = old.node if old and not is_redefined else written(node, old and old.node)
@@ -210,7 +213,8 @@ class ServiceTables:
     ) -> None:
         """Give an instance this definition, and exactly these checks."""
         before = {} if old is None else old.states
-        after, is_redefined = _with_indexes(states, before), old is None or old.service != service
+        after = _with_indexes(states, before)
+        is_redefined = old is None or old.service != service
         if old is not None and not is_redefined and after == before:
             return
         service = old.service if old and not is_redefined else written(service, old and old.service)
@@ -278,7 +282,8 @@ def _with_indexes(states: States, before: States) -> States:
     """Return checks with their indexes set. An unchanged check stays the same object."""
     stamped = {}
     for check_id, state in states.items():
-        old, new = before.get(check_id), state.clipped()
+        old = before.get(check_id)
+        new = state.clipped()
         stamped[check_id] = old if old is not None and old == new else written(new, old)
     return stamped
 
@@ -288,7 +293,8 @@ def _record_check_changes(
 ) -> None:
     """Advance the indexes of the affected statuses, and report the checks that a change loses."""
     for check_id in {**before, **after}:
-        old, new = before.get(check_id), after.get(check_id)
+        old = before.get(check_id)
+        new = after.get(check_id)
         if old is not new or is_redefined:
             note_change(*(STATUSES[state.status] for state in (old, new) if state is not None))
         is_lost = new is None or new.status is Status.CRITICAL

@@ -233,9 +233,11 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 
 def maintenance_check(service_id: str, reason: str) -> CheckState:
     """Return the critical check of a service in maintenance, or of a node if the ID is empty."""
-    noun, check_id = "Node", NODE_MAINTENANCE
+    noun = "Node"
+    check_id = NODE_MAINTENANCE
     if service_id:
-        noun, check_id = "Service", SERVICE_MAINTENANCE + service_id
+        noun = "Service"
+        check_id = SERVICE_MAINTENANCE + service_id
     notes = reason or (
         f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
     )
@@ -292,7 +294,8 @@ class Instance(quorum.Immutable):
 
     def visible_to(self, caller: Caller) -> Instance | None:
         """See `Caller.visible`."""
-        node, service = self.node.name, self.service.name
+        node = self.node.name
+        service = self.service.name
         return (
             self if caller.may_read("node", node) and caller.may_read("service", service) else None
         )

@@ -60,7 +60,9 @@ class CallTemplate:
         for name in self._path:
             replica = replica.part(attrgetter(name))
         make = eval(self._source, self._names)  # noqa: S307 - the user's own command line
-        send, method, numbers = getattr(replica, self.kind), self._method, count()
+        send = getattr(replica, self.kind)
+        method = self._method
+        numbers = count()
         return lambda: make(send, method, next(numbers))
 
 

@@ -80,7 +80,8 @@ class Node:
 
     async def replace(self, process: trio.Process) -> None:
         """Continue with a new process, and wait until it is ready."""
-        self.process, self._unread_output = process, b""
+        self.process = process
+        self._unread_output = b""
         await self.wait_ready()
 
     async def tell(self, **command: object) -> None:

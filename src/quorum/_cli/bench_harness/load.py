@@ -61,7 +61,8 @@ class Window:
     def begin(self) -> None:
         """End the warm-up."""
         say(ev="begin")
-        self.is_open, self._started_at = True, perf_counter()
+        self.is_open = True
+        self._started_at = perf_counter()
 
     def note(self, started_at: float) -> None:
         """Count a just-completed request that began at this `perf_counter` value."""
@@ -70,7 +71,9 @@ class Window:
 
     def end(self) -> dict[str, Any]:
         """End the measurement, and return the event with its result."""
-        self.is_open, self.is_over, seconds = False, True, perf_counter() - self._started_at
+        self.is_open = False
+        self.is_over = True
+        seconds = perf_counter() - self._started_at
         say(ev="end")
         latencies = sorted(self.latencies.copy().items())
         count = sum(times for _, times in latencies)
@@ -101,7 +104,8 @@ async def run_load(request: Callable[[], Awaitable[object]], command: dict[str, 
     The result is printed when all requests are answered, so none disturbs the next measurement.
     The first failed request stops the loop, and its error is raised.
     """
-    window, errors = Window(), []
+    window = Window()
+    errors = []
 
     async def call_repeatedly() -> None:
         try:

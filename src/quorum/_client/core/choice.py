@@ -67,7 +67,8 @@ class ServerChoice:
     """Decides when one core dials and whom, and remembers the failures since the last success."""
 
     def __init__(self, cluster: KnownCluster, random: Random) -> None:
-        self._cluster, self._random = cluster, random
+        self._cluster = cluster
+        self._random = random
         self._dialer = self._new_dialer(*cluster.names)
         self._is_dialing = self._is_moving = False
         self._to_prefer = cluster.home
@@ -77,7 +78,8 @@ class ServerChoice:
         The dialer learns of them only in `dial`, because another thread may be using it until
         then.
         """
-        self._failed_at, self._backoff_seconds = -inf, 0.0
+        self._failed_at = -inf
+        self._backoff_seconds = 0.0
         self._next_move_at = self._returned_at = -inf
         self._away_seconds = AWAY_SECONDS_MIN
         self._failures: dict[Address, str] = {}
@@ -89,7 +91,8 @@ class ServerChoice:
     @property
     def home(self) -> Address | None:
         """The server that the client prefers to the leader; None if its name has several hosts."""
-        home, is_only_address = self._cluster.home, len(self._cluster.given) == 1
+        home = self._cluster.home
+        is_only_address = len(self._cluster.given) == 1
         return None if home and is_only_address and self._dialer.has_several_hosts(home) else home
 
     @property
@@ -124,7 +127,8 @@ class ServerChoice:
             self._dialer.prefer(self._to_prefer)
         for server in self._to_avoid:
             self._dialer.avoid(server, now)
-        self._to_prefer, self._to_avoid = None, []
+        self._to_prefer = None
+        self._to_avoid = []
         return Dial(self._dialer)
 
     def dial_leader(self, hello_reply: HelloReply, now: float) -> Dial | None:
@@ -143,16 +147,19 @@ class ServerChoice:
 
     def note_return(self, now: float) -> None:
         """Note that the client has returned to its home."""
-        self._to_prefer, self._to_avoid = self.home, []
+        self._to_prefer = self.home
+        self._to_avoid = []
         self._away_seconds = min(2 * self._away_seconds, AWAY_SECONDS_MAX)
-        self._returned_at, self._next_move_at = now, now + self._away_seconds
+        self._returned_at = now
+        self._next_move_at = now + self._away_seconds
 
     def dial_ended(self, dial: Dial, errors: Sequence[Exception] = ()) -> None:
         """Note that a dial has succeeded, or has failed with these errors of its attempts."""
         if dial.is_move:
             self._is_moving = False
         else:
-            self._is_dialing, self._dial_errors = False, errors
+            self._is_dialing = False
+            self._dial_errors = errors
 
     def prefer_leader(self, hello_reply: HelloReply) -> None:
         """Make the next dial begin with the leader that this reply names."""
@@ -167,7 +174,9 @@ class ServerChoice:
         """Record a failure, and pause before the next dial. `server` is None if a dial failed."""
         if server is not None:
             self._failures[server] = reason
-        self._has_failed, self._failed_at, self._backoff_seconds = True, now, self._dialer.pause()
+        self._has_failed = True
+        self._failed_at = now
+        self._backoff_seconds = self._dialer.pause()
         if self._outage.failed(reason, now):
             text = "the client reaches no server that can answer, and keeps trying: %(error)s"
             log_event(WARNING, "client_waits", text, error=self.problems)
@@ -175,7 +184,8 @@ class ServerChoice:
     def note_success(self, server: Address) -> None:
         """Note that a server has answered a request."""
         if self._has_failed:
-            self._has_failed, self._backoff_seconds = False, 0.0
+            self._has_failed = False
+            self._backoff_seconds = 0.0
             self._failures.clear()
             self._dialer.reset_backoff()
             if self._outage.ended():
@@ -185,7 +195,8 @@ class ServerChoice:
     def _start_move(self, server: Address | None, now: float) -> Dial | None:
         if server is None or self._is_moving:
             return None
-        self._is_moving, self._next_move_at = True, now + MOVE_SECONDS
+        self._is_moving = True
+        self._next_move_at = now + MOVE_SECONDS
         return Dial(self._new_dialer(server), is_move=True)
 
     def _new_dialer(self, *servers: Address) -> Dialer:

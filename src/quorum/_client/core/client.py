@@ -67,7 +67,9 @@ class ClientCore:
         *,
         idle_timeout: float = inf,
     ) -> None:
-        self._cluster, self._tls, self._timeout = cluster, tls, timeout
+        self._cluster = cluster
+        self._tls = tls
+        self._timeout = timeout
         self.output: Output = Output()
         self._queues = RequestQueues(self.output, timeout, idle_timeout, random)
         self._pool = ConnectionPool(self.output, self._queues, cluster, random)
@@ -113,7 +115,8 @@ class ClientCore:
             return
         if connection.is_within_frame:
             self._queues.busy_seconds += now - connection.received_at
-        connection.received_at, hello_reply = now, connection.hello_reply
+        connection.received_at = now
+        hello_reply = connection.hello_reply
         try:
             replies = connection.receive(data)
         except (OSError, *CONNECTION_ERRORS) as error:
@@ -138,7 +141,9 @@ class ClientCore:
 
     def step(self, now: float) -> list[ClientEffect]:
         """Run any due work; return its effects and the effects of all earlier events."""
-        queues, pool, output = self._queues, self._pool, self.output
+        queues = self._queues
+        pool = self._pool
+        output = self.output
         if not queues.is_closed:
             if now >= output.deadline:
                 self._run_timers(now)
@@ -238,7 +243,8 @@ class ClientCore:
                 self._queues.resume_if_due(request, now)
 
     def _run_periodic_checks(self, now: float) -> None:
-        queues, pool = self._queues, self._pool
+        queues = self._queues
+        pool = self._pool
         seconds_late = now - self.output.check_at
         if seconds_late >= SUSPENDED_SECONDS:
             queues.extend_deadlines(seconds_late, now)

@@ -66,7 +66,8 @@ class KnownCluster:
         A client follows its cluster through a recovery, and never returns to the old servers.
         Unless it is pinned, it also accepts a cluster that was bootstrapped separately.
         """
-        ours, theirs = self.id, members.cluster_id
+        ours = self.id
+        theirs = members.cluster_id
         if not ours or theirs == ours or succeeds(theirs, ours):
             return
         if self.is_pinned or split_id(theirs)[0] == split_id(ours)[0]:
@@ -80,7 +81,8 @@ class KnownCluster:
             with suppress(ValueError):  # a server with a `Link` of its own may have any address
                 learned[parse_address(address)] = name
         self._learned_addresses = learned
-        self.id, self.names = members.cluster_id, learned | self.given
+        self.id = members.cluster_id
+        self.names = learned | self.given
 
 
 class ClusterView:

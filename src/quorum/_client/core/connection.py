@@ -184,7 +184,8 @@ class ClientConnection:
         data, self._plaintext_prefix = self._plaintext_prefix, b""
         if self._tls is not None and not self._tls.is_established:
             return data + self._tls.encrypt(b"")
-        frames, self.unsent_frames = b"".join(self.unsent_frames), []
+        frames = b"".join(self.unsent_frames)
+        self.unsent_frames = []
         return data + (frames if self._tls is None else self._tls.encrypt(frames))
 
     def receive(self, data: bytes) -> list[list[Any]]:
@@ -198,7 +199,8 @@ class ClientConnection:
             if not self._has_received:
                 raise ConnectionError(NO_REPLY)
             raise ConnectionError("it closed the connection" if self.hello_reply else REFUSED)
-        self._has_received, self._checks_since_data = True, 0
+        self._has_received = True
+        self._checks_since_data = 0
         plaintext = data if self._tls is None else self._decrypt(self._tls, data)
         bodies = self._reader.feed(plaintext)
         self.is_within_frame = bool(self._reader.buffered) or not plaintext

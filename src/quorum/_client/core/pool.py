@@ -36,7 +36,9 @@ class ConnectionPool:
     def __init__(
         self, output: Output, queues: RequestQueues, cluster: KnownCluster, random: Random
     ) -> None:
-        self._output, self._queues, self._cluster = output, queues, cluster
+        self._output = output
+        self._queues = queues
+        self._cluster = cluster
         self.choice: ServerChoice = ServerChoice(cluster, random)
         self.connections: list[ClientConnection] = []
         self.current: ClientConnection | None = None
@@ -140,7 +142,8 @@ class ConnectionPool:
 
     def handle_probe_reply(self, home: ClientConnection, reply: list[Any], now: float) -> None:
         """Return to the home server if it has passed the read barrier."""
-        home.probe_number, has_passed = None, reply[1:2] == [None]
+        home.probe_number = None
+        has_passed = reply[1:2] == [None]
         if has_passed and not self._must_stay_away():
             self.choice.note_return(now)
             self._make_current(home, now)
@@ -159,10 +162,13 @@ class ConnectionPool:
         if self._was_connected:
             for throttle in self._queues.throttles.values():
                 throttle.reconnected_at = now
-        replaced, self.current, self._was_connected = self.current, connection, True
+        replaced = self.current
+        self.current = connection
+        self._was_connected = True
         if replaced is not None and self.needs_better_server:
             self._reclaim_requests(replaced, now)
-        self.needs_better_server, connection.checks_since_retired = False, 0
+        self.needs_better_server = False
+        connection.checks_since_retired = 0
         self._update_members(connection, now)
         self._output.start_checks(now)
 

@@ -55,7 +55,9 @@ class RequestQueues:
     """The calls, the requests and the session of one core; see `ClientCore` for the arguments."""
 
     def __init__(self, output: Output, timeout: float, idle_timeout: float, random: Random) -> None:
-        self._output, self._timeout, self._random = output, timeout, random
+        self._output = output
+        self._timeout = timeout
+        self._random = random
         self._idle_timeout = idle_timeout
         self.idle_at: float = -inf
         """From this time on, a client without requests needs no connection."""
@@ -97,7 +99,9 @@ class RequestQueues:
 
     def cancel(self, call: RemoteCall[Any]) -> None:
         """Leave a call out of all further attempts, because its caller has given up."""
-        request, call.request, call.is_done = call.request, None, True
+        request = call.request
+        call.request = None
+        call.is_done = True
         if request is not None and call in request.calls:
             self._remove_call(request, request.calls.index(call))
         for throttle in self.throttles.values():
@@ -157,7 +161,8 @@ class RequestQueues:
             return
         while self.unsequenced_writes and session.free_slots > 0:
             if (request := self.unsequenced_writes.popleft()).pending_count:
-                request.session, request.sequence = session, session.allocate_sequence()
+                request.session = session
+                request.sequence = session.allocate_sequence()
                 self.ready.append(request)
 
     def _open_session(self, now: float) -> None:
@@ -189,7 +194,8 @@ class RequestQueues:
         except ValueError as error:
             self.fail(request, error)
             return
-        request.connection, request.sent_at = connection, now
+        request.connection = connection
+        request.sent_at = now
         connection.requests[request.number] = request
         connection.has_backup |= request.operation == "backup"
         if request.is_long_poll:
@@ -254,7 +260,8 @@ class RequestQueues:
     def poll_again(self, watch: ClientRequest, now: float) -> None:
         """Repeat a watch whose server has seen no change."""
         watch.set_suspect(is_suspect=False)
-        watch.is_long_poll, watch.deadline = True, now + self._timeout
+        watch.is_long_poll = True
+        watch.deadline = now + self._timeout
         watch.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
         self.ready.append(watch)
 
@@ -267,7 +274,8 @@ class RequestQueues:
     def _restart_watch(self, request: ClientRequest, now: float) -> None:
         """Let a watch that has lost its server start again in turn, with a new timeout."""
         for call in filter(None, request.calls):
-            call.view.is_connected, call.request = False, None
+            call.view.is_connected = False
+            call.request = None
             self._remove_call(request, 0)
             self.throttles[WATCH].add(call, now)
         self.throttles[WATCH].restart()
@@ -293,7 +301,8 @@ class RequestQueues:
             call.error = answer
         else:
             call.answer = answer
-        call.is_done, call.request = True, None
+        call.is_done = True
+        call.request = None
         if call.operation != OPEN_SESSION:
             self._output.effects.append(call)
 

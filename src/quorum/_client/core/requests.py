@@ -26,14 +26,17 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
-WRITE, READ, WATCH, OPEN_SESSION = "write", "read", "watch", "open_session"
-"""The operations that `ClientRequest.fields` translates into messages.
+# The operations that `ClientRequest.fields` translates into messages. Any other operation, such as
+# "status", is sent under its own name, which `service` matches.
+WRITE = "write"
+READ = "read"
+WATCH = "watch"
+OPEN_SESSION = "open_session"
 
-Any other operation, such as "status", is sent under its own name, which `service` matches.
-"""
-
-UNTIMED_WRITE, RENEWAL, LONG_POLL = "untimed", "renewal", "poll"
-"""The values of `RemoteCall.kind` besides the operations, and the kinds of reads."""
+# The values of `RemoteCall.kind` besides the operations, and the kinds of reads.
+UNTIMED_WRITE = "untimed"
+RENEWAL = "renewal"
+LONG_POLL = "poll"
 
 _MUTATING_OPERATIONS: Final = (WRITE, "change", "transfer", "upgrade")
 _EXPENSIVE_OPERATIONS: Final = (READ, WATCH, "upgrade", "backup", "backup_part")
@@ -183,7 +186,8 @@ class ClientRequest:
 
     def count_in(self, throttle: Throttle[Any], now: float) -> None:
         """Take up room in a congestion window, through all attempts, until `count_out`."""
-        self.throttle, self._mark = throttle, throttle.begin_batch(now)
+        self.throttle = throttle
+        self._mark = throttle.begin_batch(now)
         throttle.in_flight += len(self.calls)
 
     def count_out(self, answered_at: float | None = None) -> None:

@@ -18,7 +18,8 @@ class ClientDriver(ABC):
     """Runs one core. A subclass reports each event to `_core`, and then calls `_advance`."""
 
     def __init__(self, core: ClientCore, clock: Callable[[], float]) -> None:
-        self._core, self._now = core, clock
+        self._core = core
+        self._now = clock
         self._new_calls: list[RemoteCall[Any]] = []
         """The calls of this turn of the event loop. They are submitted together."""
         self._timer_at = inf

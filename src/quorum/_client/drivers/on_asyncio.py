@@ -30,7 +30,8 @@ class _Protocol(asyncio.BufferedProtocol):
     transport: asyncio.Transport
 
     def __init__(self, connection: ClientConnection, on_writable: Callable[[], None]) -> None:
-        self.connection, self._on_writable = connection, on_writable
+        self.connection = connection
+        self._on_writable = on_writable
         self.on_data: Callable[[bytes], None] = self._handshake
         """Called with the bytes from the server, and with empty bytes when the connection ends."""
         self.handshake_done = asyncio.Event()

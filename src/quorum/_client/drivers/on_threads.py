@@ -41,7 +41,8 @@ class _Socket:
     """The socket of one connection, and its unsent bytes."""
 
     def __init__(self, connected: socket.socket, connection: ClientConnection) -> None:
-        self.socket, self.connection = connected, connection
+        self.socket = connected
+        self.connection = connection
         self.unsent = bytearray()
 
     def close(self) -> None:
@@ -129,7 +130,8 @@ class ThreadDriver(ClientDriver):
         A signal handler can raise between any two lines, so the old core may be inconsistent. Reads
         are sent again, and writes that were under way become `Indeterminate`.
         """
-        self._core, self._new_calls = self._new_core(), []
+        self._core = self._new_core()
+        self._new_calls = []
         for connection in list(self._sockets):
             self._disconnect(connection)
         for call in self._calls.values():
@@ -180,7 +182,8 @@ class ThreadDriver(ClientDriver):
             self._core.cancel(call)
         if self._reader_call is call:
             waiting = (other for other in self._calls.values() if not other.is_done)
-            self._reader_call, self._is_reader_asleep = next(waiting, None), False
+            self._reader_call = next(waiting, None)
+            self._is_reader_asleep = False
             if self._reader_call is not None:
                 _release(self._reader_call.waiter)
         if was_cancelled or (self._new_calls and not self._completed_calls):
@@ -201,7 +204,8 @@ class ThreadDriver(ClientDriver):
         with self._lock:
             if self._wakeup_sockets is None or self._reader_call in self._completed_calls:
                 return
-            wakeup, sockets = self._wakeup_sockets[0], self._sockets.values()
+            wakeup = self._wakeup_sockets[0]
+            sockets = self._sockets.values()
             to_read = [wakeup, *(sock.socket for sock in sockets)]
             to_write = [sock.socket for sock in sockets if sock.unsent]
             self._is_reader_asleep = True

@@ -32,7 +32,8 @@ class _Stream:
     """The stream of one connection, and its unsent bytes."""
 
     def __init__(self, stream: trio.abc.Stream, connection: ClientConnection) -> None:
-        self.stream, self.connection = stream, connection
+        self.stream = stream
+        self.connection = connection
         self.unsent = bytearray()
         self.scope = trio.CancelScope()
 
@@ -47,7 +48,8 @@ class TrioDriver(ClientDriver):
         self.nursery: trio.Nursery = nursery
         self._open_stream = open_stream
         self._streams: dict[ClientConnection, _Stream] = {}
-        self._has_new_calls, self._timer = Wakeup(), trio.CancelScope()
+        self._has_new_calls = Wakeup()
+        self._timer = trio.CancelScope()
         self._sender_count = 0
         self._has_sent_all = trio.lowlevel.ParkingLot()
         nursery.start_soon(self._run_submit_loop)

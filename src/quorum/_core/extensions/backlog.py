@@ -34,8 +34,11 @@ class Backlog:
             return 0
         applied = max(applied, log.first - 1)  # the machine may be restoring a snapshot
         if self._applied < log.first - 1 or self._commit <= applied:
-            self._applied, self._commit, self._payload_bytes = applied, applied, 0
+            self._applied = applied
+            self._commit = applied
+            self._payload_bytes = 0
         self._payload_bytes += log.size(self._commit + 1, commit + 1)
         self._payload_bytes -= log.size(self._applied + 1, applied + 1)
-        self._applied, self._commit = applied, commit
+        self._applied = applied
+        self._commit = commit
         return self._payload_bytes + ENTRY_BYTES * (commit - applied)

@@ -43,7 +43,8 @@ def latest(state: State) -> int:
 
 def start(state: State) -> None:
     """Start the clock of a new leader."""
-    state.clock_base, state.clock_origin = latest(state), state.now
+    state.clock_base = latest(state)
+    state.clock_origin = state.now
 
 
 def append_noop_if_idle(state: State) -> None:

@@ -41,7 +41,8 @@ def _review_member(state: State, name: NodeId, peer: Progress) -> None:
         state.effects.append(Report("member_behind", text))
     elif peer.lag_reason and not reason:
         state.effects.append(Report("member_caught_up", f"finds that {name} has caught up"))
-    peer.lag_reason, peer.expected_match = reason, state.commit
+    peer.lag_reason = reason
+    peer.expected_match = state.commit
 
 
 def _why_not_promoted(state: State, name: NodeId, peer: Progress) -> str:

@@ -22,7 +22,8 @@ from quorum._core.state import State
 
 def on_state_discarded(state: State) -> None:
     """Apply nothing more, and do not lead, until a snapshot arrives that is at least as new."""
-    state.needs_state, state.applied = True, 0
+    state.needs_state = True
+    state.applied = 0
     if state.role is not Role.FOLLOWER:
         become_follower(state, state.term, None, "it needs the state of another server")
 
@@ -48,7 +49,8 @@ def on_state_replaced(state: State) -> None:
     state.needs_state = False
     if state.diverged:
         comparison = state.comparison
-        comparison.repair_term, comparison.has_restarted = state.term, False
+        comparison.repair_term = state.term
+        comparison.has_restarted = False
         comparison.is_required = True
         reset_catch_up(state)
 
@@ -65,7 +67,8 @@ def restore_snapshot(state: State, mark: SnapshotMark) -> None:
         and log.term_at(mark.index) == mark.term
     ):
         log.compact(mark, 0)
-        state.commit, state.applying_index = max(state.commit, mark.index), mark.index
+        state.commit = max(state.commit, mark.index)
+        state.applying_index = mark.index
         state.unsnapshotted_bytes = 0
         on_state_replaced(state)
         state.effects += Trim(mark, log.first, log.base_term), Restore(mark)

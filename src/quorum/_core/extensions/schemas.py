@@ -55,7 +55,8 @@ def _set_member_schemas(state: State, schemas: dict[NodeId, bytes]) -> None:
         if name != state.id and data not in (b"", state.machine_schemas)
     }
     if others != state.member_schemas:
-        state.member_schemas, state.comparison.next_exchange_at = others, state.now
+        state.member_schemas = others
+        state.comparison.next_exchange_at = state.now
         if others:
             text = f"sees a release with other commands at {', '.join(sorted(others))}"
         else:

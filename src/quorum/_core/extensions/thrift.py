@@ -64,7 +64,9 @@ class ThriftyRounds:
 
     def begin_round(self, state: Leader, *, to_all: bool) -> None:
         """Set `deferred` for a new round."""
-        now, delay, after = state.now, state.config.commit_delay, state.config.tuning.thrifty_after
+        now = state.now
+        delay = state.config.commit_delay
+        after = state.config.tuning.thrifty_after
         is_quick = now - self.round_started_at < delay
         if is_quick:
             self.quick_rounds += 1
@@ -109,7 +111,8 @@ def _deferrable_followers(state: Leader) -> tuple[NodeId, ...]:
     as may be in flight, so it might never catch up. Neither is a follower whose callers have sent a
     request lately, or still wait for a commit, nor one that holds a lease: commits wait for it.
     """
-    members, peers = state.log.members, state.peers
+    members = state.log.members
+    peers = state.peers
     if members.joint or state.id not in members.voters:
         return ()
     voters = [

@@ -77,7 +77,8 @@ def _rejection_reason(state: State, message: AppendEntries | InstallSnapshot) ->
 
 def contradicts_commit(state: State, message: AppendEntries) -> bool:
     """Return whether the message differs from committed entries that are still in the log."""
-    log, entries = state.log, message.entries
+    log = state.log
+    entries = message.entries
     if log.term_at(message.previous_index) not in (None, message.previous_term):
         return True
     if entries.first > state.commit:
@@ -88,5 +89,6 @@ def contradicts_commit(state: State, message: AppendEntries) -> bool:
         and entries.terms[base - entries.first] != log.base_term
     ):
         return True
-    start, stop = max(entries.first, log.first), min(entries.last, state.commit) + 1
+    start = max(entries.first, log.first)
+    stop = min(entries.last, state.commit) + 1
     return start < stop and log.slice(start, stop) != entries.slice(start, stop)

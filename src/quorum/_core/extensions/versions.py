@@ -92,7 +92,8 @@ def why_outdated(state: State, name: NodeId) -> str:
     version enough, because commands and snapshots can require a newer library or newer types. So a
     learner with another release must report a digest, which shows how far it has applied the log.
     """
-    peer, row = state.peers[name], state.comparison.peer_digests.get(name)
+    peer = state.peers[name]
+    row = state.comparison.peer_digests.get(name)
     if not peer.release_index:
         return ""
     if peer.version == NO_VERSION:

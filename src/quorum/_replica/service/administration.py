@@ -24,7 +24,8 @@ class Administration:
     """Serves the operators of one server."""
 
     def __init__(self, server: Server, authorizer: Authorizer) -> None:
-        self._server, self._authorizer = server, authorizer
+        self._server = server
+        self._authorizer = authorizer
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
         self.awaiting_snapshot: set[Connection] = set()

@@ -18,7 +18,9 @@ class Answers:
     def __init__(
         self, number: int, send: Callable[[bytes], Awaitable[None]], meter: CallMeter
     ) -> None:
-        self._request_id, self._send, self._meter = number, send, meter
+        self._request_id = number
+        self._send = send
+        self._meter = meter
         self.clock = trio.lowlevel.current_clock().current_time
         self._started_at = self.clock()
         self.unsent: list[tuple[int, Any]] = []
@@ -55,5 +57,6 @@ class Answers:
         """Send the answers so far."""
         if self.unsent:
             part = protocol.pack(self._request_id, protocol.PART, self.unsent)
-            self.unsent, self._unsent_bytes = [], 0
+            self.unsent = []
+            self._unsent_bytes = 0
             await self._send(part)

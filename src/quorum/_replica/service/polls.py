@@ -164,8 +164,11 @@ class Polls:
         sent_rows: SentRows,
         reports: WorkReports,
     ) -> None:
-        self._watches, self._decode_query, self._read_barrier = watches, decode_query, read_barrier
-        self._sent_rows, self._reports = sent_rows, reports
+        self._watches = watches
+        self._decode_query = decode_query
+        self._read_barrier = read_barrier
+        self._sent_rows = sent_rows
+        self._reports = reports
         self._time_slices = TimeSlices()  # not those of reads, whose backlog would delay results
         self._clients: dict[Connection, _Client] = {}
         self._queries: WeakValueDictionary[tuple[bytes, str], Query] = WeakValueDictionary()
@@ -184,7 +187,9 @@ class Polls:
         if (client := self._clients.get(connection)) is None:
             client = self._clients[connection] = _Client(connection, connection.peer_host, nursery)
             nursery.start_soon(self._send_replies, client)
-        now, accepted, refusals = trio.current_time(), [], bytearray()
+        now = trio.current_time()
+        accepted = []
+        refusals = bytearray()
         for fields, size in requests:
             if tuple(map(type, fields)) not in _SHAPES or fields[0] in client.polls:
                 raise ProtocolError("it sent an invalid watch")
@@ -307,7 +312,8 @@ class Polls:
     def _take_replies(self, client: _Client) -> bytes:
         """Return the frames for as many queued polls as fit in one write, and one time slice."""
         clock = trio.lowlevel.current_clock().current_time
-        replies, ends_at = bytearray(), clock() + SLICE_SECONDS
+        replies = bytearray()
+        ends_at = clock() + SLICE_SECONDS
         while client.queue and len(replies) < BATCH_BYTES_MAX and clock() < ends_at:
             poll = client.queue.popleft()
             if client.polls.get(poll.number) is not poll:
@@ -344,7 +350,8 @@ class Polls:
 
     def _run(self, poll: _Poll) -> bytes | None:
         """Run the query for one poll. Raise `Postponed` if that may take long."""
-        runner, query = self._watches().runner, poll.query
+        runner = self._watches().runner
+        query = poll.query
         if poll.is_retry or query.host != poll.client.host:
             query = evolve(query, is_retry=poll.is_retry, host=poll.client.host)
         if runner.machine.in_thread or not has_state(runner.server):

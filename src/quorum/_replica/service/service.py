@@ -404,7 +404,8 @@ class Service:
     async def _answer_read(self, call: bytes, batch: _ReadBatch) -> bytes:
         """Return the answer to a query; a patch, if the client's base is known."""
         call, client_digest, location = _split_base(call)
-        query, read = self._decode_query(call, location), (batch.connection, call)
+        query = self._decode_query(call, location)
+        read = (batch.connection, call)
         query.is_retry = batch.is_retry
         refuse_if_diverged(self._server)
         self._check_memory()  # again, as one barrier can wake many readers at once
@@ -442,7 +443,8 @@ class Service:
     def _decode_query(self, call: bytes, location: str = "") -> Query:
         """Decode a client's query. If the client sent the rows' `location`, it returns `Rows`."""
         token, name, plain, schema, is_untyped = _decode_call(call)
-        caller, host = self._authorizer.caller_of(token), CLIENT_HOST.get()
+        caller = self._authorizer.caller_of(token)
+        host = CLIENT_HOST.get()
         if name == protocol.SHOW:
             return Query((), _show, (caller, host, plain.get("field")), {}, to_json)
         path, query = find_query(self._machine, name)

@@ -52,7 +52,9 @@ class ServiceHealth:
     def __init__(
         self, server: Server, links: Link, runner: QueryRunner | None, authorizer: Authorizer
     ) -> None:
-        self._server, self._links, self._authorizer = server, links, authorizer
+        self._server = server
+        self._links = links
+        self._authorizer = authorizer
         self._runner = runner
         """None if the server has no replicated object."""
         self.client_count = 0

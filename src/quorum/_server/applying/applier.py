@@ -128,11 +128,14 @@ class Applier:
         self.matches_index: bool = True
         """False while the state machine is being changed and so does not match `index`."""
         self._recorder = recorder
-        self._host, self._machine = host, host.machine
+        self._host = host
+        self._machine = host.machine
         self._is_threaded = host.thread is not None
         self._batching_scope: trio.CancelScope | None = None
-        self._wait_durable, self._on_unreadable_call = wait_durable, on_unreadable_call
-        self._is_caught_up, self._slow_apply_warnings = is_caught_up, WarningLimit()
+        self._wait_durable = wait_durable
+        self._on_unreadable_call = on_unreadable_call
+        self._is_caught_up = is_caught_up
+        self._slow_apply_warnings = WarningLimit()
         self.version: int = 1
         """The active version of the state machine (`StateMachine.version`) at `index`."""
         self._storage = storage
@@ -258,7 +261,8 @@ class Applier:
 
     def discard_state(self) -> None:
         """Hide the state from readers, because it may be wrong, until a `Restore` replaces it."""
-        self.has_state, self.index = False, 0
+        self.has_state = False
+        self.index = 0
         if self._recorder is not None:
             self._recorder.is_recording = False
         if self._digests is not None:
@@ -386,7 +390,8 @@ class Applier:
 
     def _record_applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Record that these entries are applied, and give the results to the waiting callers."""
-        self.index, self.matches_index = entries.last, True
+        self.index = entries.last
+        self.matches_index = True
         self._host.applied_bytes += sum(map(len, entries.payloads))
         self._snapshots.schedule.applied(len(results), self._apply_seconds)
         if self._apply_seconds and not self._is_threaded:
@@ -495,7 +500,8 @@ class Applier:
                 "before a command is proposed, or give the machine a thread (see "
                 "StateMachine.in_thread)"
             )
-        first, last = batch.first, batch.last
+        first = batch.first
+        last = batch.last
         log_event(
             WARNING, "slow_apply", text, seconds=seconds, first=first, last=last, commands=commands
         )
@@ -553,7 +559,9 @@ class Applier:
         self._pending.skipped(mark.index, mark.term)
         if not mark.members.joint:
             self._pending.configured(mark.index)
-        self.index, self.has_state, self.matches_index = mark.index, True, True
+        self.index = mark.index
+        self.has_state = True
+        self.matches_index = True
         if self._digests is not None:
             self._digests.restored(mark)
         if self._recorder is not None:

@@ -100,7 +100,8 @@ class DigestTaker:
         is_needed: Callable[[], bool],
     ) -> None:
         """With `every` above 0, also take a digest at each multiple of it, in the event loop."""
-        self._machine, self._host = host.machine, host
+        self._machine = host.machine
+        self._host = host
         self._read_digest = host.machine.state_digest
         self._offloader = offloader
         self._inbox = inbox
@@ -143,7 +144,8 @@ class DigestTaker:
 
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Note a run that the state machine has applied."""
-        self._index, self._stamp = entries.last, entries.stamps[-1]
+        self._index = entries.last
+        self._stamp = entries.stamps[-1]
         self._is_requested_by_leader = entries.payloads[-1] == COMPARE
         if entries.kinds.strip(_STATE_PRESERVING_KINDS):
             self._has_state_changed = True
@@ -158,7 +160,9 @@ class DigestTaker:
     def restored(self, mark: SnapshotMark) -> None:
         """Note a snapshot that the state machine has restored."""
         self._index = self._start_index = mark.index
-        self._stamp, self._results_checksum, self._next_period_stamp = mark.stamp, 0, inf
+        self._stamp = mark.stamp
+        self._results_checksum = 0
+        self._next_period_stamp = inf
         self._has_state_changed = True
 
     def position(self) -> Digest:
@@ -248,7 +252,9 @@ class DigestTaker:
     async def _compute(self) -> None:
         nursery = self._nursery
         assert nursery is not None, "`start` comes first"
-        self._last_digest, self._has_state_changed, self._last_finished_at = None, False, inf
+        self._last_digest = None
+        self._has_state_changed = False
+        self._last_finished_at = inf
         self._digest_scope = trio.CancelScope()
         read, hash_of = (
             (self.snapshot_check.read, _hash_with_snapshot_flag)
@@ -256,7 +262,8 @@ class DigestTaker:
             else (_digest_of, _hash)
         )
         machine = self._machine
-        started_at, cpu_started_at = perf_counter(), thread_time()
+        started_at = perf_counter()
+        cpu_started_at = thread_time()
         try:
             digest = evolve(self.position(), format=self.encoding())
             finish = partial(self._finish, self._digest_scope, digest, started_at)
@@ -300,10 +307,12 @@ class DigestTaker:
             self._cost_seconds = max(perf_counter() - started_at, OFFLOADED_COST_MIN)
 
     def _report(self, digest: Digest, hashed: bytes) -> None:
-        state, snapshot_flag = hashed[:DIGEST_BYTES], hashed[DIGEST_BYTES:]
+        state = hashed[:DIGEST_BYTES]
+        snapshot_flag = hashed[DIGEST_BYTES:]
         if self.snapshot_check is not None and snapshot_flag:
             self.snapshot_check.record_outcome(can_be_saved=bool(snapshot_flag[0]))
-        self._last_finished_at, self._last_error = trio.current_time(), ""
+        self._last_finished_at = trio.current_time()
+        self._last_error = ""
         self._last_digest = evolve(digest, state=state)
         self._inbox.put(Digested(self._last_digest, describe_environment()))
         if self.on_digest is not None:

@@ -261,7 +261,8 @@ class MachineHost:
 
     async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
         """Freeze a view of an on-disk state machine; return its index and an opener function."""
-        machine, directory = self._on_disk, self.directory
+        machine = self._on_disk
+        directory = self.directory
         assert machine is not None
         assert directory is not None
 
@@ -312,7 +313,8 @@ class _ExportedSnapshot:
     """A `StoredSnapshot` that an on-disk state machine has opened. It has one reader at a time."""
 
     def __init__(self, file: BinaryIO) -> None:
-        self._file, self.size = file, file.seek(0, os.SEEK_END)
+        self._file = file
+        self.size = file.seek(0, os.SEEK_END)
 
     async def read(self, offset: int, size: int) -> bytes:
         try:

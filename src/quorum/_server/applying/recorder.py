@@ -73,7 +73,8 @@ class Recorder:
         """The divergence, while this server has diverged or is tied."""
         self.is_recording: bool = False
         """False until the replay is verified. Until then the old record must not be overwritten."""
-        self._digests, self._core = digests, core
+        self._digests = digests
+        self._core = core
         self._server_id = core.identity.server_id
         self._digest_deferred = trio.Event()
         self._storage = storage
@@ -84,7 +85,8 @@ class Recorder:
         self._last_change_index = 0
         """The last entry that may have changed the state."""
         self._term: Term = 0
-        self._budget_bytes, self._last_refill_stamp = BUDGET_BYTES_MAX, 0
+        self._budget_bytes = BUDGET_BYTES_MAX
+        self._last_refill_stamp = 0
         self._last_call_index = 0
         """The last entry that may have run the application's code."""
         self._entries_since_sync = 0
@@ -101,7 +103,9 @@ class Recorder:
         """Note that a snapshot has replaced the state."""
         self._snapshot_checksums.clear()
         self._snapshot_checksums.append(self._digests.position())
-        self._state_digest, self._last_change_index, self._term = None, 0, mark.term
+        self._state_digest = None
+        self._last_change_index = 0
+        self._term = mark.term
 
     async def begin(self, last_led_term: Term = 0) -> None:
         """Replace the old record, and start recording. Call this once the state is trusted."""
@@ -116,7 +120,8 @@ class Recorder:
         """Write the whole record durably."""
         if not self.is_recording:
             return
-        code, progress = self.code, self._pack_progress(last_led_term)
+        code = self.code
+        progress = self._pack_progress(last_led_term)
         record = pack_record(
             progress,
             self._server_id,

@@ -39,7 +39,8 @@ class SnapshotSchedule:
 
     def __init__(self, inbox: Inbox, stagger_rank: Callable[[], int]) -> None:
         """`stagger_rank` returns how many servers take their snapshots before this one."""
-        self._inbox, self._stagger_rank = inbox, stagger_rank
+        self._inbox = inbox
+        self._stagger_rank = stagger_rank
         self._replay_seconds = 0.0
         self._snapshot_seconds = 0.0
         self._started_at: float | None = None
@@ -55,20 +56,23 @@ class SnapshotSchedule:
 
     def begun(self) -> None:
         """Note that a snapshot of all applied entries is being taken, for whatever reason."""
-        self._replay_seconds, self._started_at = 0.0, trio.current_time()
+        self._replay_seconds = 0.0
+        self._started_at = trio.current_time()
 
     def ended(self, *, is_saved: bool) -> None:
         """Note that the snapshot has finished. If it was not saved, the core retries it."""
         if is_saved and self._started_at is not None:
             self._snapshot_seconds = trio.current_time() - self._started_at
-        self._started_at, self._is_requested = None, False
+        self._started_at = None
+        self._is_requested = False
         # Enough entries came during the snapshot, and no more may follow.
         if is_saved and self._is_due():
             self._due.set()
 
     def restored(self, seconds: float) -> None:
         """Note a restore. Its duration is the estimate for the next snapshot."""
-        self._replay_seconds, self._snapshot_seconds = 0.0, seconds
+        self._replay_seconds = 0.0
+        self._snapshot_seconds = seconds
 
     async def run(self) -> None:
         """Request each snapshot when it is this server's turn, until cancelled."""

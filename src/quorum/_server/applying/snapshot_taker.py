@@ -82,7 +82,8 @@ class SnapshotTaker:
         stagger_rank: Callable[[], int] = lambda: 0,
         wait_for_trims: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> None:
-        self._host, self._machine = host, host.machine
+        self._host = host
+        self._machine = host.machine
         self._storage = storage
         self._wait_for_trims = wait_for_trims
         self._offloader = offloader
@@ -127,7 +128,8 @@ class SnapshotTaker:
         self._closed = True
         for waiter in (*self._current_waiters, *self._next_waiters):
             waiter.fail(error())
-        self._current_waiters, self._next_waiters = [], []
+        self._current_waiters = []
+        self._next_waiters = []
 
     async def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""
@@ -222,7 +224,9 @@ class SnapshotTaker:
         except SnapshotFailed as error:
             await self._fail(mark, error)
             return
-        self._backoff_seconds, self._retry_at, self.why_not_saved = RETRY_SECONDS_MIN, -inf, ""
+        self._backoff_seconds = RETRY_SECONDS_MIN
+        self._retry_at = -inf
+        self.why_not_saved = ""
         self.schedule.ended(is_saved=True)
         self._counters.snapshots_taken += 1
         keep_tail = self.compact_through_index is None and not self._storage.is_full

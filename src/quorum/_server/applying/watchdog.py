@@ -63,5 +63,6 @@ def _log_stack(server: str, thread: int) -> None:
             "%(server)s has been in one call for about %(seconds)d s. If it does not return, see "
             '"A server is stuck" in the runbook. Most recent call last:\n%(stack)s'
         )
-        seconds, stack = STUCK_CHECKS * CHECK_SECONDS, "".join(format_stack(frame)).rstrip()
+        seconds = STUCK_CHECKS * CHECK_SECONDS
+        stack = "".join(format_stack(frame)).rstrip()
         log_event(WARNING, "stuck", text, server=server, seconds=seconds, stack=stack)

@@ -58,7 +58,8 @@ async def save_state(loop: Loop, stored_mark: SnapshotMark) -> None:
 
     If that fails, the next start is the same as after a crash, so the error is only logged.
     """
-    recorder, statistics = loop.recorder, loop.core.statistics()
+    recorder = loop.recorder
+    statistics = loop.core.statistics()
     if recorder is None or not recorder.is_recording or loop.failure or statistics.stalled:
         return
     if loop.core.is_diverged:

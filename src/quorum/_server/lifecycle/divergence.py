@@ -103,6 +103,7 @@ async def _copy_state(loop: Loop) -> tuple[SnapshotMark, StoredSnapshot]:
     if host.directory is not None:
         return await loop.export()
     async with loop.applier.paused():
-        mark, read = loop.core.mark_at(loop.applier.index), partial(snapshot_bytes, host.machine)
+        mark = loop.core.mark_at(loop.applier.index)
+        read = partial(snapshot_bytes, host.machine)
         data = await (host.call(read) if host.thread else trio.to_thread.run_sync(read))
     return mark, MemorySnapshot(data)

@@ -65,7 +65,8 @@ def begin_recovery(
         cluster_id=recovered_id(old_id, index),
         server_ids=(),
     )
-    term, kinds = stored.term + TERM_INCREMENT, bytes([Kind.MEMBERS])
+    term = stored.term + TERM_INCREMENT
+    kinds = bytes([Kind.MEMBERS])
     entry = Entries(log.last_index + 1, (term,), (log.last_stamp,), kinds, (new.to_bytes(),))
     return Persist(0, term, None, entry)
 
@@ -131,7 +132,8 @@ async def _has_state_outside_log(host: MachineHost, storage: Storage, stored: Re
 
 async def _adopt_state(id: NodeId, host: MachineHost, applier: Applier, stored: Recovered) -> None:
     """Continue from the state machine's own state, plus any log entries that follow on from it."""
-    index, entries = host.index, stored.entries
+    index = host.index
+    entries = stored.entries
     log = Log(stored.mark, entries, stored.base_term)
     if entries.first <= index + 1 <= entries.last:
         await applier.resume(evolve(stored.mark, index=index))

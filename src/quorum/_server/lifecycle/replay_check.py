@@ -98,7 +98,8 @@ async def stop_without_leader(loop: Loop) -> None:
     timeout = NO_LEADER_TIMEOUTS * loop.config.election_timeout
     while True:
         await loop.state_discarded.wait()
-        loop.state_discarded, last_leader_contact = trio.Event(), trio.current_time()
+        loop.state_discarded = trio.Event()
+        last_leader_contact = trio.current_time()
         while not loop.applier.has_state:
             if loop.role_state.leader is not None:
                 last_leader_contact = trio.current_time()
@@ -116,8 +117,10 @@ async def _replay_and_compare(loop: Loop, recovered: Recovered, record: AppliedR
     assert loop.recorder is not None
     if loop.core.is_diverged:
         return ""
-    start, applied = recovered.mark.index, applied_index_of(record, recovered)
-    verified_index, checksum_offsets = start, set[int]()
+    start = recovered.mark.index
+    applied = applied_index_of(record, recovered)
+    verified_index = start
+    checksum_offsets = set[int]()
     for recorded in record.digests:
         if not start <= recorded.index <= applied:
             continue
@@ -125,13 +128,15 @@ async def _replay_and_compare(loop: Loop, recovered: Recovered, record: AppliedR
         if recorded.index > start and (state := await _comparable_state(loop, recorded)):
             if state != recorded.state:
                 return _describe_divergence(verified_index, recorded.index, "another state")
-            verified_index, checksum_offsets = recorded.index, set()
+            verified_index = recorded.index
+            checksum_offsets = set()
         # The recorded sum of results and ours may have begun at different snapshots. So they need
         # not be equal, but their difference must be the same at each digest.
         checksum_offsets.add((recorded.results - loop.digests.position().results) % 2**64)
     if len(checksum_offsets) > 1:
         return _describe_divergence(verified_index, applied, "other results")
-    code, former = loop.recorder.code, _former_release(record)
+    code = loop.recorder.code
+    former = _former_release(record)
     if former and code.follows_library_version:
         return ""
     if record.code != code.identity and _has_unverified_commands(

@@ -49,7 +49,9 @@ async def upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
 
 
 async def _attempt_upgrade(loop: Loop, version: int, *, is_bootstrap: bool) -> None:
-    pending, machine, dry_run_index = loop.pending, loop.host.machine, None
+    pending = loop.pending
+    machine = loop.host.machine
+    dry_run_index = None
     if dry_run := machine.prepare_dry_run(version):
         await pending.upgrade(version, NO_DRY_RUN, is_bootstrap=is_bootstrap).wait()
         dry_run_index = loop.applier.index

@@ -98,7 +98,8 @@ class ClockVote:
 
     def repeat_if_outdated(self, worker: str, clock: float, cluster_time: float) -> None:
         """Begin again if a new copy contradicts a vote that may be from before an outage."""
-        own_offset, is_new = clock - cluster_time, worker not in self.reported | self.counted
+        own_offset = clock - cluster_time
+        is_new = worker not in self.reported | self.counted
         if (
             is_new
             and self._is_complete(cluster_time)
@@ -116,7 +117,8 @@ class ClockVote:
     def _begin_vote(self, worker: str, offset: float, cluster_time: float) -> None:
         """Open a new vote on the time, with this worker's clock offset as its first report."""
         self.number += 1
-        self.began, self.reported = cluster_time, {worker: offset}
+        self.began = cluster_time
+        self.reported = {worker: offset}
 
     def _is_complete(self, cluster_time: float) -> bool:
         """Return whether the vote is over: sooner if most of the last voters have reported."""
@@ -130,7 +132,9 @@ class ClockVote:
         for worker, offset in self.reported.items():
             by_machine[machine_of(worker)].append(offset)
         self.offset = self._median([self._median(offsets) for offsets in by_machine.values()])
-        self.counted, self.reported, self.is_in_doubt = self.reported, {}, False
+        self.counted = self.reported
+        self.reported = {}
+        self.is_in_doubt = False
 
     def _median(self, offsets: list[float]) -> float:
         """Return the median. Of two middle values, choose the clock that has jumped less."""

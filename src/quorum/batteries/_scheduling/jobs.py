@@ -175,7 +175,8 @@ def _module_of(job: Any) -> str:
     path = namespace.get("__file__") or getattr(namespace.get("__loader__"), "path", None)
     if job.__module__ not in SCRIPT_MODULES or path is None:
         return str(job.__module__)
-    file, package = Path(path), namespace.get("__package__")
+    file = Path(path)
+    package = namespace.get("__package__")
     if not package and file.stem == "__main__":  # Python was given a directory or a zip file
         package = file.absolute().parent.stem
     return f"{package}.{file.stem}" if package else file.stem
@@ -226,7 +227,8 @@ async def _stop(scheduler: Scheduler) -> None:
 
     Nested blocks end one by one, and none knows whether the others will. So their jobs go on.
     """
-    (since, until), now = scheduler.shutdown, trio.current_time()
+    (since, until) = scheduler.shutdown
+    now = trio.current_time()
     shutdown_at = since if now < until else now
     for other in _in_same_process(scheduler):
         other.shutdown = shutdown_at, inf
@@ -240,7 +242,8 @@ def _stopping_at_exit(scheduler: Scheduler) -> Iterator[None]:
     The exit closes the client, which would interrupt the run. But `atexit` calls its functions in
     the reverse order of their registration, so this one comes first.
     """
-    trio_token, process = trio.lowlevel.current_trio_token(), os.getpid()
+    trio_token = trio.lowlevel.current_trio_token()
+    process = os.getpid()
 
     def stop() -> None:
         if os.getpid() == process:  # a forked process has no trio thread

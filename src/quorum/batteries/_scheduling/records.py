@@ -55,7 +55,8 @@ class JobRecord:
 
     def needs_plan(self, worker: str, now: datetime) -> bool:
         """Return True if this worker must compute the next due time. Else the stored one holds."""
-        due, schedule = self.status.next_due, self.workers[worker]
+        due = self.status.next_due
+        schedule = self.workers[worker]
         if due is None or (due <= now and self.is_settled(due)):
             return True
         seconds_set_back = (self.planned_at - now).total_seconds() if self.planned_at else 0.0

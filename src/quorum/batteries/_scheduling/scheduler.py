@@ -71,9 +71,12 @@ class Scheduler:
     def __init__(
         self, worker: Worker, settings: JobSettings, job: Callable[[Run], Awaitable[object]]
     ) -> None:
-        self.worker, self.name = worker, settings.name
-        self._schedules, self._timetable = worker.schedules, settings.timetable
-        self._settings, self._job = settings, job
+        self.worker = worker
+        self.name = settings.name
+        self._schedules = worker.schedules
+        self._timetable = settings.timetable
+        self._settings = settings
+        self._job = job
         self._run_lock = trio.Semaphore(1)
         """Is held from before a claim until after the last command of its run."""
         self._is_stopping = False
@@ -97,14 +100,16 @@ class Scheduler:
 
     async def step(self) -> None:
         """Do what the record asks for, or wait until it changes or the job is due."""
-        worker, changed = self.worker, self.worker.next_change(self.name)
+        worker = self.worker
+        changed = self.worker.next_change(self.name)
         record = await self._schedules.read(Schedules.record, self.name)
         now = await worker.now()
         if not record or worker.id not in record.workers:
             schedule = self._timetable.text
             await self._schedules.do(Schedules.add_worker, self.name, worker.id, schedule)
             return
-        run, due = record.unfinished_run, record.status.next_due
+        run = record.unfinished_run
+        due = record.status.next_due
         if record.needs_plan(worker.id, now):
             await self._store_next_due(record, now)
         elif run and run.token != self._awaited_token and worker.is_locked(self.name):
@@ -118,7 +123,8 @@ class Scheduler:
             await _wait(changed, pause)
 
     async def _store_next_due(self, record: JobRecord, now: datetime) -> None:
-        schedule, stored = self._timetable.text, record.status.next_due
+        schedule = self._timetable.text
+        stored = record.status.next_due
         after = record.last_handled_due_time(now) or now
         if schedule != record.status.schedule and stored and stored > now:
             after = max(after, now)  # the past times of a changed schedule were not missed
@@ -137,7 +143,8 @@ class Scheduler:
 
     def _claim_delay(self, record: JobRecord) -> float:
         """Return the seconds for which this worker leaves a run to the others."""
-        worker_id, last = self.worker.id, record.status.last_run
+        worker_id = self.worker.id
+        last = record.status.last_run
         rank = record.rank(worker_id)
         has_just_succeeded = last and (last.copy, last.outcome) == (
             self.worker.process_name,
@@ -152,7 +159,9 @@ class Scheduler:
 
     async def _claim_and_run(self, record: JobRecord, now: datetime) -> float:
         """Return the seconds until another claim is worth trying."""
-        timetable, worker, ttl = self._timetable, self.worker, self._settings.ttl
+        timetable = self._timetable
+        worker = self.worker
+        ttl = self._settings.ttl
         due = stored = record.status.next_due or now
         if (now - due).total_seconds() > CATCH_UP_SECONDS and timetable.following(due) <= now:
             due = timetable.last_at_or_before(now)
@@ -207,7 +216,8 @@ class Scheduler:
 
     async def _supervise(self, run: RunStatus, token: Token, attempt: trio.CancelScope) -> None:
         """Call the job, and record its end. Its timeout and an operator can cancel the attempt."""
-        started_at, error = trio.current_time(), None
+        started_at = trio.current_time()
+        error = None
         try:
             async with background_tasks() as nursery:
                 nursery.start_soon(self._end_at_timeout, run, started_at, attempt)

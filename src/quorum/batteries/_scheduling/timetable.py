@@ -51,7 +51,8 @@ class Timetable(ABC):
         With other rules for the time zone, its 04:00 may be our 03:00. It stands for the nearest of
         our own times, or else the job would run again an hour later.
         """
-        before, after = self.last_at_or_before(due), self.first_after(due)
+        before = self.last_at_or_before(due)
+        after = self.first_after(due)
         return self.first_after(after) if after - due < due - before else after
 
     def local(self, due: datetime) -> datetime:

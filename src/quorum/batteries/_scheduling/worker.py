@@ -59,7 +59,8 @@ class Worker:
         self._clock_base = 0.0
         """This machine's clock minus trio's, when it was last set."""
         self._next_check_in = -inf
-        self._check_in_lock, self._watch_lock = trio.Lock(), trio.Lock()
+        self._check_in_lock = trio.Lock()
+        self._watch_lock = trio.Lock()
         self._has_warned = False
 
     def next_change(self, name: str) -> trio.Event:
@@ -85,7 +86,8 @@ class Worker:
             while True:
                 clock = await self.clock()
                 if abs(clock - trio.current_time() - self._clock_base) > JUMP_SECONDS:
-                    self._clock_base, self._next_check_in = clock - trio.current_time(), -inf
+                    self._clock_base = clock - trio.current_time()
+                    self._next_check_in = -inf
                     self._wake_all()
                 if trio.current_time() < self._next_check_in:
                     return datetime.fromtimestamp(clock + self._clock_correction, UTC)
@@ -119,7 +121,8 @@ class Worker:
     async def _watch_records(self) -> None:
         async for vote, revisions in self.schedules.watch(Schedules.revisions):
             if vote != self._vote_number:
-                self._vote_number, self._next_check_in = vote, -inf
+                self._vote_number = vote
+                self._next_check_in = -inf
             for name in list(self._changes):
                 if revisions.get(name) != self._revisions.get(name):
                     self._changes.pop(name).set()
@@ -141,7 +144,8 @@ class Worker:
                         "servers run, and that all have this release: %(error)s"
                     )
                     log_event(WARNING, "schedules_unreachable", text, error=str(error))
-                self._has_warned, self._next_check_in = True, -inf
+                self._has_warned = True
+                self._next_check_in = -inf
                 self._wake_all()
                 is_outage = isinstance(error, Indeterminate | Unavailable)
                 await trio.sleep(RETRY_SECONDS if is_outage else POLL_SECONDS)

@@ -130,7 +130,8 @@ class Settings:
 
     def fixed(self, other: Settings) -> tuple[str, ...]:
         """Return the names of the changed settings that need a restart."""
-        mine, theirs = self.config, other.config
+        mine = self.config
+        theirs = other.config
         names = [
             field.name
             for field in fields(AgentConfig)

@@ -63,7 +63,8 @@ async def _start_http(
     dns_address: tuple[str, int] | None,
     nursery: trio.Nursery,
 ) -> None:
-    config, http = settings.config, settings.http_settings
+    config = settings.config
+    http = settings.http_settings
     site = Site(
         agent,
         agent.name,

@@ -160,7 +160,8 @@ async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
         file: The file to import, or '-' for standard input.
 
     """
-    entries, written = _parse_export(file), 0
+    entries = _parse_export(file)
+    written = 0
     async with via.connect() as client:
         for some in _batches(entries):
             try:

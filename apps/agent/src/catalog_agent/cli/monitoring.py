@@ -27,8 +27,12 @@ from quorumkit import reason_of
 PAUSE_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 2.0
 """The shortest and the longest time between two screens."""
-ENTER, LEAVE, CLEAR = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l", "\x1b[H\x1b[J"
-"""Switch to the terminal's alternate screen and back; clear it."""
+ENTER = "\x1b[?1049h\x1b[?25l"
+"""Switches to the terminal's alternate screen."""
+LEAVE = "\x1b[?25h\x1b[?1049l"
+"""Switches back to the normal screen."""
+CLEAR = "\x1b[H\x1b[J"
+"""Clears the screen."""
 
 
 async def history(
@@ -60,10 +64,8 @@ async def history(
     async with via.connect(AgentRegistry, filtered=True) as client:
         if at:
             reply = await client.query(options, History.instances_at, parse_time(at), service)
-            found, columns = (
-                to_json(reply.value),
-                ("service", "id", "node", "address", "port", "status"),
-            )
+            found = to_json(reply.value)
+            columns = ("service", "id", "node", "address", "port", "status")
             via.show(found, Table(columns, _cells(found, *columns)))
             return
         found_events = await client.query(
@@ -123,7 +125,8 @@ async def _load_next(client: catalog.Catalog, overview: dict[str, Any]) -> dict[
 
 async def _load_own_registry(client: catalog.Catalog) -> dict[str, Any]:
     """Return what each registry can tell, whichever parts it has."""
-    info, health = await client.call(AgentStatus.info), None
+    info = await client.call(AgentStatus.info)
+    health = None
     with trio.move_on_after(WAIT_SECONDS), suppress(catalog.QuorumError):  # it needs a permission
         health = await client.call(Operator.health, stale=True)
     servers = health.servers if health else ()
@@ -163,7 +166,8 @@ def _custom_registry_view(overview: dict[str, Any]) -> tuple[str, list[list[str]
     problems = {server["name"]: server["problem"] for server in overview["servers"]}
     members = [member | {"problem": problems.get(member["name"])} for member in overview["members"]]
     members.sort(key=lambda member: (member["health"] == "alive", member["role"] != "server"))
-    columns, listed = ("name", "address", "health", "role", "problem"), summary(overview["tables"])
+    columns = ("name", "address", "health", "role", "problem")
+    listed = summary(overview["tables"])
     raft = _leader(overview) if overview["knows_leader"] else "the leader is not known here"
     return raft, [
         table(("NODE", "ADDRESS", "HEALTH", "ROLE", "PROBLEM"), _cells(members, *columns)),

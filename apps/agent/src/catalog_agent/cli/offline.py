@@ -20,7 +20,8 @@ from catalog_agent.demo.run import Options, run
 from catalog_agent.exit_status import USAGE, Failure
 from quorumkit import read_text_file
 
-AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
+AUTHORITY_DAYS = 3650
+CERTIFICATE_DAYS = 365
 
 tls = App(name="tls", help="Create certificates.")
 

@@ -33,7 +33,8 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
             found = tuple(server.member for datacenter in known for server in datacenter.servers)
             versions = {}
         else:
-            found, versions = await client.members(), await load_versions(client)
+            found = await client.members()
+            versions = await load_versions(client)
     values = [plain.member(member) | {"version": versions.get(member.name)} for member in found]
     header = ("name", "address", "role", "datacenter", "health", "version")
     rows = [[value[column] or "-" for column in header] for value in values]
@@ -44,7 +45,8 @@ async def datacenters(*, via: Local = LOCAL) -> None:
     """List the data centres with their round-trip times."""
     async with via.connect() as client:
         known = await client.call(Wan.datacenters)
-    values, rows = [], []
+    values = []
+    rows = []
     for datacenter in known:
         alive = sum(server.member.health is MemberHealth.ALIVE for server in datacenter.servers)
         count = len(datacenter.servers)
@@ -112,7 +114,8 @@ async def info(*, via: Anywhere = ANYWHERE) -> None:
     """Show the agent's role, term, leader, indexes and peers."""
     async with via.connect() as client:
         found = await client.info()
-    width, lines = max(map(len, found)), []
+    width = max(map(len, found))
+    lines = []
     for name, value in found.items():
         if isinstance(value, dict):
             text = ", ".join(f"{key} ({there})" for key, there in value.items()) or "-"

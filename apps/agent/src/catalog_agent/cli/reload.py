@@ -29,7 +29,8 @@ class Configured:
     def __init__(self, agent: catalog.Agent, settings: Settings) -> None:
         self._agent = agent
         self._access = agent.node.access
-        self._settings, self._secret = settings, settings.config.read_secret()
+        self._settings = settings
+        self._secret = settings.config.read_secret()
         self._pending = {service.id: "" for service in settings.services}
         """The last error of each service that is not registered yet."""
         self._turn = trio.Lock()
@@ -77,7 +78,8 @@ class Configured:
 
         """
         async with self._turn:
-            old, lines = self._settings, []
+            old = self._settings
+            lines = []
             if new.config.read_secret() != self._secret:
                 lines.append("needs a restart: the changed secret")
             if expires := self._agent.renew_certificates():

@@ -168,13 +168,16 @@ async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update
     async def read(after: int | None) -> catalog.Reply[Any]:
         return await client.call(reads[kind], options=catalog.ReadOptions(after=after))
 
-    reply, shown, first = await read(None), None, True
+    reply = await read(None)
+    shown = None
+    first = True
     while True:
         if first or reply.value != shown:
             lines = () if first else (_with_timestamp(f"{kind} have changed"),)
             value = {"kind": kind, "index": reply.index, kind: _to_json(kind, reply.value)}
             yield Update(value, lines, *_table(kind, reply.value), first=first)
-        shown, first = reply.value, False
+        shown = reply.value
+        first = False
         reply = await _next_change(read, reply.index)
 
 

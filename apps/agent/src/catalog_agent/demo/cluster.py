@@ -157,7 +157,8 @@ class Cluster:
 
     def announce_page(self, agent: AgentProcess) -> None:
         """Show the address of the web UI of an agent that will not be killed."""
-        self.scene.agent, self.scene.page = agent.address, f"http://{agent.http}/ui/"
+        self.scene.agent = agent.address
+        self.scene.page = f"http://{agent.http}/ui/"
         self.scene.tell(f"web page: {self.scene.page}")
 
     async def wait_edge(self) -> None:
@@ -199,7 +200,8 @@ class Cluster:
     async def _plan(self) -> None:
         joins: list[str] = []  # each joins those before it; later they remember each other
         for local_name in (*(f"s{number + 1}" for number in range(self.size)), *self.client_names):
-            name, server = local_name, local_name not in self.client_names
+            name = local_name
+            server = local_name not in self.client_names
             address = free_address()
             arguments = ["agent", "--name", name, "--bind", address, *joins]
             arguments += ["--cluster", self.name]

@@ -59,7 +59,8 @@ class Counts:
             response = await http.post("http://words/count", content=text, headers=headers)
             answer = response.raise_for_status().json()
         except (httpx.HTTPError, ValueError) as error:
-            self.failed, self.why = self.failed + 1, self.why or repr(error)
+            self.failed = self.failed + 1
+            self.why = self.why or repr(error)
             return
         if expected.items() <= answer.items():
             self.calls += 1

@@ -47,9 +47,13 @@ class ConsumerMonitor:
         """Note one line."""
         report = self.report
         self.dropped |= self.sees.difference(said["providers"])
-        report.providers, report.ejected = tuple(said["providers"]), tuple(said["ejected"])
-        report.calls, report.wrong, report.failed = said["calls"], said["wrong"], said["failed"]
-        report.reserve, report.why = tuple(said["reserve"]), said["why"]
+        report.providers = tuple(said["providers"])
+        report.ejected = tuple(said["ejected"])
+        report.calls = said["calls"]
+        report.wrong = said["wrong"]
+        report.failed = said["failed"]
+        report.reserve = tuple(said["reserve"])
+        report.why = said["why"]
         report.errors |= said["errors"]
         if self._last is None:
             self._last = (now, report.calls)
@@ -87,8 +91,10 @@ class ConsumerMonitor:
             blameless: providers that were never killed, so no call to them may have failed.
 
         """
-        report, summary = self.report, scene.summary
-        summary.consumer_calls, summary.consumer_errors = report.calls, sum(report.errors.values())
+        report = self.report
+        summary = scene.summary
+        summary.consumer_calls = report.calls
+        summary.consumer_errors = sum(report.errors.values())
         summary.failed_calls = report.failed
         blamed = sorted(set(report.errors) & blameless)
         scene.check(report.wrong == 0, f"{report.wrong} answers of providers were wrong")

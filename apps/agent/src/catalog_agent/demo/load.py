@@ -86,7 +86,8 @@ class Writer:
 
     async def run(self) -> None:
         """Write until `stopping` is set; set `stopped` at the end."""
-        turn, number = self.first, 0
+        turn = self.first
+        number = 0
         while not self.stopping:
             addresses = self.agents()
             try:

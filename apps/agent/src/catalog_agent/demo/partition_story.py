@@ -37,7 +37,8 @@ class PartitionStory:
 
     async def play(self) -> None:
         """Start the agents, split the network, change both sides, and heal the network."""
-        scene, summary = self.scene, self.scene.summary
+        scene = self.scene
+        summary = self.scene.summary
         async with AsyncExitStack() as stack:
             await self._start(stack)
             for name in self._agents:
@@ -67,7 +68,9 @@ class PartitionStory:
 
     async def _start(self, stack: AsyncExitStack) -> None:
         relay = Relay(self.nursery, dict.fromkeys(permutations(SIDES, 2), self._link))
-        cluster, addresses, joins = f"demo-{os.getpid()}", dict[str, str](), list[str]()
+        cluster = f"demo-{os.getpid()}"
+        addresses = dict[str, str]()
+        joins = list[str]()
         for side, other in permutations(SIDES, 2):
             for name in SIDES[side]:
                 bind = addresses[name] = free_address()

@@ -119,7 +119,8 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
             f"ok: both sides kept working, and agreed after {summary.agreed_after_s:.2f} s",
         ]
     elif summary.ok:
-        count, seconds = summary.acknowledged_writes, summary.seconds
+        count = summary.acknowledged_writes
+        seconds = summary.seconds
         lines = ["", f"ok: {count:,} writes acknowledged, none lost, in {seconds:.0f} s"]
         lines.append(f"    {summary.failed_calls} of {summary.consumer_calls:,} calls failed")
         lines += [
@@ -145,7 +146,8 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
 def _summarize(options: Options, scene: Scene, interruption: signal.Signals | None) -> int:
     summary = scene.summary
     if not options.partition:
-        summary.datacenters, summary.servers = options.datacenters, options.servers
+        summary.datacenters = options.datacenters
+        summary.servers = options.servers
     summary.seconds = scene.elapsed
     summary.acknowledged_writes = scene.acknowledged
     summary.ok = not summary.failed

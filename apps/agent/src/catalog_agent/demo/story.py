@@ -74,7 +74,8 @@ class Story:
     # Startup.
 
     async def _start_cluster(self) -> None:
-        scene, cluster = self.scene, self.cluster
+        scene = self.scene
+        cluster = self.cluster
         with trio.move_on_after(START_SECONDS):
             await cluster.start()
             self.nursery.start_soon(cluster.supervisor.watch)
@@ -93,7 +94,8 @@ class Story:
         raise Failure(f"no {what} within {START_SECONDS:.0f} s of the start")
 
     async def _start_services(self) -> None:
-        scene, cluster = self.scene, self.cluster
+        scene = self.scene
+        cluster = self.cluster
         app = cluster.clients["app"]
         for number, agent in enumerate([app, app, cluster.edge, cluster.edge], 1):
             self._start_provider(f"words-{number}", agent)
@@ -119,7 +121,8 @@ class Story:
         self.providers[name] = (agent, child)
 
     async def _run_load(self) -> None:
-        scene, ledger = self.scene, self.ledger
+        scene = self.scene
+        ledger = self.ledger
         scene.ledgers["writers"] = ledger
         names = [f"w{number}" for number in range(WRITERS)]
         self.writers = start_writers(self.nursery, names, ledger, self.cluster.addresses)
@@ -168,7 +171,8 @@ class Story:
         scene.summary.provider_removed_s = await self._wait_removed({name}, RECOVER_SECONDS)
 
     async def _kill_node(self) -> None:
-        scene, edge = self.scene, self.cluster.edge
+        scene = self.scene
+        edge = self.cluster.edge
         colocated = {
             name for name, (at, child) in self.providers.items() if at is edge and child.alive
         }
@@ -205,7 +209,8 @@ class Story:
     # Restart and final checks.
 
     async def _restart(self) -> None:
-        scene, old = self.scene, self.old_leader
+        scene = self.scene
+        old = self.old_leader
         target = max(state.commit for state in scene.servers.values())
         had = scene.servers[old.name].applied
         scene.tell(
@@ -236,7 +241,8 @@ class Story:
         await self._check_writes()
 
     async def _check_writes(self) -> None:
-        scene, old = self.scene, self.old_leader
+        scene = self.scene
+        old = self.old_leader
         written = self.ledger.acknowledged
         other = next(server for server in self.cluster.servers.values() if server is not old)
         lost = await count_lost(written, other.address)

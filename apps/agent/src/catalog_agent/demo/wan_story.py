@@ -121,7 +121,8 @@ class WanStory:
         raise Failure(f"the data centres did not come together within {START_SECONDS:.0f} s")
 
     async def _start_services(self) -> None:
-        scene, here = self.scene, self.places[0]
+        scene = self.scene
+        here = self.places[0]
         for place in self.places:
             for number in range(1, PROVIDERS + 1):
                 await place.offer(number)
@@ -153,7 +154,8 @@ class WanStory:
     # Failures.
 
     async def _kill_providers(self) -> None:
-        scene, monitor = self.scene, self.monitor
+        scene = self.scene
+        monitor = self.monitor
         here, nearest, *_ = self.places
         scene.tell(f"SIGKILL to {', '.join(here.providers)}, all of {here.name}", "kill")
         here.kill_providers()
@@ -183,7 +185,8 @@ class WanStory:
         )
 
     async def _restart_providers(self) -> None:
-        scene, here = self.scene, self.places[0]
+        scene = self.scene
+        here = self.places[0]
         scene.tell(f"{', '.join(here.providers)} start again")
         for number in range(1, PROVIDERS + 1):
             await here.offer(number)
@@ -251,7 +254,8 @@ class WanStory:
     # The verdict.
 
     async def _check(self) -> None:
-        scene, here = self.scene, self.places[0]
+        scene = self.scene
+        here = self.places[0]
         await self._wait_for_more_calls("after the cut")
         for place in self.places:
             await stop_writers(place.writers)

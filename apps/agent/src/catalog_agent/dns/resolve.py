@@ -310,7 +310,8 @@ def _node_endpoint(view: NodeView) -> Endpoint:
 
 def _instance_endpoint(instance: Instance) -> Endpoint:
     own = bool(instance.service.address) and instance.service.address != instance.node.address
-    weights, status = instance.service.weights, instance.status
+    weights = instance.service.weights
+    status = instance.status
     weight = weights.warning if status is Status.WARNING else weights.passing
     if status is Status.CRITICAL:  # a prepared query ignores the check; Consul does the same
         weight = 0

@@ -177,7 +177,8 @@ class DnsServer:
         return encoded
 
     def _question(self, query: dns.message.Message) -> Question:
-        name, kind = query.question[0].name, RdataType(query.question[0].rdtype)
+        name = query.question[0].name
+        kind = RdataType(query.question[0].rdtype)
         meaning, datacenter = parse_name(_labels(name), domains=self._domains)
         domain = next((zone for zone in self._zones if name.is_subdomain(zone)), None)
         zone = self._zones[domain or next(iter(self._zones))]
@@ -200,7 +201,9 @@ class DnsServer:
         self, question: Question, found: Found | Rcode | None, client: str, *, aliases: int = 0
     ) -> Message:
         """Return the response for a result of `_look_up`; `aliases` led to this question."""
-        query, meaning, kind = question.query, question.meaning, question.kind
+        query = question.query
+        meaning = question.meaning
+        kind = question.kind
         recursion = bool(self._settings.recursors)
         if isinstance(found, Rcode):
             return response(query, code=found, recursion=recursion)
@@ -209,7 +212,8 @@ class DnsServer:
         ):
             with self._upstreams.waiting_for(self._settings.recursors):
                 return await self._forward(query)
-        name, start = query.question[0].name, question.zone.start(serial=int(time.time()))
+        name = query.question[0].name
+        start = question.zone.start(serial=int(time.time()))
         own = name.canonicalize().to_wire()
         assert own is not None, "without a file the name is returned"
         selection = () if found is None else found.selection(client)
@@ -231,7 +235,8 @@ class DnsServer:
 
     async def _find(self, question: Question, client: str) -> Found | None:
         """Find records, and give up as soon as no server can answer."""
-        meaning, datacenter = question.meaning, question.datacenter
+        meaning = question.meaning
+        datacenter = question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
         # A prepared query may fail over to another data centre, so each counts as an upstream.
         upstream = datacenter.lower() if remote else isinstance(meaning, QueryName) and meaning

@@ -22,7 +22,9 @@ class DnsAccess:
     is_remote = False
 
     def __init__(self, node: RunningNode) -> None:
-        self.nursery, self.random, self.servers = node.nursery, node.random, node.servers
+        self.nursery = node.nursery
+        self.random = node.random
+        self.servers = node.servers
         self._node = node
         self._warned = False
 

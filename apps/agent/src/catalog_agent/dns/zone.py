@@ -25,8 +25,12 @@ PRIORITY: Final = 1
 """Priority of all SRV records: clients choose by weight."""
 SERVERS_MAX: Final = 3
 """Name servers in an NS response; Consul's number."""
-REFRESH, RETRY, EXPIRE, MINIMUM = 3600, 600, 86400, 0
-"""Fields of the SOA record, in seconds; MINIMUM is how long a negative response may be cached."""
+REFRESH = 3600
+"""This and the next three are the times of the SOA record, in seconds."""
+RETRY = 600
+EXPIRE = 86400
+MINIMUM = 0
+"""How long a negative response may be cached."""
 TEXT_BYTES_MAX: Final = 255
 NODE_CHARS_MAX: Final = 100
 """Length of a node's name in the target of a record: the domain must fit behind it."""

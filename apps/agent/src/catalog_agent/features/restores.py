@@ -195,7 +195,8 @@ def _merge_lock_indexes(new: Keys, old: Keys) -> None:
         used = highest if present is None or not present.lock_index else present.lock_index
         if used >= entry.lock_index > 0:
             new.entries.put(key, evolve_unchecked(entry, lock_index=used + 1))
-    new.tombstones, floor = Table(), Tombstone(now().index, highest)
+    new.tombstones = Table()
+    floor = Tombstone(now().index, highest)
     for name in ("swept", "lost"):
         new.floors.put(name, floor)
 

@@ -70,7 +70,8 @@ async def tokens(call: HttpRequest) -> Response:
         raise HttpError(400, f"can only filter by one of {', '.join(FILTERS)}")
     found, headers = await read(call, Tokens.tokens)
     if given:
-        kind, wanted = given[0], call.text(given[0])
+        kind = given[0]
+        wanted = call.text(given[0])
         found = tuple(token for token in found if _matches_filter(token, kind, wanted))
     names = await policy_names(call)
     names |= {role.id: role.name for role in (await call.catalog.read(Tokens.roles)).value}
@@ -128,7 +129,8 @@ async def create_token(call: HttpRequest) -> Response:
 
 async def update_token(call: HttpRequest) -> Response:
     """Replace the description and the links of a token."""
-    accessor, fields = id_of(call), await read_fields(call)
+    accessor = id_of(call)
+    fields = await read_fields(call)
     old = (await call.catalog.read(Tokens.inspect, accessor)).token
     secret = fields.text("SecretID")
     if old.secret == HIDDEN:  # the caller may only read tokens; the servers will say so
@@ -141,7 +143,8 @@ async def update_token(call: HttpRequest) -> Response:
 async def clone(call: HttpRequest) -> Response:
     """Create a token with the links of another one."""
     resolved = await call.catalog.read(Tokens.inspect, id_of(call))
-    old, existing = resolved.token, _names(resolved)
+    old = resolved.token
+    existing = _names(resolved)
     new = evolve(
         old,
         policies=[policy_id for policy_id in old.policies if policy_id in existing],
@@ -171,7 +174,8 @@ def _with_links(base: Token, fields: Fields) -> Token:
 
 def _expiry(fields: Fields) -> float | None:
     """Return when a new token expires, in seconds since the epoch."""
-    ttl, until = fields.duration("ExpirationTTL"), fields.text("ExpirationTime")
+    ttl = fields.duration("ExpirationTTL")
+    until = fields.text("ExpirationTime")
     if until:
         if ttl:
             raise HttpError(400, "give ExpirationTTL or ExpirationTime, not both")
@@ -238,7 +242,8 @@ async def authorize(call: HttpRequest) -> Response:
 
 
 def _parse_permission(fields: Fields) -> tuple[str, Access, str]:
-    resource, known = fields.text("Resource"), sorted((*NAMED, *UNNAMED))
+    resource = fields.text("Resource")
+    known = sorted((*NAMED, *UNNAMED))
     if resource not in known:
         raise HttpError(400, f"{resource!r:.300} is not a resource; there are: {', '.join(known)}")
     return resource, Access(fields.text("Access")), fields.text("Segment")

@@ -127,7 +127,8 @@ async def _set_maintenance(call: HttpRequest, service_id: str) -> Response:
     enable = call.text("enable")
     if not enable:
         raise HttpError(400, "Missing value for enable")
-    wanted, reason = parse_bool(enable, what="enable"), call.text("reason")
+    wanted = parse_bool(enable, what="enable")
+    reason = call.text("reason")
     await call.catalog.maintain(service_id, enable=wanted, reason=reason)
     return Response()
 

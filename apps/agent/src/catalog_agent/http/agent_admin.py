@@ -81,7 +81,8 @@ def _member(member: Member) -> dict[str, Any]:
 async def self_(call: HttpRequest) -> Response:
     """Return the agent's settings, its statistics, and itself as a member."""
     details = await call.catalog.call(AgentStatus.inspect)
-    info, me = details.info, details.member
+    info = details.info
+    me = details.member
     address = f"tcp://{info.address}"
     return call.json(
         {
@@ -143,7 +144,8 @@ def _statistics(info: AgentInfo, leader: str) -> dict[str, Any]:
 
 async def join(call: HttpRequest) -> Response:
     """Join an agent's cluster; `?wan`: the WAN pool of a server of another data centre."""
-    address, wan = call.name("address", missing="Missing address"), call.flag("wan")
+    address = call.name("address", missing="Missing address")
+    wan = call.flag("wan")
     if address.count(":") != 1 and "]:" not in address:  # it has no port
         address = format_address((address.strip("[]"), PORT_WAN if wan else PORT))
     await call.catalog.call(Wan.join if wan else Membership.join_gossip, (address,))

@@ -212,7 +212,8 @@ async def read_bytes(
         HttpError: it is larger than `limit` bytes, or did not arrive within `seconds`.
 
     """
-    body, announced = bytearray(), int(call.header(b"content-length") or 0)
+    body = bytearray()
+    announced = int(call.header(b"content-length") or 0)
     with nullcontext() if call.scope.get(ARRIVED) else trio.move_on_after(seconds):
         while len(body) <= limit and announced <= limit:
             message = await call.receive()
@@ -253,7 +254,8 @@ async def _read_json(call: HttpRequest) -> Any:
 
 def _depth(value: Any) -> int:
     """Return the number of levels of objects and lists, without recursion."""
-    depth, level = 0, [value]
+    depth = 0
+    level = [value]
     while level and depth <= DEPTH_MAX:
         depth += 1
         level = [

@@ -58,7 +58,8 @@ async def register(call: HttpRequest) -> Response:
     fields = await read_fields(call)
     call = _with_body_datacenter(call, fields)
     fields.only(field_names.REGISTRATION)
-    name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
+    name = fields.text("Node")
+    skip = fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
         raise HttpError(400, "Must provide node and address")
     new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
@@ -87,7 +88,8 @@ async def deregister(call: HttpRequest) -> Response:
     name = checked_name(fields.text("Node"))
     if not name:
         raise HttpError(400, "Must provide node")
-    service_id, check_id = fields.text("ServiceID"), fields.text("CheckID")
+    service_id = fields.text("ServiceID")
+    check_id = fields.text("CheckID")
     if service_id:
         await call.catalog.do(Services.deregister_service, name, checked_name(service_id))
     elif check_id:
@@ -112,7 +114,8 @@ async def datacenters(call: HttpRequest) -> Response:
 
 async def nodes(call: HttpRequest) -> Response:
     """Return all nodes."""
-    passes, meta = filter_of(call, NODE_FIELDS), call.options.node_meta
+    passes = filter_of(call, NODE_FIELDS)
+    meta = call.options.node_meta
     reply = await read_nodes(call, instances=False, near=near_of(call), node_meta=meta)
 
     def listed(view: NodeView) -> Json | bytes:
@@ -132,7 +135,8 @@ def _node_with_agent(row: Node) -> Json:
 
 async def services(call: HttpRequest) -> Response:
     """Return the names of all services, each with the tags of its instances."""
-    passes, meta = filter_of(call, CATALOG_SERVICE_FIELDS), call.options.node_meta
+    passes = filter_of(call, CATALOG_SERVICE_FIELDS)
+    meta = call.options.node_meta
     if passes is None:
         reply = await call.catalog.call(
             Lookups.services, options_of(call), node_meta=meta, replication=call.options.replication
@@ -192,7 +196,8 @@ async def _node_with_services(call: HttpRequest, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
     name = await _resolve_node_name(call, call.name("node", missing="Missing node name"))
     reply = await read_node(call, name)
-    view, headers = reply.value, headers_of(call, reply)
+    view = reply.value
+    headers = headers_of(call, reply)
     if view is None:
         return call.json(None if by_id else {"Node": None, "Services": []}, headers=headers)
     described, found = node_services(view)

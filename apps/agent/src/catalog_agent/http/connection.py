@@ -190,7 +190,8 @@ class Connection:
 
     async def _receive(self) -> Message:
         """Return the next part of the body. After the last one, wait until the client is gone."""
-        request, parser = self._request, self._parser
+        request = self._request
+        parser = self._parser
         if self._body_read:
             while not parser.requests and parser.error is None:
                 if not await self._read():
@@ -201,9 +202,11 @@ class Connection:
             await self._write(STATUS_LINES[100] + b"\r\n\r\n")
         while not request.body and not request.complete:
             if not await self._read():
-                self._finished, request.keep_alive = True, False
+                self._finished = True
+                request.keep_alive = False
                 return {"type": "http.disconnect"}
-        body, self._body_read = b"".join(request.body), request.complete
+        body = b"".join(request.body)
+        self._body_read = request.complete
         request.body.clear()
         return {"type": "http.request", "body": body, "more_body": not request.complete}
 
@@ -215,7 +218,8 @@ class Connection:
             await self._start_response(message["status"], message.get("headers", ()))
             return
         head, self._head = self._head, b""
-        body, more = message.get("body", b""), message.get("more_body", False)
+        body = message.get("body", b"")
+        more = message.get("more_body", False)
         if self._request.method == "HEAD":
             body = b""
         elif self._chunked:
@@ -234,7 +238,8 @@ class Connection:
 
     async def _skip_body(self) -> None:
         """Drop the rest of a short body, so that the connection can be used again."""
-        request, size = self._request, 0
+        request = self._request
+        size = 0
         with trio.move_on_after(REST_SECONDS):
             while not request.complete and size <= REST_BYTES_MAX and await self._read():
                 size += sum(map(len, request.body))

@@ -42,7 +42,8 @@ def parse_duration(value: object, *, what: str = "duration") -> float:
     if not isinstance(value, str) or not 0 < len(value) <= TEXT_CHARS_MAX:
         raise ValueError(f"{what}: invalid duration {str(value)[:TEXT_CHARS_MAX]!r}")
     sign, text = (-1.0, value[1:]) if value[0] == "-" else (1.0, value.removeprefix("+"))
-    seconds, at = 0.0, 0
+    seconds = 0.0
+    at = 0
     while at < len(text):
         part = PART.match(text, at)
         if part is None:

@@ -33,7 +33,8 @@ async def fire(call: HttpRequest) -> Response:
 
 async def listing(call: HttpRequest) -> Response:
     """Return the latest events, the oldest first; the index is derived from the last one."""
-    options, name = call.options, call.text("name")
+    options = call.options
+    name = call.text("name")
     wait = max(options.wait, INTERVAL_SECONDS_MIN)
     found = await call.catalog.call(UserEvents.list, name)
     with trio.move_on_after(wait):

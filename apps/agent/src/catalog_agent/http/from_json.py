@@ -111,7 +111,8 @@ def service_of(fields: Fields) -> Service:
 
 def _port(fields: Fields) -> int:
     """Return the port: of a service with several ports, the default one."""
-    port, ports = fields.number("Port"), fields.objects("Ports")
+    port = fields.number("Port")
+    ports = fields.objects("Ports")
     if not ports:
         return port
     names = [entry.text("Name") for entry in ports]
@@ -139,7 +140,8 @@ def is_check(fields: Fields) -> bool:
 
 def _weights(fields: Fields) -> Weights:
     weights = fields.object("Weights")
-    passing, warning = weights.number("Passing", 1), weights.number("Warning", 1)
+    passing = weights.number("Passing", 1)
+    warning = weights.number("Warning", 1)
     if passing == warning == 0:
         return Weights()  # Consul's Go client always sends the field, with zeros for "not set"
     if passing < 1:
@@ -302,7 +304,8 @@ def _failover(fields: Fields) -> Failover:
     """Return the failover; `Targets` are another way to write a list of data centres."""
     fields.only(field_names.FAILOVER)
     datacenters = fields.texts("Datacenters")
-    nearest, targets = fields.number("NearestN"), fields.objects("Targets")
+    nearest = fields.number("NearestN")
+    targets = fields.objects("Targets")
     if targets and (nearest or datacenters):
         raise HttpError(400, "Targets cannot be populated with NearestN or Datacenters")
     for target in targets:

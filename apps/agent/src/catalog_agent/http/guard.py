@@ -101,8 +101,10 @@ class Guard:
 
     def _admit(self, scope: Scope) -> Reserve | None:
         """Count a request; return the reserve that lets it pass a limit, if it needs one."""
-        client, now = CALLER_ADDRESS.get(), trio.current_time()
-        method, path = scope["method"], scope["path"]
+        client = CALLER_ADDRESS.get()
+        now = trio.current_time()
+        method = scope["method"]
+        path = scope["path"]
         limit = self._reads if method in READS else self._writes
         try:
             limit.admit(client, now=now, urgent=path.startswith(HEARTBEATS))
@@ -115,11 +117,13 @@ class Guard:
 
     def _observing_send(self, scope: Scope, reserve: Reserve | None, send: Send) -> Send:
         """Return a function that sends the response, and shows it to the reserves for locks."""
-        client, status = CALLER_ADDRESS.get(), 0
+        client = CALLER_ADDRESS.get()
+        status = 0
 
         async def noting(message: Message) -> None:
             nonlocal status
-            status, body = message.get("status", status), message.get("body")
+            status = message.get("status", status)
+            body = message.get("body")
             if body is not None:
                 if reserve is not None:
                     reserve.note_response(status, body)

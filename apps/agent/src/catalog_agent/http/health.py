@@ -25,7 +25,8 @@ STATES: Final = {"any": None} | {status.value: status for status in Status}
 
 async def service(call: HttpRequest) -> Response:
     """Return the instances of a service with their nodes and checks; `?passing`: the healthy."""
-    passing, passes = call.flag("passing"), filter_of(call, HEALTH_ENTRY_FIELDS)
+    passing = call.flag("passing")
+    passes = filter_of(call, HEALTH_ENTRY_FIELDS)
     return await respond_list(
         call,
         await lookup(call),

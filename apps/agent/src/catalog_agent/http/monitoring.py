@@ -66,11 +66,13 @@ async def instances(call: HttpRequest) -> Response:
 
     `?service=`, `?search=` and `?filter=` select them; `X-Total-Count` says how many match.
     """
-    passes, search = filter_of(call, HEALTH_ENTRY_FIELDS), call.text("search").lower()
+    passes = filter_of(call, HEALTH_ENTRY_FIELDS)
+    search = call.text("search").lower()
     limit = call.number("limit") or LIMIT_DEFAULT
     if name := call.text("service"):
         view = await read_instances(call, checked_name(name))
-        candidates, headers = view.value.instances, headers_of(call, view)
+        candidates = view.value.instances
+        headers = headers_of(call, view)
     else:
         nodes = await read_nodes(call)
         candidates = tuple(instance for node in nodes.value for instance in node.instances)

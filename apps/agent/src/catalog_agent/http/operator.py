@@ -17,8 +17,10 @@ from catalog_agent.http.registry import headers_of, read_nodes, succeeds
 from catalog_agent.http.responses import Response
 
 SERF_STATUS: Final = {"alive": "alive", "lost": "failed", "left": "left"}
-CONTACT_SECONDS, TRAILING_LOGS = 0.2, 250
-"""Consul's default thresholds. They have no effect here, because Raft judges the health."""
+CONTACT_SECONDS = 0.2
+"""Consul's default threshold. It has no effect here, because Raft judges the health."""
+TRAILING_LOGS = 250
+"""Consul's default threshold, which has no effect either."""
 MESH_KINDS: Final = (
     "api-gateway",
     "connect-proxy",
@@ -54,7 +56,8 @@ async def raft_configuration(call: HttpRequest) -> Response:
 
 async def remove_peer(call: HttpRequest) -> Response:
     """Remove a server from Raft's configuration, by its name or address."""
-    name, address = call.text("id"), call.text("address")
+    name = call.text("id")
+    address = call.text("address")
     if bool(name) == bool(address):
         raise HttpError(400, "Must specify either ?id or ?address of the server, and not both")
     report = await call.catalog.call(Operator.peers)
@@ -125,10 +128,12 @@ async def set_rules(call: HttpRequest) -> Response:
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature")
-    contact, trailing = fields.duration("LastContactThreshold"), fields.number("MaxTrailingLogs", 0)
+    contact = fields.duration("LastContactThreshold")
+    trailing = fields.number("MaxTrailingLogs", 0)
     if trailing < 0:
         raise HttpError(400, "MaxTrailingLogs must not be negative")
-    usual, now = AutopilotConfig(), (await call.catalog.call(Operator.autopilot_config)).config
+    usual = AutopilotConfig()
+    now = (await call.catalog.call(Operator.autopilot_config)).config
     if (contact or CONTACT_SECONDS, trailing or TRAILING_LOGS) != (CONTACT_SECONDS, TRAILING_LOGS):
         log.warning(
             "http: LastContactThreshold and MaxTrailingLogs are ignored, because the health of a "
@@ -173,7 +178,8 @@ async def usage(call: HttpRequest) -> Response:
     """Return the numbers of nodes, services and instances."""
     await call.catalog.call(AgentStatus.inspect_cluster)
     reply = await read_nodes(call)
-    views, headers = reply.value, headers_of(call, reply)
+    views = reply.value
+    headers = headers_of(call, reply)
     found = [instance.service for view in views for instance in view.instances]
     native = [
         service for service in found if '"Native":true' in service.extensions.get("Connect", "")

@@ -65,7 +65,9 @@ def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str])
 
     """
     params = {name: values[-1] for name, values in query.items()}
-    consistent, stale, cached = ("consistent" in params, "stale" in params, "cached" in params)
+    consistent = "consistent" in params
+    stale = "stale" in params
+    cached = "cached" in params
     if consistent and stale:
         raise ValueError("Cannot specify ?stale with ?consistent, conflicting semantics.")
     if consistent and cached:

@@ -78,7 +78,8 @@ class Parser:
 
     def on_message_begin(self) -> None:
         """Start a request."""
-        self._request, self._head_bytes = Incoming(), 0
+        self._request = Incoming()
+        self._head_bytes = 0
 
     def on_url(self, part: bytes) -> None:
         """Receive a chunk of the request target."""
@@ -95,8 +96,10 @@ class Parser:
 
     def on_headers_complete(self) -> None:
         """Accept the request, or stop the parser."""
-        request, parser = self._request, self._parser
-        request.method, request.version = parser.get_method().decode(), parser.get_http_version()
+        request = self._request
+        parser = self._parser
+        request.method = parser.get_method().decode()
+        request.version = parser.get_http_version()
         request.keep_alive = request.version == "1.1" and parser.should_keep_alive()
         self.error = self._check(request)
         if self.error is not None:

@@ -71,7 +71,8 @@ async def execute(call: HttpRequest) -> Response:
         near=checked_name(call.options.near or ""),
         address=plain_host(client[0]) if client else "",
     )
-    result, headers = reply.value, headers_of(call, reply, of_instances=True)
+    result = reply.value
+    headers = headers_of(call, reply, of_instances=True)
     if result is None:
         raise HttpError(404, "Query not found")
     service = result.query.service

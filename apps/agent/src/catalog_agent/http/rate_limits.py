@@ -20,7 +20,8 @@ DOUBTS_MAX: Final = 10
 """A reserve ends after this many of its requests in a row have not found a lock."""
 RESERVED_PATHS_MAX: Final = 65_536
 """If there are more, the path that was not used for the longest time loses its reserve."""
-KEYS, RENEWALS = "/v1/kv/", "/v1/session/renew/"
+KEYS = "/v1/kv/"
+RENEWALS = "/v1/session/renew/"
 HEARTBEATS: Final = (RENEWALS, "/v1/agent/check/pass/", "/v1/agent/check/update/")
 """The load of other clients must not end sessions or make services critical."""
 

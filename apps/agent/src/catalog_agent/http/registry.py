@@ -141,7 +141,8 @@ async def respond_once(
 ) -> Response:
     """Return the JSON that `make` has made of a reply, for this request or for an equal one."""
     # A tuple has no weak references; equal blocking queries share the reply around it.
-    key, source = call.options.variant + call.scope["path"], reply.value
+    key = call.options.variant + call.scope["path"]
+    source = reply.value
     body = await call.site.encodings.body(key, source if has(type(source)) else reply, make)
     if reply.partial and body == b"[]":
         raise HttpError(500, "this agent knows only a part of the result, of which nothing matches")

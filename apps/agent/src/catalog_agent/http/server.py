@@ -82,7 +82,8 @@ class HttpServer:
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
             # Load balancers open and close connections all the time, to check the port.
             closed = isinstance(error.__cause__, ssl.SSLEOFError | ConnectionError)
-            level, why = logging.DEBUG if closed else logging.INFO, error.__cause__ or "too slow"
+            level = logging.DEBUG if closed else logging.INFO
+            why = error.__cause__ or "too slow"
             log.log(level, "https: the handshake with %s failed: %s", client, why)
         except Exception:  # one connection must not end the others
             log.exception("http: a connection failed because of a bug")

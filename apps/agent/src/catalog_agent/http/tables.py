@@ -27,7 +27,8 @@ async def rows(call: HttpRequest) -> Response:
 
     `where=FIELD=VALUE` selects rows by one of their fields.
     """
-    name, options = call.part("name", missing="Missing table name"), call.options
+    name = call.part("name", missing="Missing table name")
+    options = call.options
     field, _, value = call.text("where").partition("=")
     try:
         found, index = await read_rows(

@@ -371,7 +371,8 @@ def coordinate(row: Coordinate) -> Json:
 
 def prepared_query(query: PreparedQuery) -> Json:
     """Return the definition of a prepared query; what it does not set is `null`, as in Consul."""
-    of, template = query.service, query.template
+    of = query.service
+    template = query.template
     return {
         "ID": query.id,
         "Name": query.name,

@@ -108,7 +108,8 @@ def _errors(steps: list[Step], outcome: Outcome, invalid: Mapping[int, str]) -> 
         # Consul looks at lock delays first, and then tries no operation.
         if part.ok or (delayed and part.code != LOCK_DELAYED and at not in invalid):
             continue
-        step, text = steps[at], invalid.get(at, part.detail)
+        step = steps[at]
+        text = invalid.get(at, part.detail)
         if part.code == UNKNOWN_KEY and isinstance(step, ReadKey):
             text = f'key "{step.key}" doesn\'t exist'  # Consul's words
         found.append({"OpIndex": at, "What": text})
@@ -167,7 +168,8 @@ def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
 
 
 def _kv_step(verb: str, fields: Fields) -> Step | None:
-    key, flags = fields.text("Key"), fields.number("Flags")
+    key = fields.text("Key")
+    flags = fields.number("Flags")
     match verb:
         case "set":
             return PutKey(key, _value(fields), flags=flags)
@@ -220,7 +222,8 @@ def _node_step(
 ) -> Step | None:
     inner = fields.object("Node")
     inner.only(field_names.NODE)
-    name, node_id = inner.text("Node"), inner.text("ID")
+    name = inner.text("Node")
+    node_id = inner.text("ID")
     if not name:
         if node_id not in names:
             raise HttpError(400, f"node with ID {node_id!r} doesn't exist")
@@ -243,7 +246,8 @@ def _node_step(
 
 
 def _service_step(verb: str, fields: Fields) -> Step | None:
-    node, inner = fields.text("Node"), fields.object("Service")
+    node = fields.text("Node")
+    inner = fields.object("Service")
     service_id = inner.text("ID") or inner.text("Service")
     index = inner.number("ModifyIndex")
     match verb:
@@ -263,7 +267,8 @@ def _service_step(verb: str, fields: Fields) -> Step | None:
 
 def _check_step(verb: str, fields: Fields) -> Step | None:
     inner = fields.object("Check")
-    node, check_id = inner.text("Node"), inner.text("CheckID")
+    node = inner.text("Node")
+    check_id = inner.text("CheckID")
     index = inner.number("ModifyIndex")
     match verb:
         case "get":

@@ -119,7 +119,8 @@ class UserEvents:
             return False
         if not event.service:
             return True
-        service, tag = Pattern(event.service), Pattern(event.tag)
+        service = Pattern(event.service)
+        tag = Pattern(event.tag)
         return any(
             service.found_in(local.name) and (not event.tag or any(map(tag.found_in, local.tags)))
             for local in self._services().values()

@@ -20,17 +20,22 @@ CLOCK_STEP_SECONDS: Final = 2.0
 
 async def record_leaders(server: RunningServer, wall_clock: Callable[[], float]) -> None:
     """Record this server whenever it leads, until cancelled."""
-    raft, recorded, recorded_offset = server.raft, (0, Leader("", (), ())), inf
+    raft = server.raft
+    recorded = (0, Leader("", (), ()))
+    recorded_offset = inf
 
     async def record() -> float:
         nonlocal recorded, recorded_offset
-        members, now = raft.statistics().members, wall_clock()
-        term, leader = raft.term, Leader(raft.name, members.voters, members.learners)
+        members = raft.statistics().members
+        now = wall_clock()
+        term = raft.term
+        leader = Leader(raft.name, members.voters, members.learners)
         offset = now - trio.current_time()
         if (term, leader) != recorded or abs(offset - recorded_offset) > CLOCK_STEP_SECONDS:
             with suppress(ValueError):  # another server lacks the history
                 await server.servers.do(History.record_leader, leader, round(now * 1000))
-                recorded, recorded_offset = (term, leader), offset
+                recorded = (term, leader)
+                recorded_offset = offset
         return POLL_SECONDS
 
     await server.while_leading(record, wait_change=trio.sleep_forever)

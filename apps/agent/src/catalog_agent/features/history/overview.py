@@ -27,7 +27,9 @@ class Overviews:
     """Describes the data centre: nodes, services, and the problems that need attention."""
 
     def __init__(self, node: RunningNode, view: GossipView) -> None:
-        self._node, self._view, self._calls = node, view, ServerCalls(node)
+        self._node = node
+        self._view = view
+        self._calls = ServerCalls(node)
         self._own: ServerOverview | None = None
 
     @offered(any_datacenter=True)
@@ -37,7 +39,8 @@ class Overviews:
     ) -> OverviewReport:
         """Return the overview, blocking up to `wait` seconds while it is at `last_version`."""
         version, _, index = last_version.partition(".")
-        report, wait = None, min(wait, WAIT_SECONDS_MAX)
+        report = None
+        wait = min(wait, WAIT_SECONDS_MAX)
         if index == self._index:
             with self._view.until_change(EVERYTHING):
                 report = await self.without_gossip(caller, version, wait)
@@ -81,14 +84,17 @@ class Overviews:
         return failing_first(evolve(report, version=version, services=tuple(services.values())))
 
     def _report_from_gossip(self, caller: Caller) -> OverviewReport:
-        node, nodes, problems = self._node, [], []
+        node = self._node
+        nodes = []
+        problems = []
         for name, member in node.agents.known.items():
             if caller.may_read("node", name):
                 own = member_problems(name, member.health)
                 if name == node.name:
                     own += certificate_problems(node.certificates, name)
                 status = worst(problem.status for problem in own)
-                (host, port), health = member.address, member.health.value
+                (host, port) = member.address
+                health = member.health.value
                 nodes.append(NodeSummary(name, host, "client", health, status, None, (), port))
                 problems += own
         return OverviewReport(

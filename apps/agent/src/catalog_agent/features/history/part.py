@@ -149,7 +149,9 @@ class History:
             raise ValueError(
                 f"the history of instances begins at {begin.isoformat()}; choose a later time"
             )
-        services, may_read, lower = registry().services, caller().may_read, service.lower()
+        services = registry().services
+        may_read = caller().may_read
+        lower = service.lower()
         table = services.instance_rows
         rows = table.where("lower_name", lower) if lower else table.scan()
         found: dict[tuple[str, str, str], PastInstance | None] = {
@@ -173,7 +175,10 @@ class History:
     @needs()
     def locks(self) -> tuple[LockHolder, ...]:
         """Return all held locks, sorted by key."""
-        whole, may_read, head, found = registry(), caller().may_read, self.heads.get(""), []
+        whole = registry()
+        may_read = caller().may_read
+        head = self.heads.get("")
+        found = []
         for session in whole.sessions.rows.scan().values():
             timer = whole.sessions.timers.by_name.get(session.id)
             ends = None
@@ -195,7 +200,8 @@ class History:
     @quorum.command
     def record_leader(self, leader: Leader, time_ms: int) -> None:
         """Record an election, or a change of the Raft configuration or of the leader's clock."""
-        old, term = self.heads.get(""), quorum.current_call().term
+        old = self.heads.get("")
+        term = quorum.current_call().term
         head = Head(leader, term, time_ms - _now_ms(), time_ms if old is None else old.complete_ms)
         self.heads.put("", head)
         add = partial(self._add, HistoryKind.RAFT)
@@ -210,7 +216,8 @@ class History:
                 self._record_restore()
             cause = f"the previous leader was {old.leader.name}"
             add(f"{leader.name} was elected leader of term {term}", cause)
-        before, after = old.leader.roles, leader.roles
+        before = old.leader.roles
+        after = leader.roles
         for name in sorted(before | after):
             if name not in after:
                 add(f"{name} was removed from the Raft configuration")
@@ -250,7 +257,8 @@ class History:
     def _on_node_changed(self, old: NodeRow | None, new: NodeRow | None) -> None:
         row = new or old
         assert row is not None, "something has changed"
-        name, last = row.node.name, next(latest(self, HistoryKind.NODE), None)
+        name = row.node.name
+        last = next(latest(self, HistoryKind.NODE), None)
         is_new = old is not None and old.node.create_index == now().index
         if (
             is_new
@@ -280,9 +288,11 @@ class History:
         self._add_instance(before, after)
 
     def _on_holder_changed(self, key: str, former: str, session: str) -> None:
-        add, sessions = partial(self._add, HistoryKind.LOCK, key=key), registry().sessions.rows
+        add = partial(self._add, HistoryKind.LOCK, key=key)
+        sessions = registry().sessions.rows
         if (previous := self.acquired.pop(key)) is not None:
-            cause, node = "" if former in sessions else "its session ended", previous.event.node
+            cause = "" if former in sessions else "its session ended"
+            node = previous.event.node
             add(f"lock {key} released", cause, node, node=node)
             if cause and quorum.current_call().method is Sessions.tick:
                 cause = f"its holder did not renew it within its TTL of {previous.ttl or 0:g} s"
@@ -355,7 +365,8 @@ class History:
         """Append an event, if the history has begun. Without an origin it comes from the leader."""
         if (head := self.heads.get("")) is None:
             return None
-        term, time_ms = quorum.current_call().term, _now_ms() + head.offset_ms
+        term = quorum.current_call().term
+        time_ms = _now_ms() + head.offset_ms
         origin = origin or (f"leader {head.leader.name}" if term == head.term else "leader")
         event = HistoryEvent(
             now().index, term, time_ms, kind, text, cause, origin, status, **subject

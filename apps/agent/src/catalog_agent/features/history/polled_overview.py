@@ -28,15 +28,14 @@ async def poll_overview(
 ) -> OverviewReport:
     """Build an overview, without events, from ordinary calls made with the caller's token."""
     await trio.sleep(min(wait, POLL_SECONDS) if last_version else 0)
-    members, peers = await catalog.members(), (await catalog.call(Operator.peers, stale=True)).peers
+    members = await catalog.members()
+    peers = (await catalog.call(Operator.peers, stale=True)).peers
     leader = next((peer.name for peer in peers if peer.leader), None)
     problems = [] if leader else [Problem("leader", Status.CRITICAL, "there is no leader", "")]
     nodes = []
     for member in members:
-        own, (host, port) = (
-            member_problems(member.name, member.health),
-            parse_address(member.address),
-        )
+        own = member_problems(member.name, member.health)
+        (host, port) = parse_address(member.address)
         status = worst(problem.status for problem in own)
         nodes.append(
             NodeSummary(

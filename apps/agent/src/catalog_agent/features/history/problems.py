@@ -51,7 +51,8 @@ class ProblemReports:
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
-        reported, refresh_at = None, 0.0
+        reported = None
+        refresh_at = 0.0
         while True:
             certificates = certificate_problems(self._certificates)
             self._problems = (*await self._disk_problems(), *certificates, *self._link_problems())

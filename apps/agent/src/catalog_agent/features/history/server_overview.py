@@ -38,7 +38,9 @@ class ServerOverview:
     """Makes overviews. In its methods, `whole` is the replicated object."""
 
     def __init__(self, node: RunningNode, server: RunningServer) -> None:
-        self._server, self._agents, self._wall_clock = server, node.agents, node.wall_clock
+        self._server = server
+        self._agents = node.agents
+        self._wall_clock = node.wall_clock
         self._summaries: dict[str, tuple[int, ServiceSummary]] = {}
         """The last summary of each service, with the service's index."""
 
@@ -49,8 +51,12 @@ class ServerOverview:
         return await self._server.replica.read_stale(lambda whole: self._report(whole, caller))
 
     def _report(self, whole: Any, caller: Caller) -> OverviewReport:
-        may_read, now, raft = caller.may_read, round(self._wall_clock() * 1000), self._server.raft
-        problems, nodes, hidden = [], [], set()
+        may_read = caller.may_read
+        now = round(self._wall_clock() * 1000)
+        raft = self._server.raft
+        problems = []
+        nodes = []
+        hidden = set()
         if raft.leader is None:
             cause = self._server.autopilot.outage()
             problems.append(Problem("leader", Status.CRITICAL, "there is no leader", cause))
@@ -85,12 +91,14 @@ class ServerOverview:
 
     def _failure_tolerance(self) -> int:
         """Return how many voters are alive beyond a majority, as far as gossip knows."""
-        voters, known = self._server.raft.statistics().members.voters, self._agents.known
+        voters = self._server.raft.statistics().members.voters
+        known = self._agents.known
         alive = sum(name in known and known[name].health is MemberHealth.ALIVE for name in voters)
         return max(0, alive - (len(voters) // 2 + 1))
 
     def _version(self, whole: Any) -> str:
-        raft, members = self._server.raft, self._agents.known.values()
+        raft = self._server.raft
+        members = self._agents.known.values()
         unhealthy = [
             (member.name, member.health)
             for member in members
@@ -123,8 +131,10 @@ class ServerOverview:
         return MemberHealth.FAILED if has_failed(view) else None
 
     def _node(self, whole: Any, view: NodeView, status: Status) -> NodeSummary:
-        node, health = view.node, self._health(view)
-        agent, member = whole.history.agents.get(node.name), self._agents.known.get(node.name)
+        node = view.node
+        health = self._health(view)
+        agent = whole.history.agents.get(node.name)
+        member = self._agents.known.get(node.name)
         coordinate = whole.coordinates.rows.get(node.name)
         return NodeSummary(
             node.name,
@@ -138,7 +148,8 @@ class ServerOverview:
         )
 
     def _node_problems(self, history: History, view: NodeView) -> Iterator[Problem]:
-        name, health = view.node.name, self._health(view)
+        name = view.node.name
+        health = self._health(view)
         if (agent := history.agents.get(name)) is not None:
             yield from agent.problems
         yield from member_problems(name, health)
@@ -148,9 +159,11 @@ class ServerOverview:
                 yield Problem("node", state.status, text, explain(state, name), name)
 
     def _services(self, services: Services, hidden_nodes: set[str]) -> Iterator[ServiceSummary]:
-        known, summaries = {} if hidden_nodes else self._summaries, {}
+        known = {} if hidden_nodes else self._summaries
+        summaries = {}
         for name in services.instance_rows.distinct("lower_name"):
-            index, cached = index_of(service_topic(name)), known.get(name)
+            index = index_of(service_topic(name))
+            cached = known.get(name)
             if cached is None or cached[0] != index:
                 instances = services.lookup(name).value.instances
                 if not (
@@ -175,7 +188,8 @@ def _flapping(whole: Any, now_ms: int, may_read: MayRead) -> Iterator[Problem]:
         if event.check and event.before and event.before.status is Status.PASSING:
             by_check.setdefault((event.node, event.service_id, event.check), []).append(event)
     for (node, name, _), events in by_check.items():
-        last, count = events[0], len(events)
+        last = events[0]
+        count = len(events)
         exists = (node, name) in whole.services.instance_rows
         if count >= FLAPPING_FAILURES and exists and is_visible(last, may_read):
             text = f"{name} on {node} is flapping ({count} outages in {FLAPPING_MINUTES} min)"

@@ -53,7 +53,8 @@ class QueryExecution:
     """Executes prepared queries on a server, because only servers can read their tokens."""
 
     def __init__(self, node: RunningNode) -> None:
-        self._node, self._calls = node, ServerCalls(node)
+        self._node = node
+        self._calls = ServerCalls(node)
 
     @offered(any_datacenter=True)
     @needs()
@@ -95,7 +96,8 @@ class QueryExecution:
         reply = await node.server.servers.query(options, Queries.select, name, **order)
         if reply.value is None:
             return reply
-        query, reader = reply.value.query, caller
+        query = reply.value.query
+        reader = caller
         if query.token:
             reader = await node.access.caller(query.token)
             query = evolve_unchecked(query, token=HIDDEN)
@@ -119,7 +121,8 @@ class QueryExecution:
 
 def _query_summary(query: PreparedQuery) -> PreparedQuery:
     """Return only what Consul's response shows of a query: its service and its DNS TTL."""
-    service, token = QueryService(query.service.service), query.token and HIDDEN
+    service = QueryService(query.service.service)
+    token = query.token and HIDDEN
     return PreparedQuery(HIDDEN, service, dns_ttl=query.dns_ttl, token=token)
 
 
@@ -148,7 +151,9 @@ async def complete(
 
 async def _fail_over(local: Reply[Any], datacenters: ListDatacenters, run: RunThere) -> Reply[Any]:
     """Return the local reply with the instances of the first other data centre that has any."""
-    result, failover, filtered = local.value, local.value.query.service.failover, local.filtered
+    result = local.value
+    failover = local.value.query.service.failover
+    filtered = local.filtered
     known = await _with_timeout("here", datacenters)
     if known is None:
         raise NoPath("the query has no local instance, and the other data centres are not known")

@@ -51,7 +51,8 @@ class Queries:
     @needs()
     def all(self) -> Reply[tuple[PreparedQuery, ...]]:
         """Return all queries. Unnamed queries are included only if the caller may read tokens."""
-        reader, rows = caller(), self.rows.scan().values()
+        reader = caller()
+        rows = self.rows.scan().values()
         found = (
             query for query in rows if query.name or query.is_template or reader.may_read("acl")
         )
@@ -82,10 +83,8 @@ class Queries:
         """Return a query with its token and its local instances; see `QueryExecution.execute`."""
         if (query := self._resolve(name)) is None:
             return reply(None, index_of(TOPIC))
-        found, near = (
-            self.run(query.service),
-            _near_node(near or query.service.near, agent, address),
-        )
+        found = self.run(query.service)
+        near = _near_node(near or query.service.near, agent, address)
         result = QueryResult(query, nearest_first(found.value, near), near)
         return reply(result, max(found.index, index_of(TOPIC)))
 
@@ -167,7 +166,8 @@ def _render_template(query: PreparedQuery, name: str) -> PreparedQuery:
             return groups[number] if number < len(groups) else ""
         return ""
 
-    fill, service = partial(PLACEHOLDER.sub, value), query.service
+    fill = partial(PLACEHOLDER.sub, value)
+    service = query.service
     service = evolve(
         service,
         service=fill(service.service) or "-",

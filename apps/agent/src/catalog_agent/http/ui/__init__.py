@@ -47,7 +47,8 @@ class Pages:
         folder = Path(__file__).parent
         for file in folder.rglob("*") if enabled else ():
             if file.suffix in TYPES:
-                content, path = file.read_bytes(), f"/ui/{file.relative_to(folder).as_posix()}"
+                content = file.read_bytes()
+                path = f"/ui/{file.relative_to(folder).as_posix()}"
                 self._files[path] = content, TYPES[file.suffix], b'"%x"' % crc32(content)
 
     def respond(self, path: str, scope: Scope) -> Response:
