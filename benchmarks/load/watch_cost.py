@@ -71,6 +71,10 @@ class Quorum:
         """Set all these keys in one command."""
         await client.do(Dict.update, dict.fromkeys(keys, value))
 
+    async def read(self, client: Any, key: str) -> None:
+        """Read a key."""
+        await client.read(Dict.get, key)
+
     def watch(self, client: Any, key: str) -> Any:
         """Iterate over the values of a key."""
         return client.watch(Dict.get, key)
@@ -113,6 +117,10 @@ class Etcd:
         """Set all these keys in one command."""
         puts = [client.transactions.put(key.encode(), value.encode()) for key in keys]
         await client.transaction([], puts, [])
+
+    async def read(self, client: Any, key: str) -> None:
+        """Read a key."""
+        await client.get(key.encode())
 
     async def watch(self, client: Any, key: str) -> AsyncIterator[str]:
         """Iterate over the values of a key."""
@@ -170,11 +178,16 @@ class Trial:
             self._stack.push_async_callback(process.wait)
             self._stack.callback(process.kill)
             self._pids[name] = process.pid
-        return await self._system.leader(await self._connect(name))
+        operator = await self._stack.enter_async_context(self._system.client(name))
+        return await self._system.leader(operator)
 
     async def _connect(self, server: str) -> Any:
+        """Return a client whose connection is open, so that its memory counts for no watch.
+
+        Asking for the leader would not do, because our `status` has a connection of its own.
+        """
         client = await self._stack.enter_async_context(self._system.client(server))
-        await self._system.leader(client)  # a client connects at its first call
+        await self._system.read(client, self._keys[0])
         return client
 
     async def _follow(self, client: Any, key: str) -> None:
