@@ -266,7 +266,7 @@ class _CheckedJournal(JournalStorage):
         self._settings = settings
 
     async def load(self) -> Recovered:
-        """See `JournalStorage.load`. Also raises `ConfigError`."""
+        """See `JournalStorage.load`. Also raises the errors of `check_seeds`."""
         settings, loaded = self._settings, await super().load()
         log = Log(loaded.mark, loaded.entries, loaded.base_term)
         if settings.join and log.is_bootstrapped:

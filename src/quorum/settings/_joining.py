@@ -23,7 +23,7 @@ from quorum._client.handshakes import HelloReplies, handshake_with_all
 from quorum._core.extensions.lineage import is_copy
 from quorum._core.messages import Members
 from quorum._log import log_event
-from quorum._server.lifecycle.superseded import record_successor
+from quorum._server.lifecycle.superseded import stop_if_superseded
 from quorum._server.server import Server, loop_of
 from quorum.errors import ConfigError, QuorumError, WrongCluster
 from quorum.net._tcp import TcpLinks
@@ -45,7 +45,10 @@ START_SECONDS_MAX: Final = 2.0
 async def check_seeds(
     seeds: Sequence[str], tls: BaseTls | None, ours: Members, directory: Path | None = None
 ) -> bool:
-    """Return whether a seed has a cluster. Raise `ConfigError` if it is not our cluster."""
+    """Return whether a seed has a cluster.
+
+    Raise `WrongCluster` if it was recovered from ours, and `ConfigError` if it is unrelated.
+    """
     cluster = KnownCluster(seeds)
     answers = await handshake_with_all(cluster.names, cluster, tls, START_SECONDS_MAX)
     return bool(_replies_from_own_cluster(ours, answers, directory))
@@ -68,18 +71,17 @@ def _replies_from_own_cluster(
             if our_id in ("", their_id):
                 own_replies.append(answer)
             elif is_copy(our_id) == is_copy(their_id) and not succeeds(our_id, their_id):
+                stop_if_superseded(directory, our_id, their_id)
                 foreign_clusters[address] = answer.members
     for address, theirs in foreign_clusters.items():
-        if is_successor := succeeds(theirs.cluster_id, our_id):
-            record_successor(directory, theirs.cluster_id)
         is_smaller = len(theirs.everyone) < len(ours.everyone)
-        if is_successor or not is_smaller or len(foreign_clusters) == len(answers):
+        if not is_smaller or len(foreign_clusters) == len(answers):
             raise ConfigError(
                 f"this server stops, because its directory belongs to {_describe(ours)}, but "
                 f"`join` leads to {_describe(theirs)} at {format_address(address)}. Check with "
                 f"`quorum status` which is the current one. To join that cluster, move the "
                 f"directory aside; its data is not merged. Otherwise correct `join`, or stop that "
-                f"server. Undo a mistaken restore with `quorum recover`"
+                f"server"
             )
     return own_replies
 

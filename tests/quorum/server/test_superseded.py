@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 
 import pytest
@@ -10,7 +11,7 @@ import trio
 import quorum
 from quorum._cli.app import main
 from quorum.batteries import Counter
-from quorum.errors import ClusterRecovered, ConfigError, WrongCluster, WrongDirectory
+from quorum.errors import ClusterRecovered, WrongCluster, WrongDirectory
 from tests.quorum.net.helpers import wait_until
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.server.site import NAMES, Site
@@ -214,11 +215,42 @@ async def test_a_server_whose_seed_leads_to_a_newer_restore_stays_stopped(site):
         await site.restore_as(name, "--replace")
     settings = {"members": {}, "join": site.free[:2]}
     await site.start("n2", disk="new-n2", bind=site.free[1], **settings)
-    with pytest.raises(ConfigError, match="`join` leads to"):
+    with pytest.raises(WrongCluster, match="was recovered as"):
         await site.start("n1", disk="new-n1", bind=site.free[0], **settings)
     await site.stop("n2")
     with pytest.raises(WrongCluster, match="was recovered as"):
         await site.start("n1", disk="new-n1", bind=site.free[0], **settings)
+
+
+async def test_a_superseded_server_gives_the_same_reason_when_its_seed_is_back(site):
+    """Its seed has joined the recovered cluster, so `join` and its directory both refuse it."""
+    await site.bootstrap()
+    await site.stop(*NAMES)
+    await site.recover()
+    await site.start("n3", disk="new")
+    await site.start("n2", join=site.members["n1"])
+    await wait_until(lambda: "n2" in site.refusals)
+
+    await site.start("n1", disk="empty", join=site.members["n3"])
+    await site.wait_converged({name: site.members[name] for name in ("n1", "n3")})
+    with pytest.raises(WrongCluster) as refusal:
+        await site.start("n2", join=site.members["n1"])
+    assert site.refusals["n2"] == str(refusal.value)
+
+
+async def test_a_running_server_stops_when_its_seed_becomes_its_successor(site, monkeypatch):
+    """The seed is on a new machine, so only `join` finds it. A supervisor must see the failure."""
+    statuses = []
+    monkeypatch.setattr(os, "_exit", statuses.append)
+    monkeypatch.setattr("quorum._replica.serve.shutdown", lambda: None)
+    await site.bootstrap()
+    await site.stop(*NAMES)
+    await site.recover()
+    await site.start("n1", join=site.free[0], exit_on_failure=True)
+    await site.start("n3", disk="new", members={}, bind=site.free[0])
+    await wait_until(lambda: "n1" in site.refusals)
+    assert "was recovered as" in site.refusals["n1"]
+    assert [1] == statuses
 
 
 async def test_a_later_restore_also_stops_a_restored_cluster_that_has_grown(site):

@@ -9,6 +9,7 @@ from quorum._cli.app import main
 from quorum._client.core.connection import HelloReply
 from quorum._core.extensions.lineage import recovered_id
 from quorum.batteries import Counter
+from quorum.errors import WrongCluster
 from quorum.settings import _joining as joining
 from quorum.storage._bootstrap import INIT_FILE
 from quorum.storage._recovery import recover
@@ -175,5 +176,5 @@ def test_an_old_disk_stops_if_one_seed_has_the_restored_cluster():
         ("b", 1): Mock(HelloReply, members=old),
         ("c", 1): Mock(HelloReply, members=restored),
     }
-    with pytest.raises(quorum.ConfigError, match=restored.cluster_id):
+    with pytest.raises(WrongCluster, match=restored.cluster_id):
         joining._replies_from_own_cluster(old, dict(answers))

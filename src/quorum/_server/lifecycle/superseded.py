@@ -46,18 +46,22 @@ async def stop_when_superseded(loop: Loop, links: TcpLinks) -> None:
         if first_index_of(loop.core.identity.cluster_id):
             for name in links.peer_addresses:
                 nursery.start_soon(links.announcer.probe_former_member, name)
-        theirs = ""
-        while not succeeds(theirs, loop.core.identity.cluster_id):
+        while True:
             theirs = await links.announcer.wait_foreign_member()
-        record_successor(directory_of(loop.storage), theirs)
-    raise _superseded_error(loop.core.statistics(), theirs)
+            stop_if_superseded(directory_of(loop.storage), loop.core.identity.cluster_id, theirs)
 
 
-def record_successor(directory: Path | None, successor: ClusterId) -> None:
-    """Keep a server from starting again. This blocks, so that no write gets in meanwhile."""
+def stop_if_superseded(directory: Path | None, ours: ClusterId, theirs: ClusterId) -> None:
+    """Raise `WrongCluster` if their cluster succeeds ours, and keep the server from restarting.
+
+    This blocks, so that no write gets in meanwhile.
+    """
+    if not succeeds(theirs, ours):
+        return
     if directory is not None:
         with suppress(OSError):  # the server must stop even if its disk is full
-            write_durably(directory / SUPERSEDED_FILE, successor.encode())
+            write_durably(directory / SUPERSEDED_FILE, theirs.encode())
+    raise _superseded_error(ours, theirs)
 
 
 def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
@@ -66,7 +70,7 @@ def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
         return
     file = directory / SUPERSEDED_FILE
     if file.exists() and succeeds(successor := file.read_text(), ours.cluster_id):
-        raise _superseded_error(ours, successor)
+        raise _superseded_error(ours.cluster_id, successor)
     # 0.9 left outdated refusals beside the journal. A registry's, one level up, is always current.
     has_grown = len(ours.members.everyone) > 1 and ours.last_index > first_index_of(ours.cluster_id)
     is_pending = (directory / "restored-from").exists() and not has_grown
@@ -79,9 +83,9 @@ def refuse_if_superseded(storage: Storage, ours: Statistics) -> None:
         )
 
 
-def _superseded_error(ours: Statistics, successor: ClusterId) -> WrongCluster:
+def _superseded_error(ours: ClusterId, successor: ClusterId) -> WrongCluster:
     return WrongCluster(
-        f"{ours.name} has the data of the cluster with ID {ours.cluster_id}, which was recovered "
+        f"this server has the data of the cluster with ID {ours}, which was recovered "
         f"as {successor}, so it stops with its data intact. Check that the recovered cluster has "
         f"the data that you want to keep. If so, move this directory aside, and start the server "
         f"with `join`. If the recovery was a mistake, stop all servers, and run `quorum recover` "
