@@ -34,7 +34,6 @@ from quorumkit._net.strict_cbor import load_strict as load_strict
 from quorumkit._progress import note_progress as note_progress
 from quorumkit._progress import show_progress as show_progress
 from quorumkit._settings import from_table as from_table
-from quorumkit._settings import refuse_renamed as refuse_renamed
 from quorumkit._system import RELOAD_SIGNALS as RELOAD_SIGNALS
 from quorumkit._system import STOP_SIGNALS as STOP_SIGNALS
 from quorumkit._system import allow_open_files as allow_open_files

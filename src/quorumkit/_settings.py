@@ -9,28 +9,12 @@ from collections.abc import Container, Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import NOTHING, fields, fields_dict
+from attrs import NOTHING, Attribute, fields
 
 from quorumkit._text_files import read_text_file
 
 _SERVICE_LINK: Final = re.compile(r"_(PORT|SERVICE_HOST)(_|$)")
 """Kubernetes sets such variables for each service, whose name may begin like our prefix."""
-
-_RENAMED: Final = {
-    "directory": "data_dir",
-    "listen": "bind",
-    "hold": "timeout",
-    "authority": "ca",
-    "certificate": "cert",
-    "tls_ca": "tls.ca",
-    "tls_cert": "tls.cert",
-    "tls_key": "tls.key",
-    "QUORUM_DIRECTORY": "QUORUM_DATA_DIR",
-    "QUORUM_LISTEN": "QUORUM_BIND",
-    "QUORUM_TLS_AUTHORITY": "QUORUM_TLS_CA",
-    "QUORUM_TLS_CERTIFICATE": "QUORUM_TLS_CERT",
-}
-"""The new names of the settings and variables of 0.9."""
 
 
 def read(
@@ -39,10 +23,8 @@ def read(
     """Return the settings from a file and from variables with `prefix`, and the sources' names.
 
     Variables override the file. `PREFIX_RAFT_HEARTBEAT` is `heartbeat` in the table `raft`.
-    Raises `error`, the caller's own class, if the file cannot be used or a variable is outdated.
+    Raises `error`, the caller's own class, if the file cannot be used.
     """
-    if outdated := [name for name in _RENAMED if name.startswith(prefix) and name in os.environ]:
-        raise error(_rename_advice("the environment", outdated))
     found = {} if path is None else _read_file(Path(path), error)
     for name, value in _read_environment(prefix, tables).items():
         both = isinstance(value, dict) and isinstance(found.get(name), dict)
@@ -57,30 +39,26 @@ def from_table(kind: Any, table: object, where: str, *, error: type[Exception]) 
     """
     if not isinstance(table, dict):
         raise error(f"{where} must be a table")
-    known = {
-        field.name: field for field in fields(kind) if field.init and field.name != "tuning"
-    }  # internal
-    refuse_renamed(kind, table, where, error=error)
-    if unknown := sorted(table.keys() - known.keys()):
-        raise error(f"{where} has no setting {unknown[0]!r}; there are: {', '.join(known)}")
-    if missing := [n for n, field in known.items() if field.default is NOTHING and n not in table]:
-        raise error(f"{where}: {missing[0]} is missing")
+    refuse_unknown(kind, table, where, error=error)
+    for name, field in _settings_of(kind).items():
+        if field.default is NOTHING and name not in table:
+            raise error(f"{where}: {name} is missing")
     try:
         return kind(**table)
     except (error, TypeError, ValueError) as cause:
         raise error(f"{where}: {cause}") from cause
 
 
-def refuse_renamed(kind: Any, names: Iterable[str], where: str, *, error: type[Exception]) -> None:
-    """Raise `error` if one of `names` is the former name of a field of the attrs class `kind`."""
-    former = {old for old, new in _RENAMED.items() if new.partition(".")[0] in fields_dict(kind)}
-    if outdated := [name for name in names if name in former]:
-        raise error(_rename_advice(where, outdated))
+def refuse_unknown(kind: Any, names: Iterable[str], where: str, *, error: type[Exception]) -> None:
+    """Raise `error` if one of `names` is not a setting of the attrs class `kind`."""
+    known = _settings_of(kind)
+    if unknown := sorted(set(names) - known.keys()):
+        raise error(f"{where} has no setting {unknown[0]!r}; there are: {', '.join(known)}")
 
 
-def _rename_advice(where: str, names: Iterable[str]) -> str:
-    renames = " and ".join(f"{name} to {_RENAMED[name]}" for name in names)
-    return f"{where}: some names changed in quorumkit 0.10; rename {renames}"
+def _settings_of(kind: Any) -> dict[str, Attribute[Any]]:
+    """Return the fields that a user may set. `tuning` is internal."""
+    return {field.name: field for field in fields(kind) if field.init and field.name != "tuning"}
 
 
 def _read_file(path: Path, error: type[Exception]) -> dict[str, Any]:

@@ -145,7 +145,6 @@ def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys
     witness = "scope: s\nname: a\nquorum: {data_dir: raft, members: {a: '127.0.0.1:1'}}\n"
     for text, error in (
         (witness, ""),
-        (witness.replace("data_dir", "directory"), "rename directory to data_dir"),
         (witness.replace("data_dir", "folder"), "no setting 'folder'"),
         (witness + "postgresql: {use_pg_rewind: true}", "postgresql.data_dir"),
     ):

@@ -62,7 +62,7 @@ from quorumkit._net.addresses import (
     parse_address,
 )
 from quorumkit._net.listeners import wildcard_host
-from quorumkit._settings import from_table, read, refuse_renamed
+from quorumkit._settings import from_table, read, refuse_unknown
 from quorumkit._tls.secret import FILE_VARIABLE, SECRET_VARIABLE
 
 __all__ = ["Parts", "Settings", "load_settings"]
@@ -294,7 +294,6 @@ def load_settings(
 
     """
     loaded, source = read(file, PREFIX, tables=TABLES, error=ConfigError)
-    refuse_renamed(Settings, loaded | given, f"the arguments, {source}", error=ConfigError)
     loaded.pop("servers", None)  # that variable is for clients
     if isinstance(given.get("raft"), Config):  # it replaces the table, which may hold a mistake
         from_table(Config, loaded.get("raft", {}), f"{source}: raft", error=ConfigError)
@@ -307,6 +306,8 @@ def load_settings(
     for name, kind in TABLES.items():
         if name in loaded and not isinstance(loaded[name], kind):
             loaded[name] = from_table(kind, loaded[name], f"{source}: {name}", error=ConfigError)
+    where = f"the arguments, {source}"
+    refuse_unknown(Settings, loaded, where, error=ConfigError)  # a typo may explain a missing one
     loaded.setdefault("cluster", default_cluster)
     if "name" not in loaded and "data_dir" in loaded:
         loaded = _defaults_without_name(loaded) | loaded
@@ -316,7 +317,7 @@ def load_settings(
             raise ConfigError(
                 f"{name} is missing: give it as an argument, or set {PREFIX}{name.upper()}"
             )
-    settings: Settings = from_table(Settings, loaded, f"the arguments, {source}", error=ConfigError)
+    settings: Settings = from_table(Settings, loaded, where, error=ConfigError)
     return settings
 
 

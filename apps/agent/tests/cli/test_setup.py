@@ -57,11 +57,11 @@ def test_validate_checks_the_certificate_if_it_is_there(tmp_path, monkeypatch, c
         assert report in capsys.readouterr().out
 
 
-def test_a_command_refuses_the_former_tls_settings(tmp_path, capsys):
+def test_a_command_refuses_a_stray_tls_setting(tmp_path, capsys):
     """It must not fall back to cleartext."""
     (file := tmp_path / "c1.toml").write_text('name = "c1"\ntls_ca = "ca.pem"')
-    assert 1 == main(["members", "--config", str(file)])
-    assert "rename tls_ca to tls.ca" in capsys.readouterr().err
+    assert 2 == main(["members", "--config", str(file)])
+    assert "belong together" in capsys.readouterr().err
 
 
 def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):
@@ -129,8 +129,8 @@ def test_a_json_log_line_has_the_fields_of_its_event():
     [
         ('retry_join = ["10.0.0.1:8300"]', "addresses belong in join"),
         ('bind_addr = "10.0.0.1"', "did you mean 'bind'"),
-        ("hold = 3", "rename hold to timeout"),
-        ("tls_key = 'a'", "rename tls_key to tls.key"),
+        ("hold = 3", "no setting 'hold'"),
+        ("tls_key = 'a'", "no setting 'tls_key'"),
         ("tls.cert = 'a'", "lacks the setting 'ca'"),
         ("tls.clients = ['a']", "no setting 'clients'"),
         ("log_jsn = true", "did you mean 'log_json'"),

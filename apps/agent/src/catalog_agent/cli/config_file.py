@@ -21,7 +21,7 @@ from catalog_agent.addresses import UNIX
 from catalog_agent.dns.settings import DnsSettings
 from catalog_agent.http.settings import HttpSettings
 from quorum import Tls
-from quorumkit import read_text_file, refuse_renamed
+from quorumkit import read_text_file
 
 JOIN_SECONDS: Final = 30.0
 """Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
@@ -204,7 +204,6 @@ def _parse_toml(text: str) -> dict[str, Any]:
 def parse_settings(text: str, *, with_tls: bool = True) -> Settings:
     """Read the text of a configuration file; raise `ValueError` if it is invalid."""
     table = _parse_toml(text)
-    refuse_renamed(AgentConfig, table, FILE, error=ConfigError)
     if "tls" in table:
         files = _from_table(TlsTable, table["tls"], "[tls]")
         table["tls"] = Tls(**asdict(files)) if with_tls else None

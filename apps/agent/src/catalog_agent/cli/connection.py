@@ -25,7 +25,7 @@ from catalog_agent.cli.output import Table, print_json, print_text
 from catalog_agent.cli.parameters import Agents, Name
 from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorum import Tls
-from quorumkit import address_list, first_error, read_text_file, refuse_renamed
+from quorumkit import address_list, first_error, read_text_file
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
 CONFIG_VARIABLE: Final = "CATALOG_CONFIG"
@@ -207,8 +207,6 @@ def _installed_settings() -> dict[str, Any]:
 
 def _tls_flags(settings: dict[str, Any]) -> dict[str, Any]:
     """Return the `[tls]` table of an agent's file under the names of the flags."""
-    if outdated := [name for name in settings if name.startswith("tls_")]:
-        refuse_renamed(catalog.AgentConfig, outdated, "the agent's file", error=catalog.ConfigError)
     if not isinstance(table := settings.get("tls", {}), dict):
         raise catalog.ConfigError("the agent's file: [tls] must be a table")
     return {f"tls_{name}": file for name, file in table.items()}
