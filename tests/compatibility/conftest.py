@@ -28,12 +28,6 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Library:
 
 
 @pytest.fixture(scope="session")
-def release_0_10(tmp_path_factory: pytest.TempPathFactory) -> Library:
-    """For the tests of code that serves only its peers."""
-    return unpack_release(tmp_path_factory.mktemp("old"), "0.10.0", "1c12d9a8")
-
-
-@pytest.fixture(scope="session")
 def release_0_9(tmp_path_factory: pytest.TempPathFactory) -> Library:
     """Its data must still load, although its servers no longer connect to ours."""
     return unpack_release(tmp_path_factory.mktemp("old"), "0.9.0", "f4f3c056")

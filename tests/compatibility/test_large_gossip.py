@@ -1,4 +1,4 @@
-"""Our members and those of 0.10 exchange gossip requests that are too large for a stranger."""
+"""Members of both releases exchange gossip requests that are too large for a stranger."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ trio.run(main)
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_sender_old", [True, False])
-def test_concurrent_requests_of_over_256_kib_are_answered(release_0_10, is_sender_old):
-    sender, receiver = (release_0_10, NEW) if is_sender_old else (NEW, release_0_10)
+def test_concurrent_requests_of_over_256_kib_are_answered(old, is_sender_old):
+    sender, receiver = (old, NEW) if is_sender_old else (NEW, old)
     line, pipe = [sys.executable, "-c", COMMON + RECEIVER], subprocess.PIPE
     with subprocess.Popen(
         line, env=receiver.environment, stdin=pipe, stdout=pipe, text=True

@@ -1,4 +1,4 @@
-"""Servers of 0.10 do not report their work, and clients of 0.10 do not know such reports."""
+"""A busy server reports its work to a client of the other release, and answers all its calls."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ PROGRAM = Path(__file__).with_name("busy_counter.py")
 
 @pytest.mark.long
 @pytest.mark.parametrize("upgraded", ["server", "client"])
-def test_a_busy_server_works_with_a_client_of_the_other_release(release_0_10, upgraded, tmp_path):
-    server, client = (NEW, release_0_10) if upgraded == "server" else (release_0_10, NEW)
+def test_a_busy_server_works_with_a_client_of_the_other_release(old, upgraded, tmp_path):
+    server, client = (NEW, old) if upgraded == "server" else (old, NEW)
     command = [sys.executable, str(PROGRAM), f"127.0.0.1:{free_ports(1)[0]}"]
     with subprocess.Popen([*command, tmp_path / "data"], env=server.environment) as process:
         try:

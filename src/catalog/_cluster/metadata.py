@@ -61,7 +61,7 @@ class AgentMetadata:
     access_control: bool = False
     """True if the cluster has access control. Until a server knows, its settings decide."""
     version: str = ""
-    """The agent's version of quorumkit; empty for 0.10 and earlier."""
+    """The agent's version of quorumkit; empty if `meta` leaves no room for it."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
@@ -78,7 +78,7 @@ class AgentMetadata:
         with_version = meta | ({"v": self.version} if self.version else {})
         try:
             encode_meta(with_version)
-        except rumor.TooLarge:  # settings that just fit in 0.10 must not prevent an upgrade
+        except rumor.TooLarge:  # settings that 0.11 accepts must not prevent an upgrade
             return meta
         return with_version
 

@@ -12,7 +12,7 @@ number, or None if the call was left out and must be retried on its own.
 
 Each operator request carries the client's token, which may be empty. A call contains its own.
 
-A watch is `[number, "watch", call, digest of the last answer, whether to wait, ID of the read]`.
+A watch is `[number, "watch", call, digest of the last answer, whether to wait, retry mark]`.
 The number of the watch and the place of its rows may follow. Then the answer may
 be a patch for the last one (`quorum._objects.rows`). The call of a read asks for the same as
 `WITH_BASE` and `[call, digest of the last answer, place of the rows]`.
@@ -21,7 +21,7 @@ A client that abandons a watch sends `[another number, "cancel", number]`, and i
 either request.
 
 A reply may be preceded by `[0, "busy", milliseconds]`: the time for which the server has worked
-since its last such report (`work_reports`). Clients of 0.10 ignore it.
+since its last such report (`work_reports`).
 
 Replies may arrive in any order. The first request is `hello`; `service` lists the other operations.
 With it, both ends offer their versions (`quorumkit._net.versions`). Later releases may add values:
@@ -77,12 +77,11 @@ their clients go elsewhere."""
 LONG_POLL_SECONDS: Final = 60.0
 """A server answers a waiting watch after this time, even if nothing has changed."""
 
-READ_ID_BYTES: Final = 16
-"""The size of a read's random ID. Only servers of 0.10 use it: they cache slow answers by this ID,
-so it must stay unique for as long as a client can reach one."""
-
 RETRY_MARK: Final = b"retry:"
-"""Precedes the read ID if the query may have stopped the server of an earlier attempt."""
+"""Marks a read or watch whose query may have stopped the server of an earlier attempt.
+
+Any other has an empty mark. A client of 0.11 appends 16 random bytes to both, which servers ignore.
+"""
 
 SLOW_QUERY: Final = "a slow query keeps this server from applying commands"
 """If a server rejects a query with this reason, its next attempt carries `RETRY_MARK`."""

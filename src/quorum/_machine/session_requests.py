@@ -36,7 +36,7 @@ class Request(IntEnum):
 
     OPEN = 1
     KEEP_ALIVE = 2
-    """Only `open_session` of 0.10 and earlier sends this, but logs may contain it."""
+    """No client sends this any more, but the logs of 0.10 and earlier contain it."""
     COMMAND = 3
     CLOSE = 4
 

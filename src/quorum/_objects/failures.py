@@ -44,7 +44,7 @@ A larger one is not sent to the caller.
 _DEPTH_MAX: Final = 8
 
 _PACKED: Final = "__quorum_packed__"
-"""The entry among the attributes that holds the packed values. A caller of 0.10 ignores it."""
+"""The entry among the attributes that holds the packed values."""
 
 _NEVER_RERAISED: Final = (
     QuorumError,

@@ -26,9 +26,7 @@ def on_ihaves(state: State, source: Address, message: Message, items: Iterable[G
     missed = [
         item.key
         for item in items
-        if isinstance(item, IHave)
-        and state.event_ledger.is_new(*item.key)
-        and item.key not in state.queries  # a member of 0.10 announces queries too
+        if isinstance(item, IHave) and state.event_ledger.is_new(*item.key)
     ]
     if missed:
         request_events(state, missed, message.source, source)

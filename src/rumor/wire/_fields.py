@@ -215,10 +215,10 @@ def check_payload(value: Any) -> bytes:
     return value
 
 
-def _decode_event_or_query(value: Any) -> UserEvent | Query:
+def _decode_event(value: Any) -> UserEvent:
     item = gossip_item(value)
-    if not isinstance(item, UserEvent | Query):
-        raise ProtocolError("expected an event or a query")
+    if not isinstance(item, UserEvent):
+        raise ProtocolError("expected a user event")
     return item
 
 
@@ -338,7 +338,7 @@ _PEER: Final = (
 _PUSH: Final = (
     tuple_of(_decode_peer),
     _check_wanted_names,
-    tuple_of(_decode_event_or_query),
+    tuple_of(_decode_event),
     tuple_of(_decode_event_key),
     check_natural,
     _record_deltas,

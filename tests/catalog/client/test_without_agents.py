@@ -791,7 +791,7 @@ async def test_servers_without_the_part_keep_the_service_on_the_first_node(autoj
 
 
 async def test_a_single_server_on_this_machine_is_an_agent(autojump_clock, caplog):
-    """It gets sessions and services as in 0.10, except a block with another IP address."""
+    """It gets sessions and services, except a block with another IP address."""
     async with open_cluster(servers=1, clients=0) as cluster, cluster.connect("s1") as client:
         own_host = cluster.nodes["s1"].address.rpartition(":")[0]
         for name, address in {"a": "", "b": own_host, "c": "web.example.org"}.items():

@@ -59,19 +59,20 @@ def test_a_known_agent_converts_to_a_member_and_a_node():
 
 
 def test_the_version_is_left_out_of_metadata_that_is_full():
-    """Otherwise an agent that runs with 0.10 could not be upgraded."""
+    """Otherwise an agent that runs with 0.11 could not be upgraded."""
     full = AgentMetadata(Role.CLIENT, "dc1", {"key": "x" * 483})
     assert 512 - len(encode_meta(full.to_meta())) < len("0.11.0")
     assert full.to_meta() == evolve(full, version="0.11.0").to_meta()
 
 
-async def test_a_member_that_publishes_no_version_is_older(agents, eventually, monkeypatch):
-    """An agent of 0.10 publishes none."""
+async def test_a_version_that_is_not_published_is_unknown(agents, eventually, monkeypatch):
+    """A member publishes none if its metadata is full."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     monkeypatch.setattr("catalog._cluster.membership.shown_release", str)
     await agents.start("c1", join=[server.address])
 
     async def knows_both():
-        return {"c1": "older", "s1": version("quorumkit")} == await server.call(Membership.versions)
+        versions = await server.call(Membership.versions)
+        return {"c1": "unknown", "s1": version("quorumkit")} == versions
 
     await eventually(knows_both)

@@ -42,7 +42,7 @@ def test_session_control_requests_carry_only_their_own_fields():
 
 
 def keep_alive_request(session, first_unacked):
-    """A keepalive, as 0.10 sends it."""
+    """A keepalive, as the logs of 0.10 contain it."""
     return header(Request.KEEP_ALIVE, session, 0, first_unacked)
 
 

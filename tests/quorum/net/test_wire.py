@@ -395,7 +395,7 @@ def test_entries_that_no_leader_can_have_are_refused(message):
         decode(encode(message))
 
 
-def test_an_outdated_dry_run_is_refused_with_the_bytes_of_release_0_10():
+def test_an_outdated_dry_run_is_refused_with_the_bytes_of_release_0_11():
     reply = ForwardReply(8, 18, None, Refusal.DRY_RUN_OUTDATED.name)
 
     assert encode(reply).endswith(b"REHEARSAL_OUTDATED")

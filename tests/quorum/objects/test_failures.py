@@ -189,7 +189,7 @@ def test_an_exception_is_not_mistaken_for_one_with_its_name_in_another_module(mo
 
 
 def test_a_caller_of_the_previous_release_can_read_the_details():
-    """0.10 expects three items, and sets each attribute as it is."""
+    """0.11 expects three items, so the packed values must be hidden among the attributes."""
     _, _, attributes = cbor2.loads(failure_of(SoldOut(Status.GONE, left=Reason.FROZEN)).details)
 
     assert {name: it for name, it in attributes.items() if name[0] != "_"} == {"item": 410}

@@ -63,20 +63,20 @@ def test_known_events_are_not_requested() -> None:
     """Announcements on messages without a named sender are ignored too."""
     bench = Bench("a", config=QUIET)
     unknown = bench.receive_gossip(ihave_of(EVENT), message=Gossip())
-    bench.receive_gossip(EVENT, QUERY)
-    known = bench.receive_gossip(ihave_of(EVENT), ihave_of(QUERY), message=Ping(1, "a", "me"))
+    bench.receive_gossip(EVENT)
+    known = bench.receive_gossip(ihave_of(EVENT), message=Ping(1, "a", "me"))
 
     assert only(SendRequest, [*unknown, *known]) == []
 
 
 def test_a_pull_reply_delivers_events_but_no_queries() -> None:
-    """A query may have ended. A member of 0.10 still requests it, and includes it in a reply."""
+    """A query may have ended."""
     bench, other = Bench("a", config=QUIET), Bench("b", config=QUIET, seed=2)
     other.receive_gossip(EVENT, QUERY)
     words = ihave_of(EVENT), ihave_of(QUERY)
     (ask,) = only(SendRequest, bench.receive_gossip(*words, message=Ping(1, "a", "me")))
     (answer,) = only(SendReply, other.step(RequestReceived(1, ask.request)))
-    effects = bench.step(ReplyReceived(ask.ticket, Push((), events=(EVENT, QUERY))))
+    effects = bench.step(ReplyReceived(ask.ticket, answer.reply))
 
     assert isinstance(answer.reply, Push)
     assert answer.reply.events == (EVENT,)

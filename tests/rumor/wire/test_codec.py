@@ -133,7 +133,7 @@ pushes = st.builds(
     Push,
     st.lists(peers, max_size=4).map(tuple),
     st.one_of(st.none(), st.lists(names, max_size=4).map(tuple)),
-    st.lists(user_events | queries, max_size=3).map(tuple),
+    st.lists(user_events, max_size=3).map(tuple),
     st.lists(event_keys, max_size=3).map(tuple),
     naturals,
     st.lists(deltas, max_size=1).map(tuple),

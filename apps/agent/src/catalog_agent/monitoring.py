@@ -11,7 +11,7 @@ from attrs import evolve
 from cattrs import Converter
 
 from catalog import Catalog, ProtocolError, QuorumError
-from catalog.operator import AgentStatus, Membership, Operator, ServerHealth
+from catalog.operator import Membership, Operator, ServerHealth
 from catalog_agent.features.history import OverviewReport, Overviews, poll_overview
 from quorumkit import format_address
 
@@ -47,22 +47,13 @@ async def describe_overview(catalog: Catalog, report: OverviewReport) -> dict[st
             tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
             report = evolve(report, failure_tolerance=tolerance)
     overview = to_json(report)
-    versions = await load_versions(catalog)
+    versions = await catalog.call(Membership.versions)
     for node in overview["nodes"]:
         host = node["address"]
         port = node["port"]
         node["endpoint"] = host if port is None else format_address((host, port))
         node["version"] = versions.get(node["name"])
     return {**overview, "servers": _servers(report, health)}
-
-
-async def load_versions(catalog: Catalog) -> dict[str, str]:
-    """Return each member's version of quorumkit. An agent of 0.10 knows only its own."""
-    try:
-        return await catalog.call(Membership.versions)
-    except ProtocolError:
-        info = await catalog.call(AgentStatus.info)
-        return {info.name: info.version}
 
 
 def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[dict[str, Any]]:

@@ -9,7 +9,6 @@ that cluster has all of them, or when an operator calls `Tokens.accept_primary`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from logging import WARNING
 from typing import Final, NoReturn
 
@@ -22,7 +21,7 @@ from catalog._registry.access.authorizer import Authorizer
 from catalog._registry.access.part import ANY_CLUSTER, PRIMARY_CLUSTER, Tokens
 from catalog._registry.access.values import ANONYMOUS, AccessRows, Token
 from catalog._registry.calls import Reply
-from catalog.errors import ProtocolError, QuorumError
+from catalog.errors import QuorumError
 from quorumkit._errors import reason_of
 
 ROWS_MAX: Final = 32
@@ -99,10 +98,9 @@ class Replication:
         Those are all rows if the primary is new to us, because `_tokens_at_risk` needs them.
         """
         if is_followed:
-            with suppress(ProtocolError):  # the primary runs 0.10
-                reply = await primary.difference(await servers.read(self._comparer.digests), after)
-                ours = await servers.read(rows_in, reply.value.buckets)
-                return ours, Reply(reply.value.rows, reply.index)
+            reply = await primary.difference(await servers.read(self._comparer.digests), after)
+            ours = await servers.read(rows_in, reply.value.buckets)
+            return ours, Reply(reply.value.rows, reply.index)
         theirs = await primary.export(after)
         return (await servers.read(Tokens.export, local=True)).value, theirs
 

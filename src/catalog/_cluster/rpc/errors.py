@@ -47,7 +47,7 @@ CODES: Final[dict[str, type[Exception]]] = {
 REFUSED: Final = "refused:"
 """The prefix of the code of `Refused`; the refusal's own code follows."""
 NOT_UPGRADED: Final = "not upgraded: "
-"""Begins the message of `NotUpgraded`. With a new code, 0.10 would not raise `ProtocolError`."""
+"""Begins the message of `NotUpgraded`. Agents of 0.11 send and expect this, not a code."""
 
 
 def failure_of(number: int, error: Exception) -> Frame:

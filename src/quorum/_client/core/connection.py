@@ -21,7 +21,7 @@ from quorum.errors import ProposalError, ProtocolError
 from quorum.net._framing import BODY_BYTES_MAX, KEEPALIVE, MAGIC, PREFIX, RECEIVING, FrameReader
 from quorum.net._tls import BaseTls, check_server_name
 from quorumkit._behaviours import OLDEST_LIBRARY_VERSION
-from quorumkit._library_status import OLDER_RELEASE
+from quorumkit._library_status import UNKNOWN_RELEASE
 from quorumkit._net.addresses import Address, format_address, parse_address
 from quorumkit._net.streams import Encryption
 from quorumkit._net.versions import Versions
@@ -67,7 +67,7 @@ class HelloReply:
     library_version: int = OLDEST_LIBRARY_VERSION
     supported_library_version: int = OLDEST_LIBRARY_VERSION
     """The library version that the server uses, and the newest that it supports."""
-    library_release: str = OLDER_RELEASE
+    library_release: str = UNKNOWN_RELEASE
     """The server's release of quorumkit."""
 
     @property
@@ -286,17 +286,8 @@ class ClientConnection:
 REFUSED: Final = (
     f"it refused this client: {SECRET_HINT}, or check the TLS settings, and see the server's log"
 )
-
-
-def _library_fields(fields: list[Any]) -> tuple[int | str, ...]:
-    """Return the last fields of a `HelloReply`, as far as the server's release sends them."""
-    match fields:
-        case [[int(used), int(supported)], str(release), *_]:
-            return used, supported, release
-        case [[int(used), int(supported)], *_]:
-            return used, supported
-        case _:
-            return ()
+TOO_OLD: Final = "it runs quorumkit 0.10 or earlier: refused; upgrade it to 0.11 first"
+"""Those releases offer our version of the protocol, but do not report their own version."""
 
 
 def _parse_hello_reply(result: object) -> HelloReply:
@@ -308,10 +299,21 @@ def _parse_hello_reply(result: object) -> HelloReply:
     match rest:
         case [
             str(server), str() | None as leader, bool(has_capacity), str(release), str(reason),
-            list(unconnected), str(snapshot_error), *later,
+            list(unconnected), str(snapshot_error), *library_fields,
         ]:  # fmt: skip
             status: tuple[Any, ...] = release, reason, tuple(unconnected), snapshot_error
-            status += _library_fields(later)
+            status += _parse_library_fields(library_fields)
             return HelloReply(Members.from_bytes(members), server, leader, has_capacity, *status)
         case _:
             raise ProtocolError("its handshake is invalid")
+
+
+def _parse_library_fields(fields: list[Any]) -> tuple[int, int, str]:
+    """Return the last three fields of a `HelloReply`."""
+    match fields:
+        case [[int(used), int(supported)], str(release), *_]:
+            return used, supported, release
+        case [[], str(release), *_]:  # a raw state machine has no library version
+            return OLDEST_LIBRARY_VERSION, OLDEST_LIBRARY_VERSION, release
+        case _:
+            raise ProtocolError(TOO_OLD)

@@ -144,8 +144,7 @@ class RequestQueues:
         if self.is_closed:
             self.fail(request, closed(in_doubt=False))
             return request
-        if request.operation in (READ, WATCH):
-            request.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
+        if request.operation == WATCH:
             request.is_long_poll = calls[0].kind == LONG_POLL
         (self.unsequenced_writes if request.operation == WRITE else self.ready).append(request)
         self._output.wake_at(deadline)
@@ -262,7 +261,6 @@ class RequestQueues:
         watch.set_suspect(is_suspect=False)
         watch.is_long_poll = True
         watch.deadline = now + self._timeout
-        watch.read_id = self._random.randbytes(protocol.READ_ID_BYTES)
         self.ready.append(watch)
 
     def restart_unsent_watches(self, now: float) -> None:

@@ -144,8 +144,6 @@ class ClientRequest:
     """True if an attempt that has ended may have taken effect."""
     session: SessionWindow | None = None
     sequence = 0
-    read_id = b""
-    """See `protocol.READ_ID_BYTES`."""
     is_long_poll = False
     """True for a watch that asks the server to wait for a change."""
     outdated_servers: frozenset[Address] = frozenset()
@@ -203,11 +201,11 @@ class ClientRequest:
         for call in filter(None, self.calls):
             call.is_suspect = is_suspect
 
-    def _marked_read_id(self) -> bytes:
+    def _retry_mark(self) -> bytes:
         for call in self.calls:
             if call is not None and call.is_suspect:
-                return RETRY_MARK + self.read_id
-        return self.read_id
+                return RETRY_MARK
+        return b""
 
     def fields(self) -> tuple[object, ...]:
         """Return the message of the next attempt, without the calls that were cancelled."""
@@ -217,13 +215,13 @@ class ClientRequest:
                 for call in self.calls
             ]
             if self.session is None:
-                return "look" if self.is_stale else "read", self._marked_read_id(), calls
+                return "look" if self.is_stale else "read", self._retry_mark(), calls
             return "propose", self.session.header(self.sequence), calls
         (call,) = filter(None, self.calls)
         if self.operation == WATCH:
             query, last_digest, *patch_options = call.data
-            read_id = self._marked_read_id()
-            return "watch", query, last_digest, self.is_long_poll, read_id, *patch_options
+            retry_mark = self._retry_mark()
+            return "watch", query, last_digest, self.is_long_poll, retry_mark, *patch_options
         if self.operation == "change":
             return "change", *call.data, self.in_doubt
         return self.operation, *call.data

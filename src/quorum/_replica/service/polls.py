@@ -249,11 +249,11 @@ class Polls:
     def _admit(self, client: _Client, fields: list[Any], size: int, now: float) -> _Poll:
         """Make the poll for a request. Raise if the server is full, or the call is invalid."""
         self._check_room(size)
-        number, _, call, digest, waits, read_id, *patch_options = fields
+        number, _, call, digest, waits, retry_mark, *patch_options = fields
         watch_id, location = patch_options or (0, "")
         if (query := self._queries.get((call, location))) is None:
             query = self._queries[call, location] = self._decode_query(call, location)
-        is_retry = read_id.startswith(protocol.RETRY_MARK)
+        is_retry = retry_mark.startswith(protocol.RETRY_MARK)
         poll = client.polls[number] = _Poll(
             client, number, size, now, query, digest, waits, is_retry, known_fingerprint=digest
         )

@@ -351,7 +351,7 @@ class Service:
 
     async def _read(
         self,
-        read_id: bytes,
+        retry_mark: bytes,
         calls: list[bytes],
         answers: Answers,
         connection: Connection,
@@ -359,7 +359,8 @@ class Service:
         is_stale: bool,
     ) -> None:
         """Answer a batch of queries after one read barrier; concurrently if `in_thread`."""
-        batch = _ReadBatch(connection, is_stale, is_retry=read_id.startswith(protocol.RETRY_MARK))
+        is_retry = retry_mark.startswith(protocol.RETRY_MARK)
+        batch = _ReadBatch(connection, is_stale, is_retry=is_retry)
 
         async def answer(position: int, call: bytes) -> None:
             result: bytes | Exception | None

@@ -6,14 +6,13 @@ from math import isfinite
 
 from catalog import Instance, MemberHealth, Status
 from catalog.lowlevel import worst
-from catalog.operator import AgentStatus, Wan
+from catalog.operator import AgentStatus, Membership, Wan
 from catalog.parts import CheckState, Coordinate, Coordinates, NodeView
 from catalog_agent.cli import plain
 from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog_agent.cli.output import Table, yes_or_no
 from catalog_agent.cli.parameters import Stale, consistency
 from catalog_agent.exit_status import Failure
-from catalog_agent.monitoring import load_versions
 
 INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")
 OUTPUT_CHARS = 120
@@ -34,7 +33,7 @@ async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
             versions = {}
         else:
             found = await client.members()
-            versions = await load_versions(client)
+            versions = await client.call(Membership.versions)
     values = [plain.member(member) | {"version": versions.get(member.name)} for member in found]
     header = ("name", "address", "role", "datacenter", "health", "version")
     rows = [[value[column] or "-" for column in header] for value in values]
