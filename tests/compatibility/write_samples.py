@@ -1,4 +1,4 @@
-"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.11`.
+"""Write the samples of a release anew: `python -m tests.compatibility.write_samples 0.12`.
 
 Never do that for a release that is published; see `docs/contributing/compatibility.md`.
 """
