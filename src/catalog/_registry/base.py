@@ -9,7 +9,7 @@ from attrs import Factory, define
 import quorum
 from catalog._cluster.callers import MANAGE, Need, needs_of
 from catalog._cluster.validation import validate
-from catalog._registry.access.part import Tokens
+from catalog._registry.access.part import ENABLED_KEY, Tokens
 from catalog._registry.indexes import Indexes
 from catalog._registry.kept_rows import Holders, KeptTable
 from catalog._registry.settings import Settings
@@ -49,8 +49,8 @@ class BaseRegistry(quorum.Guarded):
         return True
 
     def _checks_callers(self) -> bool:
-        """Return whether access control is on: the active ACL mode has the empty key."""
-        return "" in self.tokens.modes
+        """Return whether access control is on."""
+        return ENABLED_KEY in self.tokens.modes
 
     def _is_operator(self, caller: str) -> bool:
         return self.tokens._may_manage(caller)  # noqa: SLF001 - hidden from clients
@@ -61,7 +61,7 @@ class BaseRegistry(quorum.Guarded):
 
 
 def _required_permissions(call: quorum.Call, owner: object) -> list[Need]:
-    # Even in report-only mode, or anybody could read the table with the secrets of the tokens.
+    # A table needs this even in report-only mode. Otherwise anybody could read the tokens' secrets.
     if isinstance(owner, Table | KeptTable) and not hasattr(call.method, "needs"):
         return [MANAGE]
     try:

@@ -19,7 +19,7 @@ from logging import ERROR, WARNING
 from logging.handlers import QueueListener, RotatingFileHandler
 from pathlib import Path
 from queue import Full, Queue
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from attrs import field, frozen
 
@@ -27,6 +27,7 @@ from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.log import log_event
 from catalog.errors import StartError
 from quorumkit._event_log import one_line
+from quorumkit._tasks.outage import Outage
 
 LINES_MAX: Final = 10_000
 """The maximum number of lines queued for writing."""
@@ -40,6 +41,9 @@ NAMES: Final = (
 """The arguments and fields that name the affected resource."""
 RELAYED_HOST: Final = ContextVar("relayed_host", default="")
 """The host of the program for which this task of a server sends a command, if there is one."""
+
+Verdict: TypeAlias = Literal["allowed", "denied", "reported"]
+"""What became of a request. Report-only mode reports those that it would otherwise deny."""
 
 
 @frozen
@@ -62,14 +66,14 @@ class Audit:
         """The number of lines dropped because the queue was full."""
 
     def write(
-        self, request: Request, accessor: str | None, decision: str, reasons: Sequence[str]
+        self, request: Request, accessor: str | None, verdict: Verdict, reasons: Sequence[str]
     ) -> None:
         """Write one decision.
 
         Args:
             request: what was asked for.
             accessor: the caller's accessor ID; `None`: its token does not exist.
-            decision: `allowed`, `denied`, or `reported` in report-only mode.
+            verdict: what became of the request.
             reasons: each permission that was checked, with the rule that has decided.
 
         """
@@ -81,7 +85,7 @@ class Audit:
             "accessor": accessor,
             "request": request.name,
             "about": _resource_names(request.arguments),
-            "decision": decision,
+            "decision": verdict,
             "reasons": list(_shortened(reasons)),
         }
         record = logging.makeLogRecord({"msg": json.dumps(line, ensure_ascii=False)})
@@ -101,9 +105,10 @@ class Audit:
 
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
-    names = {name: text for name in NAMES if isinstance(text := arguments.get(name), str)}
+    candidates = [(name, arguments.get(name)) for name in NAMES]
     for value in map(arguments.get, ("service", "token", "policy", "role")):
-        names |= {name: text for name in NAMES if isinstance(text := getattr(value, name, 0), str)}
+        candidates += [(name, getattr(value, name, None)) for name in NAMES]
+    names = {name: text for name, text in candidates if isinstance(text, str)}
     return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
 
 
@@ -113,14 +118,19 @@ def _shortened(reasons: Sequence[str]) -> Iterator[str]:
         if size >= REASONS_BYTES_MAX:
             yield f"and {len(reasons) - position} more"
             return
-        yield (text := one_line(reason, TEXT_BYTES_MAX))
+        text = one_line(reason, TEXT_BYTES_MAX)
         size += len(text.encode())
+        yield text
 
 
 class AuditFileHandler(RotatingFileHandler):
-    """Reports the first of several failures, and the first success after them."""
+    """Writes the audit log's files, and reports in the agent's own log while that fails."""
 
-    failure = ""
+    def __init__(self, path: Path | str, *, bytes_max: int, files_max: int) -> None:
+        super().__init__(path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8")
+        self._outage = Outage()
+        self._error: str | None = None
+        """Why the last record could not be written."""
 
     def _open(self) -> TextIOWrapper:
         if not (path := Path(self.baseFilename)).exists():
@@ -132,18 +142,19 @@ class AuditFileHandler(RotatingFileHandler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """See `logging.Handler`."""
-        before, self.failure = self.failure, ""
-        super().emit(record)
-        if before and not self.failure:
-            text = "the audit log %(file)s is written again; lines are missing"
-            log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
-        elif self.failure and not before:
+        self._error = None
+        super().emit(record)  # calls `handleError` instead of raising
+        if self._error is None:
+            if self._outage.ended():
+                text = "the audit log %(file)s is written again; lines are missing"
+                log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
+        elif self._outage.failed(self._error, record.created):
             text = "the audit log cannot be written (%(error)s); requests go on"
-            log_event(ERROR, "audit_failed", text, error=str(self.failure))
+            log_event(ERROR, "audit_failed", text, error=self._error)
 
     def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
         """Note a failure; `logging` calls this in an `except` clause."""
-        self.failure = repr(sys.exc_info()[1])
+        self._error = repr(sys.exception())
 
 
 @contextmanager
@@ -160,10 +171,7 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
         return
     try:
         files = AuditFileHandler(
-            path,
-            maxBytes=config.audit_log_bytes_max,
-            backupCount=config.audit_log_files_max,
-            encoding="utf-8",
+            path, bytes_max=config.audit_log_bytes_max, files_max=config.audit_log_files_max
         )
     except OSError as error:
         raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from logging import WARNING
 from time import time
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from attrs import Factory, define, field
 
 from catalog._cluster.callers import ANY_WRITE, READ, Access, Caller, Need
 from catalog._cluster.log import log_event
 from catalog._cluster.validation import evolve_unchecked
-from catalog._registry.access.audit import Audit, Request
+from catalog._registry.access.audit import Audit, Request, Verdict
 from catalog._registry.access.filtering import visible
 from catalog._registry.access.permissions import Permissions
 from catalog._registry.access.values import ANONYMOUS, Bearer
@@ -33,18 +33,26 @@ IMPLICIT: Final = (
     ". The anonymous token is used implicitly when a request does not specify a token."
 )
 
-_COMPILED: Final[dict[tuple[str, Access], tuple[Bearer, Permissions]]] = {}
+
+class _Compiled(NamedTuple):
+    bearer: Bearer
+    permissions: Permissions
+
+
+_COMPILED: Final[dict[tuple[str, Access], _Compiled]] = {}
+"""Threads share this cache without a lock, so it cannot be a `BoundedDict`."""
 
 
 def permissions_of(bearer: Bearer) -> Permissions:
     """Return a bearer's permissions. Its rules are recompiled only when they change."""
     key = bearer.accessor, bearer.default
-    found = _COMPILED.get(key)
-    if found is None or found[0] != bearer:
+    compiled = _COMPILED.get(key)
+    if compiled is None or compiled.bearer != bearer:
+        compiled = _Compiled(bearer, Permissions(bearer.policies, bearer.default))
         if len(_COMPILED) >= COMPILED_MAX:
             _COMPILED.clear()
-        found = _COMPILED[key] = bearer, Permissions(bearer.policies, bearer.default)
-    return found[1]
+        _COMPILED[key] = compiled
+    return compiled.permissions
 
 
 class CheckedCaller(Caller):
@@ -80,11 +88,8 @@ class CheckedCaller(Caller):
         """See `Caller.require`."""
         if (need := self.missing(wanted)) is None:
             return
-        # In report-only mode, a permission that is not enforced must not mask one that is.
-        if enforced := self.missing(filter(self._enforces, wanted)):
-            end = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
-            denial = Denied(f"Permission denied: {self._describe_denial(enforced)}{end}")
-            raise with_code(denial, ErrorCode.NO_OP) if enforced == ANY_WRITE else denial
+        if (enforced := self._missing_and_enforced(wanted)) is not None:
+            raise self._denial(enforced)
         if self._report is not None:
             self._report(self._describe_denial(need))
 
@@ -110,6 +115,12 @@ class CheckedCaller(Caller):
         """Return the first permission that the caller lacks, even if it is not enforced."""
         return self.permissions.missing(map(self._with_agent_name, wanted))
 
+    def verdict(self, wanted: Sequence[Need]) -> Verdict:
+        """Return what `require` does about these permissions."""
+        if self.missing(wanted) is None:
+            return "allowed"
+        return "reported" if self._missing_and_enforced(wanted) is None else "denied"
+
     def explain(self, wanted: Iterable[Need]) -> list[str]:
         """Return each permission with the rule that decides about it."""
         return [
@@ -117,12 +128,22 @@ class CheckedCaller(Caller):
             for need in map(self._with_agent_name, wanted)
         ]
 
+    def _missing_and_enforced(self, wanted: Iterable[Need]) -> Need | None:
+        """Filter first, so that a permission that is not enforced cannot mask one that is."""
+        return self.missing(filter(self._enforces, wanted))
+
     def _enforces(self, need: Need) -> bool:
+        """Return whether a permission is enforced. Report-only mode still protects the tokens."""
         return not self.report_only or (need.resource == "acl" and not need.is_default)
 
     def _with_agent_name(self, need: Need) -> Need:
         is_this_agent = need.resource == "agent" and not (need.name or need.below)
         return evolve_unchecked(need, name=self.agent) if is_this_agent else need
+
+    def _denial(self, need: Need) -> Denied:
+        hint = IMPLICIT if self.accessor == ANONYMOUS.accessor else ""
+        denial = Denied(f"Permission denied: {self._describe_denial(need)}{hint}")
+        return with_code(denial, ErrorCode.NO_OP) if need == ANY_WRITE else denial
 
     def _describe_denial(self, need: Need) -> str:
         """Describe a denial in Consul's words, by which clients recognise it."""
@@ -150,8 +171,9 @@ class Authorizer:
     """True if the agent's own settings demand access control."""
     wall_clock: Callable[[], float] = time
     _audit: Audit = Factory(Audit)
-    _reported_lines: set[str] = field(factory=set, init=False)
-    _reported_at: float = field(default=0.0, init=False)
+    _window_started_at: float = field(default=0.0, init=False)
+    _logged_in_window: set[str] = field(factory=set, init=False)
+    """The denials that `report` has logged in the current window of `REPORT_SECONDS`."""
 
     @property
     def is_audited(self) -> bool:
@@ -164,30 +186,27 @@ class Authorizer:
 
     def check(self, request: Request, caller: CheckedCaller, wanted: Sequence[Need]) -> None:
         """Raise `Denied` unless the caller may make a request; log the decision."""
-        decision = "denied"
-        try:
-            caller.require(*wanted)
-            decision = "reported"
-        finally:
-            if self._audit.enabled:
-                decision = decision if caller.missing(wanted) else "allowed"
-                self._audit.write(request, caller.accessor, decision, caller.explain(wanted))
+        if self.is_audited:
+            verdict = caller.verdict(wanted)
+            self._audit.write(request, caller.accessor, verdict, caller.explain(wanted))
+        caller.require(*wanted)
 
     def note_unknown(self, request: Request, *, report_only: bool) -> None:
         """Log a request whose token does not exist."""
-        decision = "reported" if report_only else "denied"
-        self._audit.write(request, None, decision, ["the token does not exist"])
+        verdict: Verdict = "reported" if report_only else "denied"
+        self._audit.write(request, None, verdict, ["the token does not exist"])
         if report_only:
             self.report(request, "its token does not exist")
 
     def report(self, request: Request, reason: str) -> None:
         """Log that a request would be denied, unless the same was logged a short while ago."""
-        if abs(self.wall_clock() - self._reported_at) >= REPORT_SECONDS:
-            self._reported_lines = set()
-            self._reported_at = self.wall_clock()
-        line = one_line(
-            f"{request.name} would be denied: {reason} (from {request.host or 'this agent'})"
-        )
-        if line not in self._reported_lines and len(self._reported_lines) < REPORTS_MAX:
-            self._reported_lines.add(line)
+        now = self.wall_clock()
+        if abs(now - self._window_started_at) >= REPORT_SECONDS:  # the clock may be set back
+            self._window_started_at = now
+            self._logged_in_window = set()
+        host = request.host or "this agent"
+        line = one_line(f"{request.name} would be denied: {reason} (from {host})")
+        is_window_full = len(self._logged_in_window) >= REPORTS_MAX
+        if line not in self._logged_in_window and not is_window_full:
+            self._logged_in_window.add(line)
             log_event(WARNING, "denied", "%(reason)s", reason=line)

@@ -99,9 +99,14 @@ class _Reader:
         return tuple(settings)
 
     def _accept(self, kind: str) -> bool:
-        return self._next.kind == kind and bool(self._expect(kind))
+        """Consume the next token if it is of this kind, and return whether it was."""
+        if self._next.kind != kind:
+            return False
+        self._expect(kind)
+        return True
 
     def _expect(self, *kinds: str) -> _Token:
+        """Consume and return the next token, which must be of one of these kinds."""
         token = self._next
         if token.kind not in kinds:
             found = "end" if token.kind == "end" else repr(token.value[:40])
@@ -123,7 +128,7 @@ class _Reader:
             elif not token_match["space"]:
                 yield _Token(token_match["sign"] or "word", token_match[0], line)
             at = token_match.end()
-            line = line + token_match[0].count("\n")
+            line += token_match[0].count("\n")
         yield _Token("end", "", line)
 
     def _unquote(self, quoted: str, line: int) -> str:
@@ -142,6 +147,7 @@ class _Reader:
 
 
 def _unescape(escape: re.Match[bytes]) -> bytes:
+    """Return the bytes for a one-letter, Unicode, hexadecimal or octal escape."""
     code = escape[1]
     if len(code) == 1:
         return bytes([SIMPLE_ESCAPES[code[0]]])

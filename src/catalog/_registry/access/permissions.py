@@ -66,15 +66,18 @@ class Permissions:
                 self._add(Grant(rule, policy))
         self._prefix_lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
         self._decision_cache: dict[tuple[str, Access, str], bool] = {}
+        """Threads share this cache without a lock, so it cannot be a `BoundedDict`."""
         self._reads_all: dict[str, bool] = {}
 
     def _add(self, grant: Grant) -> None:
+        """Index a rule, unless one for the same names takes precedence."""
         rule = grant.rule
-        whole_feature = rule.resource == "feature" and "/" not in rule.name
-        grants = self._prefixes if rule.prefix or whole_feature else self._exact
-        key = _key(rule.resource, rule.name)
-        if whole_feature and rule.prefix:
+        is_whole_feature = rule.resource == "feature" and "/" not in rule.name
+        grants = self._prefixes if rule.prefix or is_whole_feature else self._exact
+        if is_whole_feature and rule.prefix:
             key = rule.resource, rule.name  # all features whose names begin like this
+        else:
+            key = _key(rule.resource, rule.name)
         other = grants.setdefault(key, grant)
         if PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.rule.access):
             grants[key] = grant
@@ -82,8 +85,9 @@ class Permissions:
     def missing(self, needs: Iterable[Need]) -> Need | None:
         """Return the first permission that the holder lacks; `None`: the request is allowed."""
         for need in needs:
-            usual = not need.below and self.allows(need.resource, need.access, need.name)
-            if not usual and not self.explain(need).allowed:
+            if not need.below and self.allows(need.resource, need.access, need.name):
+                continue  # the common case, which is cached
+            if not self.explain(need).allowed:
                 return need
         return None
 
@@ -91,9 +95,10 @@ class Permissions:
         """Return the decision about one permission, with the rule that makes it."""
         decide = self.decide_below if need.below else self.decide
         decision = decide(need.resource, need.access, need.name)
-        if not decision.allowed and need.instead and (other := self.explain(need.instead)).allowed:
-            return other
-        return decision
+        if decision.allowed or need.instead is None:
+            return decision
+        alternative = self.explain(need.instead)
+        return alternative if alternative.allowed else decision
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
         """Return whether `decide` allows it; the result is cached, for long lists."""
@@ -104,7 +109,8 @@ class Permissions:
         if allowed is None:
             if len(self._decision_cache) >= CACHED_MAX:
                 self._decision_cache.clear()
-            allowed = self._decision_cache[cache_key] = self.decide(resource, wanted, name).allowed
+            allowed = self.decide(resource, wanted, name).allowed
+            self._decision_cache[cache_key] = allowed
         return allowed
 
     def reads_all(self, resource: str) -> bool:
@@ -115,19 +121,17 @@ class Permissions:
 
     def reads_any(self, resource: str) -> bool:
         """Return true unless every name of a resource is hidden."""
-        grants = chain(self._exact.items(), self._prefixes.items())
-        return self._decision_for(
-            resource, Access.READ, self._longest_prefix_match(resource, "")
-        ).allowed or any(
+        if self._decide_by_prefix(resource, Access.READ, "").allowed:
+            return True
+        return any(
             kind == resource and grant.rule.access.includes(Access.READ)
-            for (kind, _), grant in grants
+            for (kind, _), grant in self._grants()
         )
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Decide about one name, or about a resource that has no names."""
         if resource == ANY_WRITE.resource:
-            grants = chain(self._exact.values(), self._prefixes.values())
-            enough = (grant for grant in grants if grant.rule.access.includes(wanted))
+            enough = (grant for _, grant in self._grants() if grant.rule.access.includes(wanted))
             return self._decision_for(resource, wanted, next(enough, None))
         resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest_prefix_match(resource, name)
@@ -144,15 +148,20 @@ class Permissions:
         """Decide about all names that begin with a prefix: none of them may be denied."""
         resource, prefix = _key(resource, prefix)
         # A rule for exactly this name says nothing about longer names.
-        decision = self._decision_for(
-            resource, wanted, self._longest_prefix_match(resource, prefix)
-        )
+        decision = self._decide_by_prefix(resource, wanted, prefix)
         if decision.allowed:
-            for (kind, name), grant in chain(self._exact.items(), self._prefixes.items()):
-                below = kind == resource and name.startswith(prefix)
-                if below and not grant.rule.access.includes(wanted):
+            for (kind, name), grant in self._grants():
+                is_below = kind == resource and name.startswith(prefix)
+                if is_below and not grant.rule.access.includes(wanted):
                     return Decision(allowed=False, grant=grant)
         return decision
+
+    def _decide_by_prefix(self, resource: str, wanted: Access, name: str) -> Decision:
+        return self._decision_for(resource, wanted, self._longest_prefix_match(resource, name))
+
+    def _grants(self) -> Iterable[tuple[tuple[str, str], Grant]]:
+        """Return each grant with its resource and name."""
+        return chain(self._exact.items(), self._prefixes.items())
 
     def _longest_prefix_match(self, resource: str, name: str) -> Grant | None:
         for length in self._prefix_lengths:

@@ -98,9 +98,8 @@ def _parse_resource_rules(setting: Setting) -> Iterator[Rule]:
     if isinstance(setting.value, str):
         raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
     for block in setting.value:
-        yield Rule(
-            resource, _parse_access(_policy(block, word), word), block.name, word != resource
-        )
+        access = _parse_access(_policy(block, word), word)
+        yield Rule(resource, access, block.name, prefix=word != resource)
 
 
 def _policy(block: Setting, word: str) -> Setting:

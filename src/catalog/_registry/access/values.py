@@ -30,7 +30,7 @@ DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}
 
 def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
     try:
-        valid = len(value) == len(str(UUID(value)))
+        valid = len(value) == len(str(UUID(value)))  # `UUID` also accepts braces, or no hyphens
     except (TypeError, ValueError, AttributeError):
         valid = False
     if not valid:
@@ -111,7 +111,8 @@ class Policy:
 
 def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:
     """Return a policy that is made of rules; nothing is parsed."""
-    template = Policy(MANAGEMENT_ID, "x", rules=rules)
+    # The constructor would reject the ID and the name of an identity's policy.
+    template = Policy(MANAGEMENT_ID, "template", rules=rules)
     text = "\n".join(map(str, rules))
     return evolve_unchecked(template, id=id, name=name, text=text, datacenters=datacenters)
 
@@ -256,7 +257,8 @@ def policy_named(default: Access) -> str:
 def mode_of(enforcement: Enforcement, datacenter: str) -> Mode:
     """Return the row that stores these settings in a data centre."""
     primary = "" if enforcement.primary_datacenter == datacenter else enforcement.primary_datacenter
-    return Mode(DEFAULTS[enforcement.default_policy], datacenter, enforcement.report_only, primary)
+    default = DEFAULTS[enforcement.default_policy]
+    return Mode(default, datacenter, report_only=enforcement.report_only, primary=primary)
 
 
 @frozen
