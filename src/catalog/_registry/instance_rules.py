@@ -34,9 +34,9 @@ PLAIN: Final = ""
 BLOCK_TTL_SECONDS: Final = 10.0
 """The TTL of a block whose service has no TTL check, if there is no agent."""
 RENEW_SECONDS: Final = BLOCK_TTL_SECONDS / 3
-"""Such a block shows this often that it lives."""
+"""The interval at which such a block renews its lease."""
 CLAIMS_MAX: Final = 256
-"""How many claims an instance has, and how many ended ones it remembers; the oldest is evicted."""
+"""The maximum number of an instance's claims, and of its revoked owners; the oldest is evicted."""
 
 
 @frozen
@@ -59,7 +59,7 @@ class Claim:
 
     @property
     def has_ttl_check(self) -> bool:
-        """True if the program sends heartbeats. Otherwise a block shows by itself that it lives."""
+        """True if the program sends heartbeats. Otherwise a block renews its own lease."""
         return any(isinstance(check, TtlCheck) for check in self.service.checks)
 
 
@@ -165,14 +165,14 @@ class InstanceRecord:
         """
         if claim.owner in self.revoked:
             raise NotRegistered(f"service {claim.service.id!r} was deregistered: register it again")
-        known = self.claim_of(claim.owner)
-        if known is None:
+        stored = self.claim_of(claim.owner)
+        if stored is None:
             return self._with_claim(claim)
         # An operator may have ended the draining that the definition asks for.
-        as_stored = evolve_unchecked(claim.service, terminating=known.service.terminating)
-        if claim.rank <= known.rank and as_stored == known.service:
-            return self._with_claim(known)
-        return self._with_claim(evolve(claim, rank=max(claim.rank, known.rank)))
+        as_stored = evolve_unchecked(claim.service, terminating=stored.service.terminating)
+        if claim.rank <= stored.rank and as_stored == stored.service:
+            return self._with_claim(stored)
+        return self._with_claim(evolve(claim, rank=max(claim.rank, stored.rank)))
 
     def release(self, owner: str) -> InstanceRecord:
         """End a block. The last one removes the instance, whoever has called `register` for it."""
@@ -199,7 +199,8 @@ class InstanceRecord:
         if not self.down_reason:
             return self
         living = [claim for claim in self.claims if claim.owner in owners or not claim.is_block]
-        if self.blocks and not any(claim.is_block for claim in living):
+        are_all_blocks_dead = bool(self.blocks) and not any(claim.is_block for claim in living)
+        if are_all_blocks_dead:
             return self
         return evolve(self, down_reason="")._with_claims(living)
 
@@ -254,6 +255,7 @@ class InstanceRecord:
     # Details.
 
     def _with_claim(self, claim: Claim) -> InstanceRecord:
+        """Add a claim, which is a sign of life. That of a new provider replaces all others."""
         if self._is_replaced_by(claim):
             ends_plain_claim = claim.is_block and self.claim_of(PLAIN) is not None
             emptied = self._without_claims(revoking=[PLAIN] if ends_plain_claim else [])
@@ -292,7 +294,8 @@ class InstanceRecord:
 def takes_address(claim: Claim, before: InstanceRecord, after: InstanceRecord) -> bool:
     """Return whether a claim has started its instance at a port, and so displaces others there.
 
-    A further worker does not, or two services behind one proxy would displace each other for ever.
+    A further worker does not. Otherwise two services behind one proxy would keep displacing each
+    other.
     """
     if not (claim.is_block and claim.process and claim.service.port):
         return False

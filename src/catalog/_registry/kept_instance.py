@@ -11,17 +11,20 @@ from uuid import UUID, uuid5
 
 from attrs import Factory, evolve, field, frozen
 
+import quorum
 from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import registry
 from catalog._registry.instance_rules import (
     BLOCK_TTL_SECONDS,
+    PLAIN,
     Claim,
     InstanceRecord,
     is_news,
     place_of,
+    process_of,
     resets_tags,
 )
-from catalog._registry.kept_rows import PartRow
+from catalog._registry.kept_rows import Holder, PartRow
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import UNKNOWN_SERVICE, Services
 from catalog._registry.services.tables import InstanceRow
@@ -44,6 +47,9 @@ LEASE: Final = "lease"
 STATUS: Final = "status"
 """The two kinds of TTL. Of two that end together, the lease ends first, as its name sorts first."""
 
+ANY_INDEX: Final = 0
+"""The `written_at` of a heartbeat that counts whenever its claim was last written."""
+
 
 @frozen
 class Report:
@@ -51,6 +57,12 @@ class Report:
 
     status: Status = Status.PASSING
     output: str = ""
+
+    def supersedes(self, old: Report) -> bool:
+        """Return whether this report is worth storing in place of the old one."""
+        if old == EXPIRED:
+            return True
+        return is_news(self.status, self.output, former_status=old.status, former_output=old.output)
 
 
 EXPIRED: Final = Report(Status.CRITICAL, "TTL expired")
@@ -76,6 +88,28 @@ class Block(PartRow):
     key: str
     written_at: int
     """The index at which the block last wrote its claim."""
+
+
+# The commands keep the parameters that they had in 0.11. These two functions decode them.
+
+
+def claim_of_block(service: Service, holder: Holder) -> Claim:
+    """Return the claim that a block's holder stands for.
+
+    `Holder.attempt` carries the rank. `Holder.id` is the block's secret and ends with its process.
+    The owner is a hash of that secret, so that heartbeats can name it.
+    """
+    owner = quorum.caller_of(holder.id)
+    return Claim(service, owner, rank=holder.attempt, process=process_of(holder.id))
+
+
+def owner_of_heartbeat(key: str, claim: str) -> str:
+    """Return the owner that a heartbeat's parameter `claim` names.
+
+    A block sends its owner. A program that has called `register` sends the instance's key, which
+    was the name of the plain claim in 0.11. Any other sender leaves the parameter empty.
+    """
+    return PLAIN if claim in (key, "") else claim
 
 
 @frozen
@@ -109,22 +143,16 @@ class KeptInstance:
 
     def with_record(self, record: InstanceRecord) -> KeptInstance:
         """Return the instance after a call. A check keeps its result until the provider changes."""
-        known = self.reports if record.generation == self.record.generation else {}
+        is_same_provider = record.generation == self.record.generation
+        kept = self.reports if is_same_provider else {}
         checks = record.service.named_checks() if record.service else {}
-        reports = {name: known.get(name) or Report(check.status) for name, check in checks.items()}
+        reports = {name: kept.get(name) or Report(check.status) for name, check in checks.items()}
         tags = None if resets_tags(self.record, record) else self.tags
         return evolve(self, record=record, reports=reports, tags=tags)
 
     def with_report(self, report: Report) -> KeptInstance:
         """Return the instance after a heartbeat; the same object if that says nothing new."""
-        news = {
-            check_id: report
-            for check_id, old in self.reports.items()
-            if old == EXPIRED
-            or is_news(
-                report.status, report.output, former_status=old.status, former_output=old.output
-            )
-        }
+        news = {name: report for name, old in self.reports.items() if report.supersedes(old)}
         return evolve(self, reports={**self.reports, **news}) if news else self
 
     def with_tags_of(self, row: InstanceRow) -> KeptInstance:
@@ -156,13 +184,14 @@ class KeptInstance:
             for check_id, check in record.claims[-1].service.named_checks().items()
             if isinstance(check, TtlCheck) and self.reports[check_id].status is not Status.CRITICAL
         }
-        for claim in (record.blocks or record.claims) if record.is_running else ():
-            if claim.is_block or claim.has_ttl_check:
-                ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
+        if record.is_running:
+            for claim in record.blocks or record.claims:
+                if claim.is_block or claim.has_ttl_check:
+                    ttls[ttl_name(self.key, LEASE, claim.owner)] = self._lease_seconds(claim)
         return ttls
 
     def _lease_seconds(self, claim: Claim) -> float:
-        """A tool may have registered a longer TTL than the provider's, which then counts."""
+        """Return a claim's TTL, or the newest claim's if that is longer, as a tool's may be."""
         newest = self.record.claims[-1]
         if claim.has_ttl_check and newest.has_ttl_check:
             return max(ttl_of(claim.service), ttl_of(newest.service))
@@ -194,7 +223,9 @@ class KeptInstance:
         if (listing := self.listing()) is None:
             return False
         service, states = listing
-        return service == row.service and {it.id: it.clipped() for it in states} == row.states
+        if service != row.service:
+            return False
+        return {state.id: state.clipped() for state in states} == row.states
 
     def publish(self) -> None:
         """Write the instance's `listing` to the catalog, or remove it there."""
@@ -236,7 +267,8 @@ def node_name_of(service: Service) -> str:
     An ID is unique only on its node. If it is the default, the node's name also has the port, so
     that two providers on one host do not replace each other.
     """
-    port = f"-{service.port}" if service.id == service.name and service.port else ""
+    has_default_id = service.id == service.name
+    port = f"-{service.port}" if has_default_id and service.port else ""
     return f"at-{service.address.lower().replace(':', '-')}{port}"
 
 
@@ -255,7 +287,8 @@ def add_node(service: Service, datacenter: str, *, node_id: str) -> None:
     node = Node(name, service.address, datacenter=datacenter, id=node_id)
     services.register_node(node, update=False)
     stored = services.read_node(name)
-    if stored.health is not None:
+    has_agent = stored.health is not None
+    if has_agent:
         raise Refused(f"an agent has the name {name!r}: rename that agent", Refusal.ID_TAKEN)
     if node_id and not stored.node.id:
         services.register_node(evolve_unchecked(stored.node, id=node_id))

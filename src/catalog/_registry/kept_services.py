@@ -28,10 +28,10 @@ from catalog._registry.instance_rules import (
     Overrides,
     Receipt,
     place_of,
-    process_of,
     takes_address,
 )
 from catalog._registry.kept_instance import (
+    ANY_INDEX,
     DOWN_SECONDS,
     EXPIRED,
     LEASE,
@@ -41,14 +41,16 @@ from catalog._registry.kept_instance import (
     KeptInstance,
     Renewal,
     Report,
+    claim_of_block,
     key_of,
     node_name_of,
     not_registered,
+    owner_of_heartbeat,
     services_part,
     ttl_name,
 )
 from catalog._registry.kept_rows import Holder, KeptTable, PartRow
-from catalog._registry.kept_services_0_11 import OldClaim, OldKeptServices
+from catalog._registry.kept_services_0_11 import NOT_EXTENDED, OldClaim, OldKeptServices
 from catalog._registry.services.part import UNKNOWN_CHECK, need_to_change
 from catalog._registry.services.tables import InstanceRow
 from catalog._registry.services.values import Service
@@ -101,8 +103,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         running = [instance for instance in known if instance.record.is_running]
         names = {instance.key: instance.record.service_name for instance in running or known}
         names |= self._old_names(service_id)
-        found = (key for key, name in names.items() if default_ids or name != service_id)
-        return tuple(sorted(key for key in found if caller().may_read("service", names[key])))
+        keys = (key for key, name in names.items() if default_ids or name != service_id)
+        return tuple(sorted(key for key in keys if caller().may_read("service", names[key])))
 
     @needs()
     def list_overrides(self, service_id: str = "") -> dict[str, Overrides]:
@@ -111,17 +113,18 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         An ID or a `NODE/ID` selects only the instances that have it.
         """
         instances = self._matching(service_id) if service_id else self.instances.scan().values()
+        by_key = {instance.key: instance.record.overrides for instance in instances}
         return {
-            instance.key: overrides
-            for instance in instances
-            if (overrides := instance.record.overrides)
-            if caller().may_read("service", overrides.service_name)
+            key: overrides
+            for key, overrides in by_key.items()
+            if overrides and caller().may_read("service", overrides.service_name)
         }
 
     def count_leases(self) -> int:
         """Return the number of claims that must be renewed. Needs a management token."""
-        leases = (name for name in self.ttls.by_name if name.split("\n")[1] == LEASE)
-        return len(self.claims) + sum(1 for _ in leases)
+        names = (name.split("\n") for name in self.ttls.by_name)
+        kinds = [kind for _key, kind, _subject in names]
+        return len(self.claims) + kinds.count(LEASE)
 
     def _matching(self, service_id: str) -> Iterable[KeptInstance]:
         if instance := self.instances.get(service_id):
@@ -168,27 +171,28 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         Args:
             service: the definition.
             datacenter: the data centre of the servers, for the node.
-            holder: identifies a block. Its `attempt` is the claim's rank, and `begins` is false if
-                it only repeats the claim. Without one, a service without checks never expires.
+            holder: identifies a block; see `claim_of_block`. Its `begins` is false if it only
+                repeats the claim. Without a holder, a service without checks never expires.
             report: the heartbeat that has revealed that the claim was lost.
             process: the process that calls `register`. A block's ID already names its own.
 
         """
         if self._follows_old_rules():
             return self._old_register(service, datacenter, holder, report)
-        claim = Claim(service, process=process)
-        if holder is not None:
-            owner = quorum.caller_of(holder.id)
-            claim = Claim(service, owner, holder.attempt, process_of(holder.id))
-            if owner not in self.blocks:
-                self.superseded.start(owner, SUPERSEDED_SECONDS)
-            self._put_block(holder, Block(owner, key_of(service), now().index))
-        before = self._instance(key_of(service))
+        key = key_of(service)
+        if holder is None:
+            claim = Claim(service, process=process)
+        else:
+            claim = claim_of_block(service, holder)
+            if claim.owner not in self.blocks:
+                self.superseded.start(claim.owner, SUPERSEDED_SECONDS)
+            self._put_block(holder, Block(claim.owner, key, now().index))
+        before = self._instance(key)
         is_repetition = holder is not None and not holder.begins
         try:
             record = before.record.repeat(claim) if is_repetition else before.record.define(claim)
         except NotRegistered:
-            raise not_registered(before.key) from None
+            raise not_registered(key) from None
         instance = evolve(before.with_record(record), datacenter=datacenter)
         self._renew(instance, [claim.owner], report)
         if takes_address(claim, before.record, record):
@@ -198,32 +202,38 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     @needs(_permissions_to_change)
     @quorum.command
     @urgent
-    def heartbeat(self, key: str, report: Report, claim: str = "", written_at: int = 0) -> bool:
+    def heartbeat(
+        self, key: str, report: Report, claim: str = "", written_at: int = ANY_INDEX
+    ) -> bool:
         """Take a heartbeat. Return false if the provider must write its claim again.
 
         Args:
             key: `NODE/ID` of the instance.
             report: the status for its TTL checks. A block without checks only renews its lease.
-            claim: the owner of the block that sends it, or `key` for the plain claim. Unless it is
-                from a block, it renews all claims with a TTL check, because it may stand for any.
+            claim: names the sender; see `owner_of_heartbeat`.
             written_at: the index of the block's last write, which a restore may have undone.
 
         """
         if self._follows_old_rules():
             return self._old_heartbeat(key, report, claim, written_at)
         instance = self._instance(key)
-        owner = PLAIN if claim == key else claim
-        if owner != PLAIN:
-            return self._take_heartbeat_of_block(instance, report, owner, written_at)
+        owner = owner_of_heartbeat(key, claim)
+        if owner == PLAIN:
+            return self._take_plain_heartbeat(instance, report)
+        return self._take_heartbeat_of_block(instance, report, owner, written_at)
+
+    def _take_plain_heartbeat(self, instance: KeptInstance, report: Report) -> bool:
+        """Renew all claims with a TTL check, because the sender may report for any of them."""
         record = instance.record
         if not record.claims:
             if PLAIN in record.revoked:
-                raise not_registered(key)
+                raise not_registered(instance.key)
             return False
         if not record.takes_heartbeats:
             text = f"service {instance.service_id!r} has no TTL check that could take a heartbeat"
             raise Refused(text, UNKNOWN_CHECK)
-        self._renew(instance, [it.owner for it in record.claims if it.has_ttl_check], report)
+        owners = [claim.owner for claim in record.claims if claim.has_ttl_check]
+        self._renew(instance, owners, report)
         return True
 
     def _take_heartbeat_of_block(
@@ -239,7 +249,9 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def _current_claim(self, instance: KeptInstance, owner: str, written_at: int) -> Claim | None:
         """Return a block's claim, unless it is gone or is not the one that the block last wrote."""
         claim = instance.record.claim_of(owner)
-        return claim if claim and written_at in (0, self.blocks[owner].written_at) else None
+        if claim is None or written_at not in (ANY_INDEX, self.blocks[owner].written_at):
+            return None
+        return claim
 
     # What a server writes for providers; see `catalog._agent.relay`. No session orders these
     # commands among the provider's own, so each must be harmless if it arrives late.
@@ -249,7 +261,10 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
     def begin(self, service: Service, datacenter: str, holder: Holder) -> Receipt | None:
         """Write a block's first claim, as `register` does. Return `None` if nothing was done."""
         owner = quorum.caller_of(holder.id)
-        if self._follows_old_rules() or owner in self.blocks or owner in self.superseded.by_name:
+        if self._follows_old_rules():
+            return None
+        is_late = owner in self.blocks or owner in self.superseded.by_name
+        if is_late:
             return None
         index = self.register(service, datacenter, holder, None)
         self.superseded.stop(owner)
@@ -266,21 +281,23 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         return [self._renew_if_unchanged(renewal) for renewal in renewals]
 
     def _renew_if_unchanged(self, renewal: Renewal) -> bool:
+        """Take a heartbeat and return true, unless it would do more than restart TTLs."""
         instance = self.instances.get(renewal.key)
         if instance is None or not instance.record.is_running:
             return False
-        if renewal.owner == PLAIN:
-            claims = [claim for claim in instance.record.claims if claim.has_ttl_check]
-        else:
-            claim = self._current_claim(instance, renewal.owner, renewal.written_at)
-            claims = [claim] if claim else []
-        if not claims:
+        if not (claims := self._claims_renewed_by(renewal, instance)):
             return False
         report = Report(renewal.status, renewal.output) if claims[0].has_ttl_check else None
         if report is not None and instance.with_report(report) is not instance:
             return False
         self._renew(instance, [claim.owner for claim in claims], report)
         return True
+
+    def _claims_renewed_by(self, renewal: Renewal, instance: KeptInstance) -> list[Claim]:
+        if renewal.owner == PLAIN:
+            return [claim for claim in instance.record.claims if claim.has_ttl_check]
+        claim = self._current_claim(instance, renewal.owner, renewal.written_at)
+        return [] if claim is None else [claim]
 
     # What operators call.
 
@@ -325,7 +342,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if self._follows_old_rules():
             self._old_extend(seconds)
         else:
-            self.extended_until: float = max(self.extended_until, now().time + seconds)
+            self._start_extension(seconds)
 
     @quorum.command
     def end_ttl(self, name: str) -> None:
@@ -335,7 +352,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if (ttl := instance.ttls().get(name)) is None:
             return  # another TTL of this tick has made it obsolete
         seconds_left = self.extended_until + max(ttl, BLOCK_TTL_SECONDS) - now().time
-        if self.extended_until and seconds_left > 0 and name not in self.extended:
+        is_extension_active = self.extended_until != NOT_EXTENDED and seconds_left > 0
+        if is_extension_active and name not in self.extended:
             self.extended.put(name, True)
             self.ttls.start_lease(name, seconds_left)
         elif kind == LEASE:
@@ -345,20 +363,18 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     @quorum.command
     def repair(self, key: str) -> None:
-        """Write an instance to the catalog again. This is a command for the same reason."""
+        """Write an instance to the catalog again. As a command, it is undone if that fails."""
         self._instance(key).publish()
 
     def next_expiry(self) -> float | None:
         """See `quorum.lowlevel.Expiring.next_expiry`."""
-        deadlines = (
-            it.earliest() for it in (self.ttls, self.repairs, self.absences, self.superseded)
-        )
+        all_timers = (self.ttls, self.repairs, self.absences, self.superseded)
+        deadlines = (timers.earliest() for timers in all_timers)
         return min((due for due in deadlines if due is not None), default=None)
 
     def _expire(self, now: float) -> None:  # noqa: ARG002 - the timers know it
-        describe = lambda name: f"instance {name.splitlines()[0]!r}"
-        expire_due_timers(self.ttls, self.end_ttl, describe)
-        expire_due_timers(self.repairs, self.repair, describe)
+        expire_due_timers(self.ttls, self.end_ttl, _describe_timer)
+        expire_due_timers(self.repairs, self.repair, _describe_timer)
         for key in self.absences.take_due():
             self._store(KeptInstance(key))
         self.superseded.take_due()
@@ -375,7 +391,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 self._put_record(row.key, record.release(row.owner))
 
     def _on_instance_changed(self, old: InstanceRow | None, new: InstanceRow | None) -> None:
-        """Follow what others write through `Services`. Only a removal and allowed tags last."""
+        """React to a write through `Services`: keep a removal or allowed tags, undo the rest."""
         if old is None:
             return
         if new is None:
@@ -385,15 +401,14 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             return
         if new is None:
             self._store(instance.with_record(instance.record.deregister()))
-        elif instance.is_listed_as(new):
-            return
-        else:
+            self.repairs.start(instance.key, REPAIR_SECONDS)  # this removes its node
+        elif not instance.is_listed_as(new):
             self._store(instance.with_tags_of(new))
-        self.repairs.start(instance.key, REPAIR_SECONDS)  # after a removal, that removes its node
+            self.repairs.start(instance.key, REPAIR_SECONDS)
 
     def _on_restored(self, _shift: float) -> None:
         """Restart all TTLs, and let providers return that have registered since the backup."""
-        self.extended_until = 0.0  # the backup's time may be months ahead
+        self._end_extension()  # the backup's time may be months ahead
         for instance in self.instances.scan().values():
             if instance.record.revoked:
                 self._store(instance.with_record(evolve(instance.record, revoked=())))
@@ -418,7 +433,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
 
     def _renew(self, instance: KeptInstance, owners: list[str], report: Report | None) -> None:
         """Store an instance whose owners have shown that they live, with their report, if any."""
-        if (record := instance.record.revive(owners)) is not instance.record:
+        record = instance.record.revive(owners)
+        if record is not instance.record:
             instance = instance.with_record(record)
         names = [ttl_name(instance.key, LEASE, owner) for owner in owners]
         if report is not None:
@@ -432,6 +448,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
                 self._restart_ttl(name, ttls[name])
 
     def _displace_others(self, claim: Claim) -> None:
+        """Take down the instances at a claim's address and port, if the caller may change them."""
         for other in self.instances.where("places", place_of(claim.service)).values():
             record = other.record.displace(claim)
             if record is not other.record and caller().may(self._permissions_to_change(other.key)):
@@ -463,6 +480,7 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             self.absences.stop(key)
 
     def _remember(self, key: str, seconds: float) -> None:
+        """Keep an instance that does not run for some time; see `REMEMBERED_MAX`."""
         if key not in self.absences.by_name and len(self.absences.by_name) >= REMEMBERED_MAX:
             (evicted,) = self.absences.by_time.scan(limit=1).values()
             self._store(KeptInstance(evicted))
@@ -481,9 +499,8 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
             if name not in old or not is_same_provider:
                 self._restart_ttl(name, ttl)
             elif ttl != old[name] and name in self.ttls.by_name:
-                self.ttls.start_lease(
-                    name, max(0.0, self.ttls.seconds_left(name) + ttl - old[name])
-                )
+                seconds_left = self.ttls.seconds_left(name) + ttl - old[name]
+                self.ttls.start_lease(name, max(0.0, seconds_left))
 
     def _restart_ttl(self, name: str, ttl: float) -> None:
         self.ttls.start_lease(name, ttl)
@@ -498,24 +515,33 @@ class KeptServices(OldKeptServices, quorum.lowlevel.Expiring):
         if lacks_fields or not SHARED_INSTANCE_RULES.is_active():
             return True
         if self._has_old_rows:
-            instances, blocks = self._take_old_rows()
-            for holder, block in blocks:
-                self._put_block(holder, block)
-            for instance in instances:
-                self._store(instance)
-                # If the catalog refused one instance here, no command of this part could succeed.
-                if instance.record.is_running:
-                    self.repairs.start(instance.key, REPAIR_SECONDS)
+            self._convert_old_rows()
         return False
+
+    def _convert_old_rows(self) -> None:
+        instances, blocks = self._take_old_rows()
+        for holder, block in blocks:
+            self._put_block(holder, block)
+        for instance in instances:
+            self._store(instance)
+            # Publish it later: a refusal here would fail this command, and every later one too.
+            if instance.record.is_running:
+                self.repairs.start(instance.key, REPAIR_SECONDS)
 
 
 def is_standard(part: object, command: Callable[..., object]) -> bool:
-    """Return whether a part has this very command of `KeptServices`.
+    """Return whether a part has not overridden this command of `KeptServices`.
 
     An override must see each call, and may need more permissions. So no server uses `begin` or
     `renew_all` in its place, and no provider may.
     """
     return getattr(type(part), command.__name__, None) is command
+
+
+def _describe_timer(name: str) -> str:
+    """Name the instance of a timer, whose name is a key or a `ttl_name`, for the log."""
+    key, *_ = name.splitlines()
+    return f"instance {key!r}"
 
 
 def _owners_of(record: InstanceRecord) -> set[str]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from math import inf
 from operator import attrgetter
+from typing import Final
 
 from attrs import Factory, define, evolve, frozen
 
@@ -25,6 +26,7 @@ from catalog._registry.instance_rules import (
     Overrides,
 )
 from catalog._registry.kept_instance import (
+    ANY_INDEX,
     OVERRIDES_SECONDS,
     Block,
     KeptInstance,
@@ -41,6 +43,9 @@ from catalog._registry.kept_rows import Holder, KeptTable, PartRow
 from catalog._registry.services.checks import TtlCheck
 from catalog._registry.services.tables import InstanceRow
 from catalog._registry.services.values import CheckState, Service, maintenance_check
+
+NOT_EXTENDED: Final = 0.0
+"""The value of `extended_until` before an `extend`, and after a restore."""
 
 
 @frozen
@@ -81,7 +86,7 @@ class OldKeptServices:
 
     claims: KeptTable[OldClaim] = Factory(KeptTable)
     overrides: KeptTable[OldOverrides] = Factory(KeptTable)
-    extended_until: float = 0.0
+    extended_until: float = NOT_EXTENDED
     """The cluster time by which providers should have reconnected. The new rules use it too."""
 
     @quorum.command
@@ -90,6 +95,14 @@ class OldKeptServices:
         for holder in holders:
             if self._is_current(holder) and self.claims.timers.seconds_left(holder.id) > seconds:
                 self._start_old_lease(holder.id, seconds)
+
+    # The new rules use these two methods too.
+
+    def _start_extension(self, seconds: float) -> None:
+        self.extended_until = max(self.extended_until, now().time + seconds)
+
+    def _end_extension(self) -> None:
+        self.extended_until = NOT_EXTENDED
 
     # The former bodies of the commands.
 
@@ -104,7 +117,10 @@ class OldKeptServices:
         old = None if holder is None or holder.begins else self.claims.get(name)
         if old is not None and old.is_revoked:
             raise not_registered(old.key)
-        claim = OldClaim(service, holder is not None, old.registered_at if old else index, index)
+        registered_at = index if old is None else old.registered_at
+        claim = OldClaim(
+            service, is_block=holder is not None, registered_at=registered_at, written_at=index
+        )
         if holder is None:
             self.claims.put(name, claim, ttl=ttl_of(service) if service.checks else inf)
         else:
@@ -116,7 +132,7 @@ class OldKeptServices:
     def _old_heartbeat(self, key: str, report: Report, claim: str, written_at: int) -> bool:
         claims = self.claims.where("key", key)
         if claim:
-            if claim not in claims or written_at not in (0, claims[claim].written_at):
+            if claim not in claims or written_at not in (ANY_INDEX, claims[claim].written_at):
                 return False
             if claims[claim].is_revoked:
                 raise not_registered(key)
@@ -124,7 +140,8 @@ class OldKeptServices:
             return False
         for name in [claim] if claim else claims:
             self._renew_old_claim(name)
-        if {state.status for state in row.checks if state.kind == TtlCheck.KIND} - {report.status}:
+        ttl_checks = (state for state in row.checks if state.kind == TtlCheck.KIND)
+        if any(state.status != report.status for state in ttl_checks):
             self._write_old_instance(key, report)
         return True
 
@@ -145,7 +162,7 @@ class OldKeptServices:
         for holder, hold in self.claims.holds.scan().items():
             self._start_old_lease(holder, max(hold.ttl, BLOCK_TTL_SECONDS) + seconds)
         if self.claims:
-            self.extended_until = max(self.extended_until, now().time + seconds)
+            self._start_extension(seconds)
 
     def _old_names(self, service_id: str) -> dict[str, str]:
         """Return the service's name by `NODE/ID` for each instance that `find` may return."""
@@ -157,14 +174,15 @@ class OldKeptServices:
     def _old_claim_removed(self, row: OldClaim) -> None:
         """Let the next claim define the instance, or remove the instance with its last claim."""
         if others := self._live_claims(row.key):
-            if row.is_block and not row.is_revoked and not any(it.is_block for it in others):
+            was_last_block = row.is_block and not any(other.is_block for other in others)
+            if was_last_block and not row.is_revoked:
                 self.claims.pop(row.key)  # the provider has stopped, whoever called `register`
             else:
                 self._write_old_instance(row.key, retag=True)
             return
         self._keep_overrides(row.key, OVERRIDES_SECONDS)
         if not self.claims:
-            self.extended_until = 0.0
+            self._end_extension()
         if not row.is_revoked:
             services_part().deregister_service(node_name_of(row.service), row.service.id)
         remove_node_if_empty(node_name_of(row.service))
@@ -190,11 +208,11 @@ class OldKeptServices:
         """Remove all rows without any reaction, and return what they mean under the new rules."""
         keys = sorted({claim.key for claim in self.claims.values()} | self.overrides.keys())
         instances = [self._converted(key) for key in keys]
-        blocks = [
-            (hold.holder, Block(hold.key, claim.key, claim.written_at))
-            for hold in self.claims.holds.scan().values()
-            if (claim := self.claims[hold.key]).is_block
-        ]
+        blocks = []
+        for hold in self.claims.holds.scan().values():
+            claim = self.claims[hold.key]
+            if claim.is_block:
+                blocks.append((hold.holder, Block(hold.key, claim.key, claim.written_at)))
         for table in (self.claims, self.overrides):
             for holder in table.holds.scan():
                 table.holds.pop(holder)
@@ -214,7 +232,9 @@ class OldKeptServices:
                 claims.append(Claim(old.service, owner, old.registered_at))
         claims.sort(key=attrgetter("rank"))
         old_overrides = self._overrides_of(key)
-        overrides = Overrides("", old_overrides.maintenance, old_overrides.terminating)
+        overrides = Overrides(
+            maintenance=old_overrides.maintenance, is_draining=old_overrides.terminating
+        )
         if claims:
             overrides = overrides.applied_to(claims[-1].service)
         record = InstanceRecord(tuple(claims), overrides=overrides, revoked=tuple(revoked))
@@ -234,18 +254,18 @@ class OldKeptServices:
     def _is_current(self, holder: Holder) -> bool:
         """Return whether a block has a claim, and has not written it again since this attempt."""
         hold = self.claims.holds.get(holder.id)
-        is_block = hold is not None and hold.key == quorum.caller_of(holder.id)
-        return is_block and self.claims.holds[holder.id].holder.attempt <= holder.attempt
+        if hold is None or hold.key != quorum.caller_of(holder.id):
+            return False
+        return hold.holder.attempt <= holder.attempt
 
     def _live_claims(self, key: str) -> list[OldClaim]:
         return [claim for claim in self.claims.where("key", key).values() if not claim.is_revoked]
 
     def _old_instance(self, key: str) -> InstanceRow | None:
-        for claim in self._live_claims(key):
-            return services_part().instance_rows.get(
-                (node_name_of(claim.service), claim.service.id)
-            )
-        return None
+        if not (claims := self._live_claims(key)):
+            return None
+        service = claims[0].service
+        return services_part().instance_rows.get((node_name_of(service), service.id))
 
     def _overrides_of(self, key: str) -> OldOverrides:
         return self.overrides.get(key) or OldOverrides()
@@ -263,11 +283,12 @@ class OldKeptServices:
         """Write the newest claim's definition to `Services`. Known checks keep their status."""
         service = max(self._live_claims(key), key=lambda claim: claim.registered_at).service
         old = self._old_instance(key)
+        old_states = {} if old is None else old.states
         overrides = self._overrides_of(key)
         states = []
         for check_id, check in service.named_checks().items():
             state = CheckState.begin(check_id, check, service.name)
-            if last := report or (old and old.states.get(check_id)):
+            if last := report or old_states.get(check_id):
                 state = evolve_unchecked(state, status=last.status, output=last.output)
             states.append(state)
         if overrides.maintenance is not None:
