@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Container
 from contextvars import ContextVar
 from typing import Any, Final, Generic, TypeVar
 
@@ -20,6 +21,8 @@ T_co = TypeVar("T_co", covariant=True)
 REACTION_DEPTH_MAX: Final = 32
 """Reactions may cause further ones up to this depth. A `RecursionError` would stop all servers."""
 _DEPTH: Final = ContextVar("depth", default=0)
+RECOVERY: Final = "recovery"
+"""The key of the only row of `Indexes.floors`."""
 
 
 @frozen
@@ -57,8 +60,8 @@ def registry() -> Any:
 def caller() -> Caller:
     """Return the current caller's permissions. In a command they are the same on all servers."""
     call = quorum.current_call()
-    found: Caller = call.root.tokens._permissions_of(call.caller)  # noqa: SLF001 - hidden from clients
-    return found
+    current: Caller = call.root.tokens._permissions_of(call.caller)  # noqa: SLF001 - hidden from clients
+    return current
 
 
 def now() -> quorum.Moment:
@@ -83,13 +86,18 @@ def _current_call_or_none() -> quorum.Call | None:
 
 @quorum.command
 def _served_moment(_self: None, at: quorum.Moment = quorum.NOW) -> quorum.Moment:
-    return at  # a command that another one calls gets its moment
+    """Return the moment of the command that calls this one, or `NOW` if no server runs one."""
+    return at
+
+
+def lowest_index() -> int:
+    """Return the lower bound of every reply's index: that of the last recovery, or else 1."""
+    return registry().indexes.floors.get(RECOVERY) or 1
 
 
 def reply(value: T, index: int) -> Reply[T]:
     """Return the result of a query, without the parts that its caller may not read."""
-    floor = registry().indexes.floors.get("recovery") or 1
-    return Reply(value, max(index, floor)).visible_to(caller())
+    return Reply(value, max(index, lowest_index())).visible_to(caller())
 
 
 def announce(event: str, *details: object) -> None:
@@ -99,31 +107,32 @@ def announce(event: str, *details: object) -> None:
     announcing part knowing about it. A part added by an upgrade reacts only once all servers have
     it.
     """
-    call = _current_call_or_none()
-    depth = _DEPTH.get()
-    if call is None:
+    if (call := _current_call_or_none()) is None:
         return
+    depth = _DEPTH.get()
     if depth >= REACTION_DEPTH_MAX:
         raise RuntimeError(f"reactions have caused each other {depth} times, last `_on_{event}`")
-    root = call.root
-    new = call.new_fields
+    parts = _reacting_parts(call.root, without=call.new_fields)
     method = f"_on_{event}"
-    parts = [
-        getattr(root, field.name) for field in attrs.fields(type(root)) if field.name not in new
-    ]
     token = _DEPTH.set(depth + 1)
     try:
-        for part in (*parts, root):
+        for part in parts:
             if (react := getattr(part, method, None)) is not None:
                 react(*details)
     finally:
         _DEPTH.reset(token)
 
 
+def _reacting_parts(root: Any, *, without: Container[str] = ()) -> list[Any]:
+    """Return the parts of a registry, except the fields named in `without`, and then itself."""
+    names = (field.name for field in attrs.fields(type(root)))
+    return [*(getattr(root, name) for name in names if name not in without), root]
+
+
 def check_reactions(whole: Any) -> None:
-    """Raise `ConfigError` if `announce` would call a method whose body does not run then."""
+    """Raise `ConfigError` for a reaction whose body would not run when `announce` calls it."""
     is_lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    for part in (*(getattr(whole, field.name) for field in attrs.fields(type(whole))), whole):
+    for part in _reacting_parts(whole):
         for name, method in inspect.getmembers(type(part)):
             if name.startswith("_on_") and any(test(method) for test in is_lazy):
                 raise ConfigError(
@@ -147,11 +156,12 @@ def check_cas(cas: int | None, old: Any, subject: str, *names: str) -> None:
     """
     if cas is None:
         return
-    found = 0 if old is None else old.modify_index
-    # `cas=0` demands a missing row, so it must not match a built-in row, whose index is 0.
-    if cas == found and (cas or old is None):
+    # A built-in row has the index 0, but `cas=0` demands a missing row.
+    is_missing_as_expected = cas == 0 and old is None
+    has_expected_index = cas != 0 and old is not None and old.modify_index == cas
+    if is_missing_as_expected or has_expected_index:
         return
-    is_at = "does not exist" if old is None else f"is at index {found}"
+    is_at = "does not exist" if old is None else f"is at index {old.modify_index}"
     raise Refused(
         f"{subject % names} {is_at}, and {cas} was expected: read it again and decide then",
         Refusal.CONFLICT,

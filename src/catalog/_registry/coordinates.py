@@ -27,7 +27,7 @@ check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
 
 
 def floats(value: Iterable[float]) -> tuple[float, ...]:
-    """Return several numbers as a tuple of floats."""
+    """Return numbers as a tuple of floats. Other values are left for the validator to reject."""
     return tuple(
         float(number) if isinstance(number, int) and not isinstance(number, bool) else number
         for number in value
@@ -83,8 +83,8 @@ class Coordinates:
         """Return the coordinates of one node, or of all nodes sorted by name."""
         if not node:
             return reply(tuple(self.rows.scan().values()), index_of(TOPIC))
-        found = self.rows.get(registry().services._stored_node_name(node))  # noqa: SLF001 - hidden from clients
-        return reply(() if found is None else (found,), index_of(TOPIC))
+        row = self.rows.get(registry().services._stored_node_name(node))  # noqa: SLF001 - hidden from clients
+        return reply(() if row is None else (row,), index_of(TOPIC))
 
     def _permissions_to_update(self, coordinates: tuple[Coordinate, ...]) -> list[Need]:
         return [Need("node", WRITE, row.node) for row in coordinates] or [ANY_WRITE]
@@ -93,7 +93,8 @@ class Coordinates:
     @quorum.command
     def update(self, coordinates: tuple[Coordinate, ...]) -> int:
         """Store node coordinates, skipping unknown nodes. Return the log index."""
-        if not 0 < (count := len(coordinates)) <= COORDINATES_MAX:
+        count = len(coordinates)
+        if not 0 < count <= COORDINATES_MAX:
             raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
         for row in coordinates:
             if row.node in registry().services.node_rows and row != self.rows.get(row.node):
@@ -106,18 +107,19 @@ class Coordinates:
             note_change(TOPIC)
 
 
-def nearest_first(found: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
+def nearest_first(values: Iterable[OnNode], near: str) -> tuple[OnNode, ...]:
     """Sort values by the distance of their nodes from the node `near`, in a query or a command.
 
     Nodes without a coordinate come last, in their original order. Coordinates change constantly, so
     they should not advance a result's index.
     """
     part: Coordinates | None = getattr(registry(), "coordinates", None) if near else None
-    if part is None or (here := part.rows.get(near)) is None:
-        return tuple(found)
+    here = None if part is None else part.rows.get(near)
+    if part is None or here is None:
+        return tuple(values)
 
     def distance(row: OnNode) -> float:
         there = part.rows.get(row.node.name)
         return inf if there is None else here.distance(there)
 
-    return tuple(sorted(found, key=distance))
+    return tuple(sorted(values, key=distance))

@@ -17,7 +17,7 @@ from attrs import Factory, define
 
 import quorum
 from catalog._cluster.callers import needs
-from catalog._registry.calls import now, registry
+from catalog._registry.calls import RECOVERY, lowest_index, now, registry
 from quorum.batteries import Table
 
 TOMBSTONE_BUCKETS: Final = 1024
@@ -51,7 +51,7 @@ class Indexes:
 
     def _after_recovery(self, at: quorum.Moment) -> None:
         """A reader may have seen changes that are lost, so none of its indexes may look current."""
-        self.floors.put("recovery", at.index)
+        self.floors.put(RECOVERY, at.index)
         self.changed.put(ANYTHING, at.index)
 
 
@@ -75,8 +75,8 @@ def note_end(topic: str) -> None:
 def index_of(topic: str) -> int:
     """Return the index of a topic's last change. It never decreases, even if it is removed."""
     indexes: Indexes = registry().indexes
-    index = indexes.changed.get(topic) or indexes.ended.get(_tombstone_bucket(topic)) or 1
-    return max(index, indexes.floors.get("recovery") or 1)
+    index = indexes.changed.get(topic) or indexes.ended.get(_tombstone_bucket(topic)) or 0
+    return max(index, lowest_index())
 
 
 def _tombstone_bucket(topic: str) -> int:

@@ -42,11 +42,15 @@ class RegistrationSteps:
     def includes(self, step: RegisterCheck) -> bool:
         """Return whether a step unconditionally adds another check to this service."""
         first = self.first
-        is_own = step.node == first.node and step.service_id == first.service.id
-        return is_own and step.cas is None and all(step.check.id != it.check.id for it in self.rest)
+        is_same_service = step.node == first.node and step.service_id == first.service.id
+        is_repeated = any(step.check.id == other.check.id for other in self.rest)
+        return is_same_service and step.cas is None and not is_repeated
 
     def write(self, *, only_new: bool) -> bool:
-        """Run all steps at once. Return False, with nothing changed, if they must run singly."""
+        """Run all steps at once. Return False, with nothing changed, if they must run singly.
+
+        With `only_new`, they must create the instance and all its checks, as `values` assumes.
+        """
         services = registry().services
         first = self.first
         if type(services) is not Services:  # a subclass may override the commands of the steps
@@ -68,26 +72,26 @@ class RegistrationSteps:
             first.node, first.service, self.checks, cas=cas, keep_checks=first.keep_checks
         )
 
-    def values(self, on: NodeView, index: int) -> Iterator[Value]:
+    def values(self, view: NodeView, index: int) -> Iterator[Value]:
         """Yield the value of each step, given that they created the instance at this index."""
         service = evolve_unchecked(self.first.service, create_index=index, modify_index=index)
-        yield Instance(on.node, service, on.health, (), index, index, on.checks)
+        yield Instance(view.node, service, view.health, (), index, index, view.checks)
         for check in self.checks:
             state = evolve_unchecked(check.clipped(), create_index=index, modify_index=index)
-            yield NodeCheck(on.node, service, state)
+            yield NodeCheck(view.node, service, state)
 
 
 def grouped(steps: Sequence[Step]) -> list[Step | RegistrationSteps]:
     """Return the steps of a transaction, with those of each registration combined."""
     groups: list[Step | RegistrationSteps] = []
+    registration: RegistrationSteps | None = None
     for step in steps:
-        last = groups[-1] if groups else None
         if type(step) is RegisterService:
-            groups.append(RegistrationSteps(step, []))
-        elif (
-            type(step) is RegisterCheck and type(last) is RegistrationSteps and last.includes(step)
-        ):
-            last.rest.append(step)
+            registration = RegistrationSteps(step, [])
+            groups.append(registration)
+        elif type(step) is RegisterCheck and registration and registration.includes(step):
+            registration.rest.append(step)
         else:
+            registration = None
             groups.append(step)
     return groups

@@ -17,9 +17,8 @@ from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.calls import check_cas, registry
 from catalog._registry.keys.part import UNKNOWN_KEY, require_holder
 from catalog._registry.keys.values import KeyValue, check_deletion, check_key, check_write
-from catalog._registry.services.part import need_to_change
+from catalog._registry.services.part import need_to_change, require_raft
 from catalog._registry.services.values import (
-    RAFT,
     CheckState,
     Instance,
     Node,
@@ -91,7 +90,8 @@ class _KeyStep(_Step):
         return entry
 
     def _written_values(self) -> tuple[Value, ...]:
-        return () if (entry := self._entry()) is None else (evolve_unchecked(entry, value=b""),)
+        entry = self._entry()
+        return () if entry is None else (evolve_unchecked(entry, value=b""),)
 
 
 @frozen
@@ -165,7 +165,8 @@ class ReadKey(_KeyRead):
 
     def run(self) -> tuple[Value, ...]:
         """Return the key."""
-        if (entry := self._entry()) is None and self.required:
+        entry = self._entry()
+        if entry is None and self.required:
             raise Refused(f"key {self.key!r} does not exist", UNKNOWN_KEY)
         return () if entry is None else (entry,)
 
@@ -265,8 +266,7 @@ class DeregisterNode(_CatalogWrite):
 
 
 def _check_raft(_step: object, _attribute: object, service: Service) -> None:
-    if service.replication != RAFT:
-        raise ValueError("a service with gossip replication must be registered with its agent")
+    require_raft(service)
 
 
 @frozen
@@ -303,15 +303,15 @@ class RegisterCheck(_CatalogWrite):
     def needs(self, earlier: Sequence[_Step]) -> list[Need]:
         """Let the step that registers a new service authorize its new checks too."""
         wanted = super().needs(earlier)
-        if [need.resource for need in wanted] == ["node"]:  # neither of them is known
+        # Only the node's permission is asked for if neither the service nor the check exists yet.
+        if [need.resource for need in wanted] == ["node"]:
             for step in reversed(earlier):
-                if (
-                    isinstance(step, RegisterService)
-                    and step.node.lower() == self.node.lower()
-                    and step.service.id == self.service_id
-                ):
+                if isinstance(step, RegisterService) and self._belongs_to(step):
                     return [need_to_change(self.node, step.service.name)]
         return wanted
+
+    def _belongs_to(self, step: RegisterService) -> bool:
+        return step.node.lower() == self.node.lower() and step.service.id == self.service_id
 
     def _written_values(self) -> tuple[Value, ...]:
         return (registry().services.read_check(self.node, self.check.id),)

@@ -62,12 +62,13 @@ class TableListing:
     @needs()
     def rows(self, name: str, field: str = "", value: str = "") -> dict[str, bytes]:
         """Return `{key: CBOR-encoded row}`, optionally only where `field` equals `value`."""
-        found = next((table for table in _tables_of(registry()) if table.name == name), None)
-        if found is None or (rows := _visible_rows(found)) is None:
+        table = next((table for table in _tables_of(registry()) if table.name == name), None)
+        rows = None if table is None else _visible_rows(table)
+        if table is None or rows is None:
             raise Refused(f"the servers have no table {name!r} that you may read", UNKNOWN_TABLE)
-        if field not in ("", "key", *_fields_of(found.row_type)):
+        if field not in ("", "key", *_fields_of(table.row_type)):
             raise ValueError(f"table {name!r} has no field {field!r}")
-        form = quorum.Form(found.row_type)
+        form = quorum.Form(table.row_type)
         return {
             str(key): cbor2.dumps(form.plain(row))
             for key, row in rows.items()
@@ -76,12 +77,15 @@ class TableListing:
 
 
 def _tables_of(part: object, prefix: str = "") -> Iterator[_TableInfo]:
+    """Yield the tables in a part and in its nested parts, except those that are built in."""
     kind = type(part)
     if kind.__module__.startswith(("catalog.", "quorum.")) or getattr(kind, "is_built_in", False):
         return
     for name in _fields_of(kind):
-        if isinstance(value := getattr(part, name), Table | KeptTable):
-            *_, row_type = Any, *get_args(get_type_hints(kind)[name])
+        value = getattr(part, name)
+        if isinstance(value, Table | KeptTable):
+            type_arguments = get_args(get_type_hints(kind)[name])
+            row_type = type_arguments[-1] if type_arguments else Any
             yield _TableInfo(prefix + name, kind, row_type, value)
         else:
             yield from _tables_of(value, f"{prefix}{name}.")
@@ -100,10 +104,12 @@ def _visible_rows(table_info: _TableInfo) -> dict[Any, Any] | None:
 def _fields_of(kind: Any) -> tuple[str, ...]:
     if attrs.has(kind):
         return tuple(attrs.fields_dict(kind))
-    is_record = dataclasses.is_dataclass(kind)
-    return tuple(field.name for field in dataclasses.fields(kind)) if is_record else ()
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    return ()
 
 
 def _matches(actual: object, expected: str) -> bool:
+    """Return whether a value, or one of its members, is written as `expected`."""
     members = actual if isinstance(actual, tuple | frozenset) else ()
     return expected in map(str, (actual, *members))

@@ -33,6 +33,11 @@ class Timer:
     then: float
     """The seconds of a lease's second half, if that has not begun; otherwise 0."""
 
+    @property
+    def is_first_half(self) -> bool:
+        """True if the second half of a lease follows this deadline."""
+        return self.then != 0
+
 
 @define
 class Timers:
@@ -70,9 +75,11 @@ class Timers:
     def take_due(self) -> list[str]:
         """Remove the deadlines that have passed, and return their names."""
         names = []
-        for name in self.by_time.scan(stop=(nextafter(now().time, inf), "")).values():
-            if then := self.by_name[name].then:
-                self.start(name, then)
+        just_after_now = nextafter(now().time, inf)
+        for name in self.by_time.scan(stop=(just_after_now, "")).values():
+            timer = self.by_name[name]
+            if timer.is_first_half:
+                self.start(name, timer.then)
             else:
                 self.stop(name)
                 names.append(name)

@@ -47,6 +47,14 @@ TOMBSTONES_MAX: Final = 4096  # part of the replicated behaviour: it must not ch
 
 ANY_KEY: Final = "keys"
 """The topic of all changes of keys."""
+NO_SESSION: Final = ""
+"""The holder of a key that is not locked."""
+
+# The keys of `Keys.floors`.
+SWEPT: Final = "swept"
+"""Stands for the tombstones that were swept away."""
+LOST: Final = "lost"
+"""Stands for the history that a recovery has lost."""
 
 
 @frozen
@@ -65,7 +73,7 @@ class Keys(quorum.lowlevel.Expiring):
     entries: Table[str, KeyValue] = Factory(Table)
     tombstones: Table[str, Tombstone] = Factory(Table)
     floors: Table[str, Tombstone] = Factory(Table)
-    """Stands in for the tombstones that were "swept", and for the history that was "lost"."""
+    """The highest indexes of the history that is no longer stored; see `SWEPT` and `LOST`."""
     delays: Timers = Factory(Timers)
 
     @needs(lambda _self, key: Need("key", READ, key))
@@ -74,7 +82,7 @@ class Keys(quorum.lowlevel.Expiring):
         check_key(key)
         if (entry := self.entries.get(key)) is not None:
             return reply(entry, entry.modify_index)
-        return reply(None, (self.tombstones.get(key) or self._floor("swept")).index)
+        return reply(None, (self.tombstones.get(key) or self._floor(SWEPT)).index)
 
     @needs()
     def items(self, prefix: str = "") -> Reply[tuple[KeyValue, ...]]:
@@ -83,8 +91,8 @@ class Keys(quorum.lowlevel.Expiring):
         If no key matches, a change to any key wakes a blocked reader. Consul's clients poll several
         prefixes in turn, and would see changes late if an empty prefix blocked until its timeout.
         """
-        found, index = self._scan_prefix(prefix)
-        return reply(found, index if found else max(index, index_of(ANY_KEY)))
+        entries, index = self._scan_prefix(prefix)
+        return reply(entries, index if entries else max(index, index_of(ANY_KEY)))
 
     @needs()
     def names(self, prefix: str = "", separator: str = "") -> Reply[tuple[str, ...]]:
@@ -92,12 +100,12 @@ class Keys(quorum.lowlevel.Expiring):
 
         With `separator`, keys are cut at the first separator after the prefix, and deduplicated.
         """
-        found = self.items(prefix)
-        names = [entry.key for entry in found.value]
+        items = self.items(prefix)
+        names = [entry.key for entry in items.value]
         if separator:
             parts = (name.removeprefix(prefix).partition(separator) for name in names)
             names = list(dict.fromkeys(prefix + name + end for name, end, _ in parts))
-        return Reply(tuple(names), found.index, filtered=found.filtered)
+        return Reply(tuple(names), items.index, filtered=items.filtered)
 
     @needs(lambda _self, prefix: Need("key", READ, prefix, below=True))
     def tree(self, prefix: str) -> Reply[tuple[KeyValue, ...]]:
@@ -116,7 +124,7 @@ class Keys(quorum.lowlevel.Expiring):
         check_write(key, value, flags, cas)
         old = self.entries.get(key)
         check_cas(cas, old, "key %r", key)
-        self._write(key, value, flags, "" if old is None else old.session)
+        self._write(key, value, flags, NO_SESSION if old is None else old.session)
         return now().index
 
     @needs(lambda _self, key, recurse: Need("key", WRITE, key, below=recurse))
@@ -148,7 +156,7 @@ class Keys(quorum.lowlevel.Expiring):
         """Write a key that the session holds, and release it without a lock delay."""
         check_write(key, value, flags)
         require_holder(key, self.entries.get(key), session)
-        self._write(key, value, flags, "")
+        self._write(key, value, flags, NO_SESSION)
         return now().index
 
     def next_expiry(self) -> float | None:
@@ -164,24 +172,23 @@ class Keys(quorum.lowlevel.Expiring):
             if session.lock_delay:
                 self.delays.start(entry.key, session.lock_delay)
             if session.behaviour is Behaviour.RELEASE:
-                self._write(entry.key, entry.value, entry.flags, "")
+                self._write(entry.key, entry.value, entry.flags, NO_SESSION)
         if session.behaviour is Behaviour.DELETE:
             self._remove(locked_entries)
 
     def _after_recovery(self, at: quorum.Moment) -> None:
         """Advance lock indexes past any that the former cluster issued after its backup."""
-        self.floors.put("lost", Tombstone(at.index, at.index))
+        self.floors.put(LOST, Tombstone(at.index, at.index))
 
     def _scan_prefix(self, prefix: str) -> tuple[tuple[KeyValue, ...], int]:
         """Return the keys under a prefix, and the index of the last change there."""
         entries = tuple(self.entries.starting_with(prefix).values())
-        deletions = (self._floor("swept"), *self.tombstones.starting_with(prefix).values())
-        return entries, max(
-            [entry.modify_index for entry in entries] + [tombstone.index for tombstone in deletions]
-        )
+        deletions = (self._floor(SWEPT), *self.tombstones.starting_with(prefix).values())
+        indexes = [entry.modify_index for entry in entries]
+        indexes += [tombstone.index for tombstone in deletions]
+        return entries, max(indexes)
 
     def _floor(self, name: str) -> Tombstone:
-        """Return the highest indexes of the reaped ("swept") or unrecovered ("lost") history."""
         return self.floors.get(name) or Tombstone()
 
     def _require_free(self, key: str, entry: KeyValue | None) -> None:
@@ -191,7 +198,8 @@ class Keys(quorum.lowlevel.Expiring):
                 f"try again",
                 LOCKED,
             )
-        if (delay := self.delays.by_name.get(key)) is not None and delay.due > now().time:
+        delay = self.delays.by_name.get(key)
+        if delay is not None and delay.due > now().time:
             raise Refused(
                 f"the session that held key {key!r} ended, and its lock-delay lasts for another "
                 f"{1000 * (delay.due - now().time):.0f} ms: try again then",
@@ -200,51 +208,62 @@ class Keys(quorum.lowlevel.Expiring):
 
     def _write(self, key: str, value: bytes, flags: int, session: str) -> KeyValue:
         """Write a key, unless that changes nothing. A new holder gets a new lock index."""
-        created = index = now().index
+        index = now().index
         if (old := self.entries.get(key)) is None:
             tombstone = self.tombstones.pop(key)
-            lock = 0 if tombstone is None else tombstone.lock_index
+            create_index = index
+            lock_index = 0 if tombstone is None else tombstone.lock_index
+            old_session = NO_SESSION
         elif (value, flags, session) == (old.value, old.flags, old.session):
             return old
         else:
-            created = old.create_index
-            lock = old.lock_index
-        if session and (old is None or old.session != session):
-            lock = max(lock or self._floor("swept").lock_index, self._floor("lost").lock_index) + 1
-        new = KeyValue(key, value, flags, created, index, lock, session)
+            create_index = old.create_index
+            lock_index = old.lock_index
+            old_session = old.session
+        if session not in (NO_SESSION, old_session):
+            lock_index = self._next_lock_index(lock_index)
+        new = KeyValue(key, value, flags, create_index, index, lock_index, session)
         self.entries.put(key, new)
-        if session != (former := "" if old is None else old.session):
-            announce("holder_changed", key, former, session)
+        if session != old_session:
+            announce("holder_changed", key, old_session, session)
         note_change(ANY_KEY)
         return new
+
+    def _next_lock_index(self, lock_index: int) -> int:
+        """Return a lock index above any that the key may have had, even in forgotten history."""
+        if lock_index == 0:  # a swept tombstone may have had a higher one
+            lock_index = self._floor(SWEPT).lock_index
+        return max(lock_index, self._floor(LOST).lock_index) + 1
 
     def _remove(self, entries: list[KeyValue]) -> None:
         """Delete keys, and leave their tombstones."""
         for entry in reversed(entries):  # a sorted list shrinks fastest from its end
             self.entries.pop(entry.key)
             if entry.session:
-                announce("holder_changed", entry.key, entry.session, "")
+                announce("holder_changed", entry.key, entry.session, NO_SESSION)
         new_tombstones = {entry.key: Tombstone(now().index, entry.lock_index) for entry in entries}
         if len(self.tombstones) + len(new_tombstones) > TOMBSTONES_MAX:
-            self._reap_tombstones(new_tombstones)
+            self._sweep_tombstones(new_tombstones)
         for key, tombstone in new_tombstones.items():
             self.tombstones.put(key, tombstone)
         if entries:
             note_change(ANY_KEY)
 
-    def _reap_tombstones(self, new: dict[str, Tombstone]) -> None:
-        """Forget the oldest of the stored and the new tombstones. That wakes many readers."""
+    def _sweep_tombstones(self, new: dict[str, Tombstone]) -> None:
+        """Remove the oldest tombstones from the table and from `new`. That wakes many readers."""
         by_age = sorted((self.tombstones.scan() | new).items(), key=lambda item: item[1].index)
-        reaped = dict(by_age[: -TOMBSTONES_MAX // 2])
-        for key in reaped:
-            if new.pop(key, None) is None:
+        swept = dict(by_age[: -TOMBSTONES_MAX // 2])
+        for key in swept:
+            if key in new:
+                del new[key]
+            else:
                 self.tombstones.pop(key)
-        deletions = (self._floor("swept"), *reaped.values())
+        deletions = (self._floor(SWEPT), *swept.values())
         floor = Tombstone(
             max(tombstone.index for tombstone in deletions),
             max(tombstone.lock_index for tombstone in deletions),
         )
-        self.floors.put("swept", floor)
+        self.floors.put(SWEPT, floor)
 
 
 def require_holder(key: str, entry: KeyValue | None, session: str) -> KeyValue:

@@ -39,7 +39,8 @@ def check_write(key: str, value: object, flags: int, cas: int | None = None) -> 
 
 def check_deletion(key: str, cas: int | None, *, recurse: bool) -> None:
     """Validate the arguments of a deletion."""
-    if key != "" or not recurse:
+    deletes_all_keys = recurse and key == ""
+    if not deletes_all_keys:
         check_key(key)
     if recurse and cas is not None:
         raise ValueError("cas compares one key, recurse deletes many; use one")

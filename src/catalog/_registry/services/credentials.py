@@ -25,4 +25,6 @@ def public_check(check: Check) -> Check:
     """Return a check without a request's user, headers and body, or a script's arguments."""
     if isinstance(check, HttpCheck) and (check.headers or check.body or "@" in check.url):
         return evolve(check, url=public_url(check.url), headers={}, body="")
-    return evolve_unchecked(check, args=check.args[:1]) if isinstance(check, ScriptCheck) else check
+    if isinstance(check, ScriptCheck):
+        return evolve_unchecked(check, args=check.args[:1])
+    return check

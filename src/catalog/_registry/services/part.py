@@ -25,6 +25,7 @@ from catalog._registry.services.tables import (
     STATUSES,
     InstanceRow,
     NodeRow,
+    OwnedCheck,
     Owner,
     ServiceTables,
     node_topic,
@@ -70,8 +71,8 @@ class Services(ServiceTables):
         """Return all instances of a service, including unhealthy ones."""
         view = self._view(name)
         if near or node_meta:
-            found = (instance for instance in view.instances if has_meta(instance.node, node_meta))
-            view = View(view.index, name, nearest_first(found, self._stored_node_name(near)))
+            matching = (row for row in view.instances if has_meta(row.node, node_meta))
+            view = View(view.index, name, nearest_first(matching, self._stored_node_name(near)))
         return reply(view, view.index)
 
     @needs()
@@ -82,8 +83,8 @@ class Services(ServiceTables):
             listings = [row.listing for node in nodes for row in self._rows_on(node)]
         else:
             listings = self.instance_rows.distinct("listing")
-        index = max(index_of(DEFINITIONS), index_of(NODES) if node_meta else 0)
-        return reply(readable(tags_of(listings), caller()), index)
+        topics = (DEFINITIONS, NODES) if node_meta else (DEFINITIONS,)
+        return reply(readable(tags_of(listings), caller()), max(map(index_of, topics)))
 
     @needs()
     def nodes(
@@ -93,12 +94,12 @@ class Services(ServiceTables):
 
         Without `instances`, changes to instances do not wake a blocking query.
         """
-        found = (
+        views = (
             node_row.view(self._rows_on(node_row.node.name) if instances else ())
             for node_row in self._nodes_with(node_meta)
         )
         topics = (NODES, DEFINITIONS, *STATUSES.values()) if instances else (NODES,)
-        return reply(nearest_first(found, self._stored_node_name(near)), max(map(index_of, topics)))
+        return reply(nearest_first(views, self._stored_node_name(near)), max(map(index_of, topics)))
 
     @needs()
     def node(self, name: str) -> Reply[NodeView | None]:
@@ -118,7 +119,7 @@ class Services(ServiceTables):
         owners: list[tuple[NodeRow, Owner]] = [(node_row, node_row) for node_row in nodes.values()]
         owners += [(nodes[row.node], row) for row in rows if row.node in nodes]
         found = [
-            _node_check(node_row, owner, state)
+            _node_check(node_row, OwnedCheck(owner, state))
             for node_row, owner in owners
             for state in owner.states.values()
             if status in (None, state.status)
@@ -130,7 +131,7 @@ class Services(ServiceTables):
     @needs(Need("keyring", WRITE))
     def agent_names(self) -> tuple[str, ...]:
         """Return all agent nodes, even hidden ones, since a new gossip key must reach them."""
-        return tuple(name for name, row in self.node_rows.scan().items() if row.health)
+        return tuple(name for name, row in self.node_rows.scan().items() if row.has_agent)
 
     # Reads for other parts, such as transactions. They hide nothing, and refuse what is unknown.
 
@@ -141,21 +142,20 @@ class Services(ServiceTables):
     def read_instance(self, node: str, service_id: str) -> Instance:
         """Return an instance."""
         node_row = self._find_node(node)
-        if (
-            node_row is None
-            or (row := self._find_instance(node_row, service_id, exact=False)) is None
-        ):
+        row = self._find_instance(node_row, service_id, exact=False) if node_row else None
+        if node_row is None or row is None:
             raise unknown_service(service_id, node)
         return node_row.join(row)
 
     def read_check(self, node: str, check_id: str) -> NodeCheck:
         """Return a check of a node, or of one of its services."""
         node_row = self._find_node(node)
-        if node_row is None or (found := self._find_check(node_row, check_id, exact=False)) is None:
+        check = self._find_check(node_row, check_id, exact=False) if node_row else None
+        if node_row is None or check is None:
             raise unknown_check(check_id, node)
-        return _node_check(node_row, *found)
+        return _node_check(node_row, check)
 
-    # What the commands need. The rules for a node's own spelling count, not for the sender's.
+    # Permissions. Rules are matched against a node's stored name, however the caller spells it.
 
     def _permissions_for_node(self, node: Node, *, update: bool, keep_identity: bool) -> list[Need]:
         old, node = self._old_and_new(node, keep_identity=keep_identity)
@@ -168,10 +168,9 @@ class Services(ServiceTables):
         self, node: Node, *, cas: int | None, update: bool, keep_identity: bool
     ) -> list[Need]:
         """An unchanged node needs no permission of its own, unless its index is compared."""
-        unchanged = ANY_WRITE if cas is None else self._permission_to_change(node.name, None)
-        return self._permissions_for_node(node, update=update, keep_identity=keep_identity) or [
-            unchanged
-        ]
+        if required := self._permissions_for_node(node, update=update, keep_identity=keep_identity):
+            return required
+        return [ANY_WRITE if cas is None else self._permission_for_stored_node(node.name)]
 
     def _permissions_for_case_variants(self, node: str) -> list[Need]:
         """After a removal, commands with this name reach a node with another spelling."""
@@ -179,16 +178,18 @@ class Services(ServiceTables):
         return [Need("node", WRITE, name) for name in names]
 
     def _permissions_for_service(self, node: str, service: Service) -> list[Need]:
+        """Replacing an instance of another service needs the permission for both."""
         old = self._instance_to_change(node, service.id)
         names = dict.fromkeys((service.name, old.service.name if old else service.name))
         return [Need("service", WRITE, name) for name in names]
 
     def _permissions_for_check(self, node: str, check: CheckState, service_id: str) -> list[Need]:
-        owners = [self._instance_to_change(node, service_id) if service_id else None]
-        existing = self._check_to_change(node, check.id)
-        return [
-            self._permission_to_change(node, owner) for owner in (*owners, *(existing or ())[:1])
-        ]
+        """A check that exists already also needs the permission for its current owner."""
+        instance = self._instance_to_change(node, service_id) if service_id else None
+        required = [self._permission_to_change(node, instance)]
+        if (existing := self._check_to_change(node, check.id)) is not None:
+            required.append(self._permission_to_change(node, existing.owner))
+        return required
 
     def _permissions_for_agent(self, node: Node, service: Service | None) -> list[Need]:
         required = [Need("node", WRITE, node.name)]
@@ -198,15 +199,28 @@ class Services(ServiceTables):
     def _permissions_to_sync(
         self, node: str, service: Service | None, checks: tuple[CheckState, ...]
     ) -> list[Need]:
-        required = (
-            self._permissions_for_service(node, service)
-            if service
-            else [self._permission_to_change(node, None)]
-        )
-        owners = (self._owner_to_change(node, state.id) for state in checks)
-        return required + [
-            self._permission_to_change(node, owner, remove=True) for owner in owners if owner
-        ]
+        """Each check that exists already may be taken from its current owner."""
+        if service is None:
+            required = [self._permission_for_stored_node(node)]
+        else:
+            required = self._permissions_for_service(node, service)
+        for state in checks:
+            if (existing := self._check_to_change(node, state.id)) is not None:
+                required.append(self._permission_to_change(node, existing.owner, remove=True))
+        return required
+
+    def _permission_for_stored_node(self, node: str) -> Need:
+        return Need("node", WRITE, self._stored_node_name(node))
+
+    def _permission_to_remove_service(self, node: str, service_id: str) -> Need:
+        instance = self._instance_to_change(node, service_id)
+        return self._permission_to_change(node, instance, remove=True)
+
+    def _permission_to_set_check(self, node: str, check_id: str) -> Need:
+        return self._permission_to_change(node, self._owner_to_change(node, check_id))
+
+    def _permission_to_remove_check(self, node: str, check_id: str) -> Need:
+        return self._permission_to_change(node, self._owner_to_change(node, check_id), remove=True)
 
     def _permission_to_change(
         self, node: str, owner: Owner | None, *, remove: bool = False
@@ -240,10 +254,10 @@ class Services(ServiceTables):
 
         """
         old, node = self._old_and_new(node, keep_identity=keep_identity)
-        check_cas(cas, old and old.node, "node %r", node.name)
+        check_cas(cas, old.node if old else None, "node %r", node.name)
         if old is not None and (not update or old.node == node):
             return now().index
-        if keep_identity and old and _is_alive(old) and old.lower_id not in ("", node.id.lower()):
+        if keep_identity and old is not None and _is_reserved_against(old, node):
             raise Refused(
                 f"Node name {node.name} is reserved by node {old.node.id}, whose agent is alive: "
                 f"choose another name, or leave out the ID",
@@ -259,7 +273,7 @@ class Services(ServiceTables):
     def deregister_node(self, node: str, *, cas: int | None = None) -> int:
         """Remove a node with its services and checks; an unknown one is refused only with `cas`."""
         row = self._find_node(node)
-        _check_removal(cas, row and row.node, "node %r", node)
+        _check_removal(cas, row.node if row else None, "node %r", node)
         if row is not None:
             self._remove_node(row)
         return now().index
@@ -291,8 +305,8 @@ class Services(ServiceTables):
         """Do `register_service`, and `register_check` for each of `results`, in one write."""
         node_row = self._require_node(node)
         old = self._instance_to_change(node, service.id)
-        _require_raft(service)
-        check_cas(cas, old and old.service, _SERVICE, service.id, node)
+        require_raft(service)
+        check_cas(cas, old.service if old else None, _SERVICE, service.id, node)
         if old is not None:
             checks = old.service.checks if keep_checks else service.checks
             service = evolve_unchecked(service, id=old.service.id, checks=checks)
@@ -300,8 +314,8 @@ class Services(ServiceTables):
         for check_id, check in service.named_checks().items():
             self._require_free(node, check_id, old)
             new = CheckState.begin(check_id, check, service.name)
-            if (known := states.get(check_id)) is not None:
-                new = evolve_unchecked(known, name=new.name, notes=new.notes, kind=new.kind)
+            if (stored := states.get(check_id)) is not None:
+                new = evolve_unchecked(stored, name=new.name, notes=new.notes, kind=new.kind)
             states[check_id] = new
         for state in results:
             self._require_free(node, state.id, old)
@@ -310,16 +324,12 @@ class Services(ServiceTables):
             states[state.id] = state
         self._put_instance(old, node_row.node.name, service, states)
 
-    @needs(
-        lambda self, node, service_id: self._permission_to_change(
-            node, self._instance_to_change(node, service_id), remove=True
-        )
-    )
+    @needs(_permission_to_remove_service)
     @quorum.command
     def deregister_service(self, node: str, service_id: str, *, cas: int | None = None) -> int:
         """Remove a service with its checks. An unknown one is an error only with `cas`."""
         row = self._instance_to_change(node, service_id)
-        _check_removal(cas, row and row.service, _SERVICE, service_id, node)
+        _check_removal(cas, row.service if row else None, _SERVICE, service_id, node)
         if row is not None:
             self._remove_instance(row)
         return now().index
@@ -336,44 +346,36 @@ class Services(ServiceTables):
             raise unknown_service(service_id, node)
         old = self._require_free(node, check.id, owner)
         check_cas(cas, old, _CHECK, check.id, node)
-        check = check if old is None else evolve_unchecked(check, id=old.id)
+        if old is not None:
+            check = evolve_unchecked(check, id=old.id)  # keep the stored spelling
         self._put_checks(owner, {**owner.states, check.id: check})
         return now().index
 
-    @needs(
-        lambda self, node, check_id: self._permission_to_change(
-            node, self._owner_to_change(node, check_id), remove=True
-        )
-    )
+    @needs(_permission_to_remove_check)
     @quorum.command
     def deregister_check(self, node: str, check_id: str, *, cas: int | None = None) -> int:
         """Remove a check. An unknown one is an error only with `cas`.
 
         A check that is part of a service's definition reappears when the service is re-registered.
         """
-        found = self._check_to_change(node, check_id)
-        _check_removal(cas, found and found[1], _CHECK, check_id, node)
-        if found is not None:
-            self._remove_check(*found)
+        check = self._check_to_change(node, check_id)
+        _check_removal(cas, check.state if check else None, _CHECK, check_id, node)
+        if check is not None:
+            self._remove_check(check.owner, check.state)
         return now().index
 
-    @needs(
-        lambda self, node, check_id: self._permission_to_change(
-            node, self._owner_to_change(node, check_id)
-        )
-    )
+    @needs(_permission_to_set_check)
     @quorum.command
     def set_check(self, node: str, check_id: str, status: Status, output: str = "") -> int:
         """Store the result of a known check."""
         self._require_node(node)
-        if (found := self._check_to_change(node, check_id)) is None:
+        if (check := self._check_to_change(node, check_id)) is None:
             raise unknown_check(check_id, node)
-        owner, old = found
-        new = evolve_unchecked(old, status=status, output=output)
-        self._put_checks(owner, {**owner.states, new.id: new})
+        new = evolve_unchecked(check.state, status=status, output=output)
+        self._put_checks(check.owner, {**check.owner.states, new.id: new})
         return now().index
 
-    @needs(lambda self, node: self._permission_to_change(node, None))
+    @needs(_permission_for_stored_node)
     @quorum.command
     def set_node_health(self, node: str, status: Status, output: str = "") -> int:
         """Store the health of a node as gossip reports it."""
@@ -415,59 +417,63 @@ class Services(ServiceTables):
             retag: false to keep the stored tags, if the service has `enable_tag_override`.
 
         """
-        own_id = None if service is None else service.id
         for state in checks:
-            found = self._find_check(self._require_node(node), state.id, exact=True)
-            if found and own_id != (None if isinstance(found[0], NodeRow) else found[0].service.id):
-                if state.id == GOSSIP_CHECK:
-                    self._require_free(node, state.id, None)
-                self._remove_check(*found)
+            self._remove_from_other_owner(node, state.id, service)
         node_row = self._require_node(node)
         states = {state.id: state for state in checks}
         if service is None:
-            self._put_checks(
-                node_row, states | ({GOSSIP_CHECK: node_row.health} if node_row.health else {})
-            )
+            if node_row.health is not None:
+                states[GOSSIP_CHECK] = node_row.health
+            self._put_checks(node_row, states)
             return now().index
-        _require_raft(service)
+        require_raft(service)
         old = self._find_instance(node_row, service.id, exact=True)
         if old is not None and service.enable_tag_override and not retag:
             service = evolve_unchecked(service, tags=old.service.tags)
         self._put_instance(old, node_row.node.name, service, states)
         return index_of(service_topic(service.name))  # an earlier one, if nothing has changed
 
-    # What a command concerns. On the node of an agent only the exact ID counts. Otherwise a write
-    # that follows a removal would reach another service, for which its sender has no permission.
+    def _remove_from_other_owner(self, node: str, check_id: str, service: Service | None) -> None:
+        """Free a check ID for a service, or with `None` for the node. Gossip health cannot move."""
+        node_row = self._require_node(node)
+        if (existing := self._find_check(node_row, check_id, exact=True)) is None:
+            return
+        old_owner_id = existing.service.id if existing.service else None
+        new_owner_id = service.id if service else None
+        if old_owner_id != new_owner_id:
+            if check_id == GOSSIP_CHECK:
+                raise _check_taken(check_id, node_row.node.name, existing.service)
+            self._remove_check(existing.owner, existing.state)
+
+    # The rows that a command changes. On the node of an agent only the exact ID matches. Otherwise
+    # a write that follows a removal could reach another service, which its caller may not change.
 
     def _instance_to_change(self, node: str, id: str) -> InstanceRow | None:
-        node_row = self._find_node(node)
-        return (
-            None
-            if node_row is None
-            else self._find_instance(node_row, id, exact=node_row.health is not None)
-        )
+        if (node_row := self._find_node(node)) is None:
+            return None
+        return self._find_instance(node_row, id, exact=node_row.has_agent)
 
-    def _check_to_change(self, node: str, id: str) -> tuple[Owner, CheckState] | None:
-        node_row = self._find_node(node)
-        return (
-            None
-            if node_row is None
-            else self._find_check(node_row, id, exact=node_row.health is not None)
-        )
+    def _check_to_change(self, node: str, id: str) -> OwnedCheck | None:
+        if (node_row := self._find_node(node)) is None:
+            return None
+        return self._find_check(node_row, id, exact=node_row.has_agent)
 
     def _owner_to_change(self, node: str, check_id: str) -> Owner | None:
         existing = self._check_to_change(node, check_id)
-        return None if existing is None else existing[0]
+        return None if existing is None else existing.owner
 
     def _old_and_new(self, node: Node, *, keep_identity: bool) -> tuple[NodeRow | None, Node]:
-        """Return the node that is replaced, and the new one with the spelling of its name."""
-        old = self._find_node(node.name)
-        if old and keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
+        """Return the row that a node replaces, if any, and the node as it is to be stored."""
+        if (old := self._find_node(node.name)) is None:
+            return None, node
+        if keep_identity and (node.role, node.id) != (old.node.role, old.node.id):
             node = evolve_unchecked(node, role=old.node.role, id=node.id or old.node.id)
-        if old is None or old.node.name == node.name:
+        if old.node.name == node.name:
             return old, node
-        if node.id and (node.id != old.node.id or old.health is not None):
-            return None, node  # it may be an agent's, which needs the spelling that gossip has
+        # The names differ in case. An agent needs a row with the spelling that gossip uses.
+        may_be_another_agent = bool(node.id) and (node.id != old.node.id or old.has_agent)
+        if may_be_another_agent:
+            return None, node
         return old, evolve_unchecked(node, name=old.node.name)
 
     def _nodes_replaced_by(self, old: NodeRow | None, node: Node) -> list[NodeRow]:
@@ -488,18 +494,16 @@ class Services(ServiceTables):
 
     def _require_free(self, node: str, check_id: str, owner: Owner | None) -> CheckState | None:
         """Return the owner's check with this ID. Refuse an ID that is in use elsewhere."""
-        other, state = self._check_to_change(node, check_id) or (owner, None)
-        if other is not owner:
-            owner_text = f"service {other.service.id!r}" if isinstance(other, InstanceRow) else None
-            raise Refused(
-                f"check {check_id!r} on node {self._stored_node_name(node)!r} belongs to "
-                f"{owner_text or 'the node itself'}: choose another check id",
-                CHECK_TAKEN,
-            )
-        return state
+        if (existing := self._check_to_change(node, check_id)) is None:
+            return None
+        if existing.owner is not owner:
+            raise _check_taken(check_id, self._stored_node_name(node), existing.service)
+        return existing.state
 
     def _stored_node_name(self, node: str) -> str:
-        return row.node.name if node and (row := self._find_node(node)) else node
+        """Return the stored spelling of a node's name. An empty or unknown name stays as it is."""
+        row = self._find_node(node) if node else None
+        return node if row is None else row.node.name
 
     def _nodes_with(self, meta: Pairs) -> list[NodeRow]:
         return [row for row in self.node_rows.scan().values() if has_meta(row.node, meta)]
@@ -512,17 +516,17 @@ def has_meta(owner: Node | Service, wanted: Iterable[tuple[str, str]]) -> bool:
 
 def tags_of(listings: Iterable[tuple[str, Iterable[str]]]) -> Tags:
     """Group the tags by service name."""
-    found: dict[str, set[str]] = {}
+    by_name: dict[str, set[str]] = {}
     for name, tags in listings:
-        found.setdefault(name, set()).update(tags)
-    return {name: tuple(sorted(found[name])) for name in sorted(found)}
+        by_name.setdefault(name, set()).update(tags)
+    return {name: tuple(sorted(by_name[name])) for name in sorted(by_name)}
 
 
 def readable(tags: Tags, reader: Caller) -> Tags:
     """Return the services that a caller may read."""
     if reader.reads_all("service"):
         return tags
-    return {name: names for name, names in tags.items() if reader.may_read("service", name)}
+    return {name: tags[name] for name in tags if reader.may_read("service", name)}
 
 
 def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need:
@@ -535,7 +539,9 @@ def need_to_change(node: str, name: str | None, *, remove: bool = False) -> Need
 
     """
     on_node = Need("node", WRITE, node)
-    return Need("service", WRITE, name, instead=on_node if remove else None) if name else on_node
+    if not name:
+        return on_node
+    return Need("service", WRITE, name, instead=on_node if remove else None)
 
 
 def unknown_service(service_id: str, node: str) -> Refused:
@@ -553,13 +559,21 @@ def unknown_check(check_id: str, node: str) -> Refused:
     )
 
 
+def _check_taken(check_id: str, node: str, service: Service | None) -> Refused:
+    owner = "the node itself" if service is None else f"service {service.id!r}"
+    text = f"check {check_id!r} on node {node!r} belongs to {owner}: choose another check id"
+    return Refused(text, CHECK_TAKEN)
+
+
 def _check_removal(cas: int | None, old: object, subject: str, *names: str) -> None:
+    """Like `check_cas`, but even `cas=0` does not match a missing row."""
     if cas is not None and old is None:
         raise Refused(f"{subject % names} does not exist, so it has no index", Refusal.CONFLICT)
     check_cas(cas, old, subject, *names)
 
 
-def _require_raft(service: Service) -> None:
+def require_raft(service: Service) -> None:
+    """Raise `ValueError` for a service that the servers must not store."""
     if service.replication != RAFT:
         raise ValueError("a service with gossip replication must be registered with its agent")
 
@@ -569,7 +583,10 @@ def _is_alive(row: NodeRow) -> bool:
     return row.health is not None and row.health.status is not Status.CRITICAL
 
 
-def _node_check(node_row: NodeRow, owner: Owner, state: CheckState) -> NodeCheck:
-    return NodeCheck(
-        node_row.node, owner.service if isinstance(owner, InstanceRow) else None, state
-    )
+def _is_reserved_against(row: NodeRow, node: Node) -> bool:
+    """Return whether a row belongs to a live agent whose ID differs from the node's."""
+    return _is_alive(row) and row.lower_id not in ("", node.id.lower())
+
+
+def _node_check(node_row: NodeRow, check: OwnedCheck) -> NodeCheck:
+    return NodeCheck(node_row.node, check.service, check.state)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from attrs import Factory, define, frozen
 
@@ -23,6 +23,8 @@ from catalog._registry.indexes import index_of, note_change, note_end
 from catalog._registry.services.checks import GOSSIP_CHECK, Status
 from catalog._registry.services.values import CheckState, Instance, Node, NodeView, Service, View
 from quorum.batteries import Table
+
+Indexed = TypeVar("Indexed", Node, Service, CheckState)
 
 NODES: Final = "nodes"
 """The topic of all nodes and their own checks."""
@@ -54,6 +56,11 @@ class NodeRow:
     """The node's gossip health, or `None` if it has no agent."""
     checks: tuple[CheckState, ...]
     modify_index: int
+
+    @property
+    def has_agent(self) -> bool:
+        """False for an external node."""
+        return self.health is not None
 
     @property
     def states(self) -> States:
@@ -126,6 +133,18 @@ Owner: TypeAlias = NodeRow | InstanceRow
 """The row that has a check."""
 
 
+class OwnedCheck(NamedTuple):
+    """A check, and the row that has it."""
+
+    owner: Owner
+    state: CheckState
+
+    @property
+    def service(self) -> Service | None:
+        """The check's service, or `None` for a node check."""
+        return self.owner.service if isinstance(self.owner, InstanceRow) else None
+
+
 @define(slots=False)
 class ServiceTables:
     """The tables of `Services`. Only the methods of this class write to them."""
@@ -141,20 +160,21 @@ class ServiceTables:
         return case_variants.get(_stored_name(name, case_variants))
 
     def _find_instance(self, node_row: NodeRow, id: str, *, exact: bool) -> InstanceRow | None:
-        if (row := self.instance_rows.get((node_row.node.name, id))) is not None or exact:
+        """Return an instance. Unless `exact`, fall back to one whose ID differs only in case."""
+        row = self.instance_rows.get((node_row.node.name, id))
+        if row is not None or exact:
             return row
         key = node_row.node.name, id.lower()
         with_capitals = self.instance_rows.where("lower_key", key).values()
         return self.instance_rows.get(key) or next(iter(with_capitals), None)
 
-    def _find_check(
-        self, node_row: NodeRow, id: str, *, exact: bool
-    ) -> tuple[Owner, CheckState] | None:
+    def _find_check(self, node_row: NodeRow, id: str, *, exact: bool) -> OwnedCheck | None:
+        """Return a check of a node or of its services; see `_find_instance` for `exact`."""
         lower = id.lower()
         services = self.instance_rows.where("check_keys", (node_row.node.name, lower)).values()
         owners: tuple[Owner, ...] = (node_row, *services)
         matches = {
-            state.id: (owner, state)
+            state.id: OwnedCheck(owner, state)
             for owner in owners
             for state in owner.states.values()
             if state.id.lower() == lower
@@ -173,30 +193,37 @@ class ServiceTables:
         """Return the instances of a service. Whatever has not changed stays the same object."""
         lower = name.lower()
         index = index_of(service_topic(name))
-        views = {} if quorum.current_call().is_command else self._views  # it may yet be undone
-        view = views.get(lower)
+        # A command bypasses the cache, because its writes may still be undone.
+        cache = {} if quorum.current_call().is_command else self._views
+        view = cache.get(lower)
         if view is None or view.index != index:
-            known = {} if view is None else {instance.key: instance for instance in view.instances}
-            instances = []
-            for key, row in self.instance_rows.where("lower_name", lower).items():
-                node_row = self.node_rows[row.node]
-                old = known.get(key)
-                if old is None or old.modify_index != max(row.modify_index, node_row.modify_index):
-                    old = node_row.join(row)
-                instances.append(old)
-            view = View(index, name, tuple(instances))
-            if instances:
-                views[lower] = view
+            view = View(index, name, self._instances_of(lower, view.instances if view else ()))
+            if view.instances:
+                cache[lower] = view
         return view if view.name == name else View(index, name, view.instances)
+
+    def _instances_of(self, lower_name: str, cached: Iterable[Instance]) -> tuple[Instance, ...]:
+        """Join a service's rows with their nodes, reusing the cached instances that are current."""
+        cached_by_key = {instance.key: instance for instance in cached}
+        instances = []
+        for key, row in self.instance_rows.where("lower_name", lower_name).items():
+            node_row = self.node_rows[row.node]
+            modify_index = max(row.modify_index, node_row.modify_index)
+            instance = cached_by_key.get(key)
+            if instance is None or instance.modify_index != modify_index:
+                instance = node_row.join(row)
+            instances.append(instance)
+        return tuple(instances)
 
     def _put_node(self, old: NodeRow | None, node: Node, states: States) -> None:
         """Give a node this description, and exactly these checks of its own."""
         before = {} if old is None else old.states
         after = _with_indexes(states, before)
-        is_redefined = old is None or old.node != node
-        if old is not None and not is_redefined and after == before:
+        old_node = None if old is None else old.node
+        node = _with_index(node, old_node)
+        is_redefined = node is not old_node
+        if not is_redefined and after == before:
             return
-        node = old.node if old and not is_redefined else written(node, old and old.node)
         checks = tuple(after[check_id] for check_id in sorted(after) if check_id != GOSSIP_CHECK)
         new = NodeRow(node, after.get(GOSSIP_CHECK), checks, now().index)
         self.node_rows.put(node.name, new)
@@ -204,7 +231,8 @@ class ServiceTables:
         topics = {NODES, node_topic(node.name)}
         for row in self._rows_on(node.name):
             topics.add(service_topic(row.service.name))
-            topics.update(STATUSES[state.status] for state in row.checks if is_redefined)
+            if is_redefined:  # a listed check includes its node
+                topics.update(STATUSES[state.status] for state in row.checks)
         note_change(*sorted(topics))
         _record_check_changes(node.name, before, after, is_redefined=is_redefined)
 
@@ -214,10 +242,11 @@ class ServiceTables:
         """Give an instance this definition, and exactly these checks."""
         before = {} if old is None else old.states
         after = _with_indexes(states, before)
-        is_redefined = old is None or old.service != service
-        if old is not None and not is_redefined and after == before:
+        old_service = None if old is None else old.service
+        service = _with_index(service, old_service)
+        is_redefined = service is not old_service
+        if not is_redefined and after == before:
             return
-        service = old.service if old and not is_redefined else written(service, old and old.service)
         ids = dict.fromkeys((*service.named_checks(), *sorted(after)))
         checks = tuple([after[check_id] for check_id in ids if check_id in after])
         new = InstanceRow(node, service, checks, now().index)
@@ -237,10 +266,9 @@ class ServiceTables:
             self._put_instance(owner, owner.node, owner.service, states)
 
     def _remove_check(self, owner: Owner, state: CheckState) -> None:
-        self._put_checks(
-            owner,
-            {check_id: other for check_id, other in owner.states.items() if check_id != state.id},
-        )
+        states = dict(owner.states)
+        del states[state.id]
+        self._put_checks(owner, states)
 
     def _remove_instance(self, row: InstanceRow) -> None:
         self.instance_rows.pop((row.node, row.service.id))
@@ -278,25 +306,29 @@ def _stored_name(requested_name: str, case_variants: Collection[str]) -> str:
     return min(case_variants, default=requested_name)
 
 
+def _with_index(new: Indexed, old: Indexed | None) -> Indexed:
+    """Return the value to store: `old` if nothing has changed, or else `new` with its indexes."""
+    return old if old is not None and old == new else written(new, old)
+
+
 def _with_indexes(states: States, before: States) -> States:
     """Return checks with their indexes set. An unchanged check stays the same object."""
-    stamped = {}
-    for check_id, state in states.items():
-        old = before.get(check_id)
-        new = state.clipped()
-        stamped[check_id] = old if old is not None and old == new else written(new, old)
-    return stamped
+    return {
+        check_id: _with_index(state.clipped(), before.get(check_id))
+        for check_id, state in states.items()
+    }
 
 
 def _record_check_changes(
     node: str, before: States, after: States, *, is_redefined: bool = False
 ) -> None:
-    """Advance the indexes of the affected statuses, and report the checks that a change loses."""
+    """Advance the indexes of the affected statuses, and announce removed or critical checks."""
     for check_id in {**before, **after}:
         old = before.get(check_id)
         new = after.get(check_id)
-        if old is not new or is_redefined:
+        is_changed = old is not new
+        if is_changed or is_redefined:
             note_change(*(STATUSES[state.status] for state in (old, new) if state is not None))
         is_lost = new is None or new.status is Status.CRITICAL
-        if old is not None and old is not new and is_lost:
+        if old is not None and is_changed and is_lost:
             announce("check_lost", node, check_id)

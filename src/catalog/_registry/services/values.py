@@ -204,7 +204,7 @@ class CheckState(quorum.Immutable):
     def begin(cls, id: str, check: Check, service: str) -> CheckState:
         """Return the state of a check that has no result yet."""
         name = intern(check.name or (f"Service {service!r} check" if service else id))
-        return evolve_unchecked(
+        return evolve_unchecked(  # copying any state is faster than validating a new one
             ALIVE,
             id=id,
             status=check.status,
@@ -233,16 +233,13 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 
 def maintenance_check(service_id: str, reason: str) -> CheckState:
     """Return the critical check of a service in maintenance, or of a node if the ID is empty."""
-    noun = "Node"
-    check_id = NODE_MAINTENANCE
-    if service_id:
-        noun = "Service"
-        check_id = SERVICE_MAINTENANCE + service_id
+    noun = "Service" if service_id else "Node"
+    check_id = SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE
     notes = reason or (
         f"Maintenance mode is enabled for this {noun.lower()}, but no reason was provided."
     )
     return CheckState(
-        check_id, Status.CRITICAL, "", f"{noun} Maintenance Mode", notes, "maintenance"
+        check_id, Status.CRITICAL, name=f"{noun} Maintenance Mode", notes=notes, kind="maintenance"
     )
 
 
@@ -294,11 +291,9 @@ class Instance(quorum.Immutable):
 
     def visible_to(self, caller: Caller) -> Instance | None:
         """See `Caller.visible`."""
-        node = self.node.name
-        service = self.service.name
-        return (
-            self if caller.may_read("node", node) and caller.may_read("service", service) else None
-        )
+        may_read = caller.may_read
+        is_visible = may_read("node", self.node.name) and may_read("service", self.service.name)
+        return self if is_visible else None
 
 
 @frozen
@@ -336,10 +331,10 @@ class NodeCheck:
 
     def visible_to(self, caller: Caller) -> NodeCheck | None:
         """See `Caller.visible`."""
-        shown = caller.may_read("node", self.node.name) and (
-            self.service is None or caller.may_read("service", self.service.name)
-        )
-        return self if shown else None
+        if not caller.may_read("node", self.node.name):
+            return None
+        is_visible = self.service is None or caller.may_read("service", self.service.name)
+        return self if is_visible else None
 
 
 @frozen
@@ -361,8 +356,9 @@ class View(quorum.Immutable):
             for row in self.instances
             if (not healthy or row.healthy) and (tag is None or tag in row.service.tags)
         ]
-        is_all = len(instances) == len(self.instances) and type(self) is View
-        return self if is_all else View(self.index, self.name, tuple(instances))
+        if len(instances) == len(self.instances) and type(self) is View:  # and not an `Answer`
+            return self
+        return View(self.index, self.name, tuple(instances))
 
     def visible_to(self, caller: Caller) -> View:
         """Filter as in `Caller.visible`, but never make a hidden service look absent."""
@@ -376,9 +372,9 @@ class View(quorum.Immutable):
             return self
         else:
             shown = tuple([row for row in self.instances if caller.may_read("node", row.node.name)])
-        return (
-            self if len(shown) == len(self.instances) else evolve_unchecked(self, instances=shown)
-        )
+        if len(shown) == len(self.instances):
+            return self
+        return evolve_unchecked(self, instances=shown)
 
 
 class ChangeKind(enum.Enum):

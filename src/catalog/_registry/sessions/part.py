@@ -47,16 +47,16 @@ class Sessions(quorum.lowlevel.Expiring):
     def get(self, session: str) -> Reply[SessionRecord | None]:
         """Return a session by ID. The reply's value is `None` if it does not exist."""
         row = self.rows.get(session)
-        return reply(row, index_of(f"session/{session}") if row is None else row.modify_index)
+        return reply(row, index_of(_session_topic(session)) if row is None else row.modify_index)
 
     @needs()
     def all(self, node: str = "") -> Reply[tuple[SessionRecord, ...]]:
         """Return all sessions, or one node's sessions, sorted by ID."""
         rows = self.rows.where("lower_node", node.lower()) if node else self.rows.scan()
-        return reply(tuple(rows.values()), index_of(_topic_of(node) if node else ANY_SESSION))
+        return reply(tuple(rows.values()), index_of(_node_topic(node) if node else ANY_SESSION))
 
     def _permissions_to_create(self, session: SessionRecord) -> Need:
-        """The rules for the node's own spelling count, not those for the sender's."""
+        """Rules are matched against the node's stored name, however the caller spells it."""
         return Need("session", WRITE, registry().services._stored_node_name(session.node))  # noqa: SLF001 - hidden from clients
 
     def _permissions_to_change(self, session: str) -> Need:
@@ -95,7 +95,7 @@ class Sessions(quorum.lowlevel.Expiring):
             raise Refused(text, Refusal.ID_TAKEN)
         self.rows.put(session.id, written(session, None))
         self.renew(session.id)
-        note_change(ANY_SESSION, _topic_of(session.node))
+        note_change(ANY_SESSION, _node_topic(session.node))
         return now().index
 
     @needs(_permissions_to_change)
@@ -114,8 +114,8 @@ class Sessions(quorum.lowlevel.Expiring):
         """Destroy a session; an unknown one is not an error."""
         if (row := self.rows.pop(session)) is not None:
             self.timers.stop(session)
-            note_end(f"session/{session}")
-            note_change(ANY_SESSION, _topic_of(row.node))
+            note_end(_session_topic(session))
+            note_change(ANY_SESSION, _node_topic(row.node))
             announce("session_ended", row)
         return now().index
 
@@ -131,7 +131,7 @@ class Sessions(quorum.lowlevel.Expiring):
     def _on_node_removed(self, node: str) -> None:
         for session in self.rows.where("node", node):
             self.destroy(session)
-        note_end(_topic_of(node))
+        note_end(_node_topic(node))
 
     def _on_check_lost(self, node: str, check_id: str) -> None:
         for session in self.rows.where("checks_on_node", (node, check_id)):
@@ -147,5 +147,9 @@ def require_session(session: str) -> None:
         )
 
 
-def _topic_of(node: str) -> str:
+def _session_topic(session: str) -> str:
+    return f"session/{session}"
+
+
+def _node_topic(node: str) -> str:
     return f"sessions/{node.lower()}"
