@@ -99,6 +99,7 @@ class OldKeptServices:
     # The new rules use these two methods too.
 
     def _start_extension(self, seconds: float) -> None:
+        """Give providers at least these seconds to reconnect."""
         self.extended_until = max(self.extended_until, now().time + seconds)
 
     def _end_extension(self) -> None:
