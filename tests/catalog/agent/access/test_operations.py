@@ -28,13 +28,14 @@ from catalog import (
     connect,
 )
 from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
+from catalog._agent.access.audit_files import open_audit
 from catalog._agent.access.known_tokens import KnownTokens
 from catalog._agent.access.server import AccessServer
 from catalog._agent.lookups import Lookups
 from catalog._agent.wan.route import Wan
 from catalog._cluster.operator import Operator
 from catalog._cluster.status import AgentStatus
-from catalog._registry.access.audit import Audit, Request, open_audit
+from catalog._registry.access.audit import Audit, Request
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Token
 from catalog._registry.keys.part import Keys

@@ -1,0 +1,88 @@
+"""The thread that writes an agent's audit log to rotated files; see `Audit` for its lines."""
+
+from __future__ import annotations
+
+import logging
+import stat
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from io import TextIOWrapper
+from logging import ERROR, WARNING
+from logging.handlers import QueueListener, RotatingFileHandler
+from pathlib import Path
+from queue import Queue
+from typing import Final
+
+from catalog._cluster.config.access import AccessConfig
+from catalog._cluster.log import log_event
+from catalog._registry.access.audit import Audit
+from catalog.errors import StartError
+from quorumkit._tasks.outage import Outage
+
+LINES_MAX: Final = 10_000
+"""The maximum number of lines queued for writing."""
+
+
+class AuditFileHandler(RotatingFileHandler):
+    """Writes the audit log's files, and reports in the agent's own log while that fails."""
+
+    def __init__(self, path: Path | str, *, bytes_max: int, files_max: int) -> None:
+        super().__init__(path, maxBytes=bytes_max, backupCount=files_max, encoding="utf-8")
+        self._outage = Outage()
+        self._error: str | None = None
+        """Why the last record could not be written."""
+
+    def _open(self) -> TextIOWrapper:
+        if not (path := Path(self.baseFilename)).exists():
+            path.touch(0o600)
+        elif path.is_file() and path.stat().st_mode & stat.S_IROTH:  # as 0.9 created it
+            with suppress(PermissionError):  # it belongs to another account
+                path.chmod(0o600)
+        return super()._open()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See `logging.Handler`."""
+        self._error = None
+        super().emit(record)  # calls `handleError` instead of raising
+        if self._error is None:
+            if self._outage.ended():
+                text = "the audit log %(file)s is written again; lines are missing"
+                log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
+        elif self._outage.failed(self._error, record.created):
+            text = "the audit log cannot be written (%(error)s); requests go on"
+            log_event(ERROR, "audit_failed", text, error=self._error)
+
+    def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
+        """Note a failure; `logging` calls this in an `except` clause."""
+        self._error = repr(sys.exception())
+
+
+@contextmanager
+def open_audit(config: AccessConfig) -> Iterator[Audit]:
+    """Write the audit log until the block ends.
+
+    Raises:
+        StartError: the file cannot be opened.
+
+    """
+    path = config.audit_log
+    if path is None:
+        yield Audit()
+        return
+    try:
+        files = AuditFileHandler(
+            path, bytes_max=config.audit_log_bytes_max, files_max=config.audit_log_files_max
+        )
+    except OSError as error:
+        raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error
+    queue: Queue[logging.LogRecord] = Queue(LINES_MAX)
+    listener = QueueListener(queue, files)
+    listener.start()
+    try:
+        yield Audit(queue)
+    finally:
+        queue.join()  # `stop` needs room in the queue
+        listener.stop()
+        with suppress(OSError):  # `AuditFileHandler` has reported it
+            files.close()
