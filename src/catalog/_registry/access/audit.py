@@ -1,4 +1,4 @@
-"""The audit log: one JSON line per decision, in rotated files.
+"""The audit log: one JSON line per decision. `catalog._agent.access.audit_files` stores them.
 
 A thread writes the lines, so no request waits for the disk. If the file cannot be written, or the
 thread is too far behind, requests proceed, and the agent's own log says how many lines are missing.
@@ -8,28 +8,18 @@ from __future__ import annotations
 
 import json
 import logging
-import stat
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from io import TextIOWrapper
-from logging import ERROR, WARNING
-from logging.handlers import QueueListener, RotatingFileHandler
-from pathlib import Path
+from logging import WARNING
 from queue import Full, Queue
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from attrs import field, frozen
 
-from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.log import log_event
-from catalog.errors import StartError
 from quorumkit._event_log import one_line
 
-LINES_MAX: Final = 10_000
-"""The maximum number of lines queued for writing."""
 TEXT_BYTES_MAX: Final = 400
 REASONS_BYTES_MAX: Final = 2000
 """The limits for each name or reason, and for all reasons. Callers must not flood the log."""
@@ -40,6 +30,9 @@ NAMES: Final = (
 """The arguments and fields that name the affected resource."""
 RELAYED_HOST: Final = ContextVar("relayed_host", default="")
 """The host of the program for which this task of a server sends a command, if there is one."""
+
+Verdict: TypeAlias = Literal["allowed", "denied", "reported"]
+"""What became of a request. Report-only mode reports those that it would otherwise deny."""
 
 
 @frozen
@@ -62,14 +55,14 @@ class Audit:
         """The number of lines dropped because the queue was full."""
 
     def write(
-        self, request: Request, accessor: str | None, decision: str, reasons: Sequence[str]
+        self, request: Request, accessor: str | None, verdict: Verdict, reasons: Sequence[str]
     ) -> None:
         """Write one decision.
 
         Args:
             request: what was asked for.
             accessor: the caller's accessor ID; `None`: its token does not exist.
-            decision: `allowed`, `denied`, or `reported` in report-only mode.
+            verdict: what became of the request.
             reasons: each permission that was checked, with the rule that has decided.
 
         """
@@ -81,7 +74,7 @@ class Audit:
             "accessor": accessor,
             "request": request.name,
             "about": _resource_names(request.arguments),
-            "decision": decision,
+            "decision": verdict,
             "reasons": list(_shortened(reasons)),
         }
         record = logging.makeLogRecord({"msg": json.dumps(line, ensure_ascii=False)})
@@ -101,9 +94,10 @@ class Audit:
 
 def _resource_names(arguments: Mapping[str, object]) -> dict[str, str]:
     """Return the names among the arguments of a call, and in the value that it writes."""
-    names = {name: text for name in NAMES if isinstance(text := arguments.get(name), str)}
+    candidates = [(name, arguments.get(name)) for name in NAMES]
     for value in map(arguments.get, ("service", "token", "policy", "role")):
-        names |= {name: text for name in NAMES if isinstance(text := getattr(value, name, 0), str)}
+        candidates += [(name, getattr(value, name, None)) for name in NAMES]
+    names = {name: text for name, text in candidates if isinstance(text, str)}
     return {name: one_line(text, TEXT_BYTES_MAX) for name, text in names.items()}
 
 
@@ -113,67 +107,6 @@ def _shortened(reasons: Sequence[str]) -> Iterator[str]:
         if size >= REASONS_BYTES_MAX:
             yield f"and {len(reasons) - position} more"
             return
-        yield (text := one_line(reason, TEXT_BYTES_MAX))
+        text = one_line(reason, TEXT_BYTES_MAX)
         size += len(text.encode())
-
-
-class AuditFileHandler(RotatingFileHandler):
-    """Reports the first of several failures, and the first success after them."""
-
-    failure = ""
-
-    def _open(self) -> TextIOWrapper:
-        if not (path := Path(self.baseFilename)).exists():
-            path.touch(0o600)
-        elif path.is_file() and path.stat().st_mode & stat.S_IROTH:  # as 0.9 created it
-            with suppress(PermissionError):  # it belongs to another account
-                path.chmod(0o600)
-        return super()._open()
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """See `logging.Handler`."""
-        before, self.failure = self.failure, ""
-        super().emit(record)
-        if before and not self.failure:
-            text = "the audit log %(file)s is written again; lines are missing"
-            log_event(WARNING, "audit_goes_on", text, file=self.baseFilename)
-        elif self.failure and not before:
-            text = "the audit log cannot be written (%(error)s); requests go on"
-            log_event(ERROR, "audit_failed", text, error=str(self.failure))
-
-    def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
-        """Note a failure; `logging` calls this in an `except` clause."""
-        self.failure = repr(sys.exc_info()[1])
-
-
-@contextmanager
-def open_audit(config: AccessConfig) -> Iterator[Audit]:
-    """Write the audit log until the block ends.
-
-    Raises:
-        StartError: the file cannot be opened.
-
-    """
-    path = config.audit_log
-    if path is None:
-        yield Audit()
-        return
-    try:
-        files = AuditFileHandler(
-            path,
-            maxBytes=config.audit_log_bytes_max,
-            backupCount=config.audit_log_files_max,
-            encoding="utf-8",
-        )
-    except OSError as error:
-        raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error
-    queue: Queue[logging.LogRecord] = Queue(LINES_MAX)
-    listener = QueueListener(queue, files)
-    listener.start()
-    try:
-        yield Audit(queue)
-    finally:
-        queue.join()  # `stop` needs room in the queue
-        listener.stop()
-        with suppress(OSError):  # `AuditFileHandler` has reported it
-            files.close()
+        yield text
