@@ -161,8 +161,8 @@ def fold_answers_before_its_commit(patch):
     write_fold = Relay._write_fold
 
     async def answer_first(self, fold):
-        fold.renewed_claims += [True] * len(fold.claims)
-        fold.renewed_holders += [True] * len(fold.holders)
+        for batch in (fold.claims, fold.holders):
+            batch.renewed = [True] * len(batch.items)
         fold.ended.set()
         await write_fold(self, fold)
 

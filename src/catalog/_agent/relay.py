@@ -45,16 +45,35 @@ HEALTH_CHECK_SECONDS: Final = 0.25
 
 
 @define
+class _Batch:
+    """The renewals of one kind in a fold, which one command writes."""
+
+    command: Callable[..., Any]
+    items: list[Any] = Factory(list)
+    renewed: list[bool] = Factory(list)
+    """Whether each item was renewed, once the command has been applied."""
+
+    def add(self, items: list[Any]) -> slice:
+        """Append a caller's items, and return where their results will be in `renewed`."""
+        start = len(self.items)
+        self.items += items
+        return slice(start, len(self.items))
+
+
+@define
 class _Fold:
     """The renewals that one token has sent within one tick."""
 
     token: str
-    claims: list[Renewal] = Factory(list)
-    holders: list[str] = Factory(list)
-    renewed_claims: list[bool] = Factory(list)
-    renewed_holders: list[bool] = Factory(list)
+    claims: _Batch = Factory(lambda: _Batch(KeptServices.renew_all))
+    holders: _Batch = Factory(lambda: _Batch(Holders.renew_all))
     error: Unavailable | Indeterminate | None = None
     ended: trio.Event = Factory(trio.Event)
+
+    @property
+    def size(self) -> int:
+        """The number of renewals."""
+        return len(self.claims.items) + len(self.holders.items)
 
 
 class Relay:
@@ -66,13 +85,16 @@ class Relay:
         self._servers = servers
         self._server = server
         self._kept_services = getattr(registry, "kept_services", None)
+
         self._pending_renewals = 0
         self._folds: list[_Fold] = []
         """The folds of the next tick."""
         self._open_folds: dict[str, _Fold] = {}
-        """Of these, the newest of each token."""
+        """Each token's newest fold in `_folds`, to which its renewals are added."""
+
         self._last_tick_at = -inf
         self._due_at = inf
+        """The deadline of the next tick, which the most urgent renewal sets."""
         self._ticks_in_flight = 0
         self._timer = trio.CancelScope()
 
@@ -133,25 +155,35 @@ class Relay:
     async def _fold(
         self, token: str, claims: list[Renewal], holders: list[str], max_delay: float
     ) -> tuple[list[bool], list[bool]]:
+        """Add renewals to the next tick, and return their results once it has been written."""
         if not (claims or holders):
             return [], []
-        fold = self._open_folds.get(token)
-        if fold is None or len(fold.claims) + len(fold.holders) >= RENEWALS_MAX:
-            fold = self._open_folds[token] = _Fold(token)
-            self._folds.append(fold)
-        own_claims = slice(len(fold.claims), len(fold.claims) + len(claims))
-        own_holders = slice(len(fold.holders), len(fold.holders) + len(holders))
-        fold.claims += claims
-        fold.holders += holders
+        fold = self._open_fold(token)
+        claim_positions = fold.claims.add(claims)
+        holder_positions = fold.holders.add(holders)
         self._pending_renewals += len(claims) + len(holders)
-        due_at = min(self._last_tick_at + TICK_SECONDS, trio.current_time() + max_delay)
-        if due_at < self._due_at:
-            self._due_at = max(due_at, trio.current_time())
-            self._set_timer()
+        self._schedule_tick(max_delay)
         await fold.ended.wait()
         if fold.error is not None:
             raise copy(fold.error)  # each caller gets its own traceback
-        return fold.renewed_claims[own_claims], fold.renewed_holders[own_holders]
+        return fold.claims.renewed[claim_positions], fold.holders.renewed[holder_positions]
+
+    def _open_fold(self, token: str) -> _Fold:
+        """Return the token's fold for the next tick, or a new one if it is full or missing."""
+        fold = self._open_folds.get(token)
+        if fold is None or fold.size >= RENEWALS_MAX:
+            fold = _Fold(token)
+            self._open_folds[token] = fold
+            self._folds.append(fold)
+        return fold
+
+    def _schedule_tick(self, max_delay: float) -> None:
+        """Make the next tick due at its regular time, but within `max_delay` seconds."""
+        now = trio.current_time()
+        due_at = min(self._last_tick_at + TICK_SECONDS, now + max_delay)
+        if due_at < self._due_at:
+            self._due_at = max(due_at, now)
+            self._set_timer()
 
     def _set_timer(self) -> None:
         """Wait up to a tick longer for the previous folds, so a slow cluster gets fewer entries."""
@@ -168,24 +200,25 @@ class Relay:
                 if not fold.ended.is_set():
                     fold.error = error
                     fold.ended.set()
-        self._pending_renewals -= sum(len(fold.claims) + len(fold.holders) for fold in folds)
+        self._pending_renewals -= sum(fold.size for fold in folds)
         self._ticks_in_flight -= 1
         self._set_timer()
 
     async def _write_fold(self, fold: _Fold) -> None:
-        async def write(command: Callable[..., Any], items: list[Any], results: list[bool]) -> None:
+        """Write a fold's batches concurrently, and wake its callers."""
+
+        async def write(batch: _Batch) -> None:
             try:
-                renewed = await self._try_command(fold.token, command, items)
+                renewed = await self._try_command(fold.token, batch.command, batch.items)
             except (Unavailable, Indeterminate) as error:
                 fold.error = error
             else:
-                results.extend(renewed or [False] * len(items))
+                batch.renewed = list(renewed or [False] * len(batch.items))
 
         async with trio.open_nursery() as nursery:
-            if fold.claims:
-                nursery.start_soon(write, KeptServices.renew_all, fold.claims, fold.renewed_claims)
-            if fold.holders:
-                nursery.start_soon(write, Holders.renew_all, fold.holders, fold.renewed_holders)
+            for batch in (fold.claims, fold.holders):
+                if batch.items:
+                    nursery.start_soon(write, batch)
         fold.ended.set()
 
     # Writing.
