@@ -34,9 +34,9 @@ from quorumkit._tasks.outage import Outage
 from rumor import members_in_snapshot
 
 FLOOD_JOIN_SECONDS: Final = 60.0
-"""Interval of the comparisons between the pools; changes cause further ones."""
-RETRY_JOIN_SECONDS: Final = 10.0
-"""Pause between two attempts to join another data centre."""
+"""The longest interval between two comparisons of the local servers with the WAN pool."""
+JOIN_INTERVAL_SECONDS: Final = 10.0
+"""The interval at which a server checks that it knows another data centre, and else joins one."""
 WAN_MEMBERS: Final = "members-wan"
 """The file in `data_dir` with the members of the WAN pool, which are joined after a restart."""
 
@@ -55,8 +55,8 @@ async def open_pool(config: AgentConfig, network: Network, random: Random) -> As
         rejoin_after_leave=True,
         random=Random(random.getrandbits(64)),
     ) as gossip:
-        until = trio.current_time() + config.gossip_wan.tombstone_time
-        yield Pool(gossip, network, config.datacenter, _saved_members(snapshot), until)
+        forget_at = trio.current_time() + config.gossip_wan.tombstone_time
+        yield Pool(gossip, network, config.datacenter, _saved_members(snapshot), forget_at)
 
 
 def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
@@ -65,8 +65,9 @@ def _saved_members(snapshot: Path | None) -> dict[str, WanMember]:
     with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
         members = members_in_snapshot(snapshot.read_bytes()) if snapshot else {}
         for name, address in members.items():
+            _, datacenter = split(name)
             saved_members[name] = WanMember(
-                name, split(name)[1], address, MemberHealth.FAILED, None
+                name, datacenter, address, MemberHealth.FAILED, distance=None
             )
     return saved_members
 
@@ -79,38 +80,40 @@ class Pool:
         gossip: rumor.Agent,
         network: Network,
         datacenter: str,
-        remembered: Mapping[str, WanMember],
-        remembered_until: float,
+        saved_members: Mapping[str, WanMember],
+        forget_at: float,
     ) -> None:
         self.gossip = gossip
-        self._missing_members = dict(remembered)
-        """The members of data centres that were known before the restart, and were not seen since.
-        Without them, a data centre that is down would look like one that does not exist."""
-        self._missing_until = remembered_until
         self.network = network
         self._local_datacenter = datacenter
+        self._missing_members = dict(saved_members)
+        """The members of data centres that were known before the restart, and were not seen since.
+        Without them, a data centre that is down would look like one that does not exist."""
+        self._forget_missing_at = forget_at
         self._view = WanView(datacenter, ())
         self._viewed_at = -inf
 
-    def view(self, *, age: float = 0.0) -> WanView:
-        """Return a view of the pool that is at most `age` seconds old."""
+    def view(self, *, max_age: float = 0.0) -> WanView:
+        """Return a view of the pool that is at most `max_age` seconds old."""
         now = trio.current_time()
-        if now - self._viewed_at >= age:
-            members = list(self._members())
-            seen = {member.datacenter for member in members}
-            self._missing_members = {
-                name: member
-                for name, member in self._missing_members.items()
-                if member.datacenter not in seen and now < self._missing_until
-            }
-            self._view = WanView(
-                self._local_datacenter, (*members, *self._missing_members.values())
-            )
+        if now - self._viewed_at >= max_age:
+            self._view = self._build_view(now)
             self._viewed_at = now
         return self._view
 
+    def _build_view(self, now: float) -> WanView:
+        """Combine the members that gossip knows with the saved ones that are still missing."""
+        members = list(self._members())
+        known_datacenters = {member.datacenter for member in members}
+        self._missing_members = {
+            name: member
+            for name, member in self._missing_members.items()
+            if member.datacenter not in known_datacenters and now < self._forget_missing_at
+        }
+        return WanView(self._local_datacenter, (*members, *self._missing_members.values()))
+
     async def join(self, seeds: Sequence[rumor.Seed]) -> int:
-        """Join the servers at some addresses; return the number of those that answered."""
+        """Join the servers at some addresses; return how many of them answered."""
         try:
             return await self.gossip.join(seeds)
         except (rumor.JoinFailed, rumor.AgentClosed) as error:
@@ -118,7 +121,8 @@ class Pool:
 
     async def force_leave(self, name: str) -> None:
         """Declare that a failed server has left; raise `ValueError` for any other."""
-        if name in self.view().seen and name in self._missing_members:
+        members = self.view().members  # this also updates `_missing_members`
+        if name in members and name in self._missing_members:
             del self._missing_members[name]
             return
         try:
@@ -148,37 +152,40 @@ class Pool:
             )
 
     async def _flood_join(self, agents: KnownAgents) -> None:
-        attempted = PoolChanges()
+        """Keep the WAN pool in step with the servers of this data centre, until cancelled."""
+        attempted = NO_CHANGES
         while True:
-            changes = plan_pool_changes(agents.known.values(), self.view().seen)
-            if changes in (PoolChanges(), attempted):  # failed changes are repeated later
-                with trio.move_on_after(FLOOD_JOIN_SECONDS) as pause:
-                    await agents.wait_change()
-                attempted = PoolChanges() if pause.cancelled_caught else attempted
+            changes = plan_pool_changes(agents.known.values(), self.view().members)
+            if changes not in (NO_CHANGES, attempted):
+                attempted = changes
+                await self._apply(changes)
                 continue
-            attempted = changes
-            try:
-                if changes.to_join:
-                    await self.join(changes.to_join)
-                for name in changes.to_force_leave:
-                    await self.force_leave(name)
-            except (Unavailable, ValueError) as error:
-                text = "%(node)s: %(error)s"
-                log_event(INFO, "wan_waits", text, node=self.gossip.name, error=str(error))
+            with trio.move_on_after(FLOOD_JOIN_SECONDS) as interval:
+                await agents.wait_change()
+            if interval.cancelled_caught:  # it is time to repeat changes that have failed
+                attempted = NO_CHANGES
+
+    async def _apply(self, changes: PoolChanges) -> None:
+        """Try to make the changes. A failure is only logged."""
+        try:
+            if changes.to_join:
+                await self.join(changes.to_join)
+            for name in changes.to_force_leave:
+                await self.force_leave(name)
+        except (Unavailable, ValueError) as error:
+            text = "%(node)s: %(error)s"
+            log_event(INFO, "wan_waits", text, node=self.gossip.name, error=str(error))
 
     async def _retry_join(self, seeds: Sequence[str]) -> None:
-        """Join the servers at these addresses until one of another data centre has answered.
+        """Join the servers at these addresses whenever no other data centre is known to be alive.
 
         The gossip agent keeps the addresses, resolves them again and tries those that are missing.
         """
+        if not seeds:
+            return
         outage = Outage()
-        while seeds:
-            others = (
-                member
-                for member in self.view().seen.values()
-                if member.datacenter != self._local_datacenter
-            )
-            if not any(member.alive for member in others):
+        while True:
+            if not self._knows_live_remote_server():
                 try:
                     await self.join(seeds)
                 except Unavailable as error:
@@ -190,7 +197,13 @@ class Pool:
             elif outage.ended():
                 text = "%(node)s has reached another data centre"
                 log_event(WARNING, "wan_joined", text, node=self.gossip.name)
-            await trio.sleep(RETRY_JOIN_SECONDS)
+            await trio.sleep(JOIN_INTERVAL_SECONDS)
+
+    def _knows_live_remote_server(self) -> bool:
+        return any(
+            member.alive and member.datacenter != self._local_datacenter
+            for member in self.view().members.values()
+        )
 
 
 @frozen
@@ -203,26 +216,25 @@ class PoolChanges:
     """Names of servers that have left this data centre, and count as failed in the WAN pool."""
 
 
+NO_CHANGES: Final = PoolChanges()
+
+
 def plan_pool_changes(
     neighbours: Iterable[KnownAgent], pool: Mapping[str, WanMember]
 ) -> PoolChanges:
     """Compare the servers of this data centre with the members of the WAN pool, by WAN name."""
     to_join = []
     to_force_leave = []
-    for known in neighbours:
-        if not known.server or not known.metadata.wan:
+    for agent in neighbours:
+        if not (agent.server and agent.metadata.wan):
             continue
-        name = wan_name(known.name, known.metadata.datacenter)
-        there = pool.get(name)
-        if known.alive and (there is None or not there.alive):
-            try:
-                to_join.append(parse_address(known.metadata.wan))
-            except ValueError:
-                continue  # its address is invalid, so it stays out of the pool
-        elif (
-            known.health is MemberHealth.LEFT
-            and there is not None
-            and there.health is MemberHealth.FAILED
-        ):
+        name = wan_name(agent.name, agent.metadata.datacenter)
+        member = pool.get(name)
+        is_alive_in_pool = member is not None and member.alive
+        is_failed_in_pool = member is not None and member.health is MemberHealth.FAILED
+        if agent.alive and not is_alive_in_pool:
+            with suppress(ValueError):  # a server with an invalid address stays out of the pool
+                to_join.append(parse_address(agent.metadata.wan))
+        elif agent.health is MemberHealth.LEFT and is_failed_in_pool:
             to_force_leave.append(name)
     return PoolChanges(tuple(to_join), tuple(to_force_leave))

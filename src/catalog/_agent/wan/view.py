@@ -49,8 +49,8 @@ class WanMember:
     address: Address
     health: MemberHealth
     distance: float | None
-    """The round-trip time in seconds; `None`: nothing was measured yet."""
-    point: rumor.Coordinate | None = None
+    """The round-trip time in seconds, or `None` if not yet measured."""
+    coordinate: rumor.Coordinate | None = None
     """The network coordinate."""
 
     @property
@@ -60,32 +60,27 @@ class WanMember:
 
     def to_server(self) -> WanServer:
         """Convert this member to a public `WanServer`."""
-        where = format_address(self.address)
-        member = Member(self.name, where, Role.SERVER, self.datacenter, self.health, {})
-        return WanServer(member, self.point)
+        address = format_address(self.address)
+        member = Member(self.name, address, Role.SERVER, self.datacenter, self.health, {})
+        return WanServer(member, self.coordinate)
 
 
 class WanView:
     """All data centres, as a server of one of them sees them."""
 
-    def __init__(self, local_datacenter: str, seen: Iterable[WanMember]) -> None:
+    def __init__(self, local_datacenter: str, members: Iterable[WanMember]) -> None:
         self._local_datacenter = local_datacenter
-        self.seen: Mapping[str, WanMember] = {member.name: member for member in seen}
+        self.members: Mapping[str, WanMember] = {member.name: member for member in members}
         """All members by name."""
         self._by_datacenter: dict[str, list[WanMember]] = {local_datacenter: []}
-        for member in self.seen.values():
+        for member in self.members.values():
             self._by_datacenter.setdefault(member.datacenter, []).append(member)
 
     @property
     def names(self) -> tuple[str, ...]:
         """The data centres that can be reached, sorted."""
-        return tuple(
-            sorted(
-                name
-                for name in self._by_datacenter
-                if name == self._local_datacenter or self.servers(name)
-            )
-        )
+        remote = {name for name in self._by_datacenter if self.servers(name)}
+        return tuple(sorted({self._local_datacenter, *remote}))
 
     def servers(self, datacenter: str) -> list[WanMember]:
         """Return the servers of a data centre to ask: healthy ones first, then by distance.
@@ -104,32 +99,29 @@ class WanView:
 
     def datacenters(self) -> tuple[Datacenter, ...]:
         """Return all data centres: this one, then the others, the nearest first."""
-        found = [
-            Datacenter(
-                name,
-                0.0 if name == self._local_datacenter else _median_distance(members),
-                tuple(
-                    member.to_server() for member in sorted(members, key=lambda member: member.name)
-                ),
-            )
-            for name, members in self._by_datacenter.items()
-        ]
-        return tuple(
-            sorted(
-                found,
-                key=lambda datacenter: (
-                    datacenter.name != self._local_datacenter,
-                    _or_infinity(datacenter.distance),
-                    datacenter.name,
-                ),
+        datacenters = [self._datacenter(name) for name in self._by_datacenter]
+        datacenters.sort(
+            key=lambda datacenter: (
+                datacenter.name != self._local_datacenter,
+                _or_infinity(datacenter.distance),
+                datacenter.name,
             )
         )
+        return tuple(datacenters)
+
+    def _datacenter(self, name: str) -> Datacenter:
+        members = sorted(self._by_datacenter[name], key=lambda member: member.name)
+        distance = 0.0 if name == self._local_datacenter else _median_distance(members)
+        return Datacenter(name, distance, tuple(member.to_server() for member in members))
 
 
 def _median_distance(members: Iterable[WanMember]) -> float | None:
-    known = [member.distance for member in members if member.alive and member.distance is not None]
-    return median(known) if known else None
+    distances = [
+        member.distance for member in members if member.alive and member.distance is not None
+    ]
+    return median(distances) if distances else None
 
 
 def _or_infinity(distance: float | None) -> float:
+    """Return a sort key that puts unmeasured distances last."""
     return inf if distance is None else distance

@@ -39,7 +39,7 @@ class Script:
     answers: dict[str, Any] = field(factory=dict)
     asked: list[str] = field(factory=list)
 
-    def view(self, *, age=0.0) -> WanView:
+    def view(self, *, max_age=0.0) -> WanView:
         distances = {"near.b": 0.1, "far.b": 0.2}
         seen = [
             WanMember(name, name.partition(".")[2], (name, 1), health, distances.get(name))
