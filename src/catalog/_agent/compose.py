@@ -40,20 +40,9 @@ async def compose(
 ) -> AsyncIterator[RunningNode]:
     """Run a node until the block ends. `open_catalog` describes the arguments and the errors.
 
-    `network` has its transports in its data centre, and `wan` those between the data centres.
+    `network` connects the node to its own data centre, and `wan` to the other data centres.
     """
-    if not isinstance(registry, BaseRegistry):
-        raise ConfigError(
-            f"the registry must be a new object of a subclass of BaseRegistry, such as "
-            f"`Registry()`, not {registry!r:.100}"
-        )
-    if is_dataclass(registry) and not hasattr(registry, "tokens"):
-        raise ConfigError(
-            f"{type(registry).__name__} is a dataclass, which does not initialise the fields of "
-            f"its base class: replace `@dataclass` by `@attrs.define`, and "
-            f"`field(default_factory=Table)` by `attrs.Factory(Table)`"
-        )
-    check_reactions(registry)
+    _check_registry(registry)
     random = random or Random()
     async with AsyncExitStack() as stack:
         pool = None
@@ -71,3 +60,19 @@ async def compose(
         await membership.join(discover)
         await node.start()
         yield node
+
+
+def _check_registry(registry: object) -> None:
+    """Raise `ConfigError` for the common mistakes in an application's registry."""
+    if not isinstance(registry, BaseRegistry):
+        raise ConfigError(
+            f"the registry must be a new object of a subclass of BaseRegistry, such as "
+            f"`Registry()`, not {registry!r:.100}"
+        )
+    if is_dataclass(registry) and not hasattr(registry, "tokens"):
+        raise ConfigError(
+            f"{type(registry).__name__} is a dataclass, which does not initialise the fields of "
+            f"its base class: replace `@dataclass` by `@attrs.define`, and "
+            f"`field(default_factory=Table)` by `attrs.Factory(Table)`"
+        )
+    check_reactions(registry)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from logging import DEBUG
-from math import dist, inf
+from math import dist
 from random import Random
 from typing import Final
 
@@ -37,23 +37,23 @@ async def send_coordinates(
     gossip: rumor.Agent, servers: Callable[[], Servers], random: Random
 ) -> None:
     """Send the coordinate when it has changed, until cancelled. `servers` has the agent's token."""
-    sent: Coordinate | None = None
+    last_sent: Coordinate | None = None
     pause = UPDATE_SECONDS
-    due = -inf
+    small_move_due_at = trio.current_time()
     while True:
         interval_min = max(UPDATE_SECONDS, len(gossip.members) / RATE_MAX)
         await trio.sleep(interval_min * random.uniform(0.75, 1.25))
-        here = Coordinate.of(gossip.name, gossip.coordinate)
-        threshold = MOVED_SECONDS if trio.current_time() >= due else JUMPED_SECONDS
-        if sent is None or _distance_moved(sent, here) > threshold:
+        current = Coordinate.of(gossip.name, gossip.coordinate)
+        threshold = MOVED_SECONDS if trio.current_time() >= small_move_due_at else JUMPED_SECONDS
+        if last_sent is None or _distance_moved(last_sent, current) > threshold:
             try:
-                await servers().do(Coordinates.update, (here,))
+                await servers().do(Coordinates.update, (current,))
             except QuorumError as error:
                 text = "the coordinate of this node was not updated: %(error)s"
                 log_event(DEBUG, "coordinate_not_sent", text, error=str(error))
             else:
-                sent = here
-                due = trio.current_time() + pause
+                last_sent = current
+                small_move_due_at = trio.current_time() + pause
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
 

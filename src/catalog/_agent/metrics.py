@@ -32,7 +32,7 @@ LABELS: Final = ("agent",)
 
 
 class AgentCollector(Collector):
-    """Gives a registry the metrics of one agent, labelled with its name."""
+    """Collects the metrics of one agent, labelled with its name."""
 
     def __init__(self, agent: Monitored | Facade[Any, Any]) -> None:
         self._agent: Monitored = agent.inner if isinstance(agent, Facade) else agent
@@ -78,10 +78,9 @@ def _agent_metrics(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
         gauges.append(Gauge("replica_age_seconds", help_text, statistics.replica_age))
     by_name: dict[str, GaugeMetricFamily] = {}
     for gauge in gauges:
-        family = GaugeMetricFamily(
-            f"catalog_{gauge.name}", gauge.description, labels=(*LABELS, *gauge.labels)
-        )
-        by_name.setdefault(gauge.name, family).add_metric(
-            (name, *gauge.labels.values()), gauge.value
-        )
+        if gauge.name not in by_name:
+            by_name[gauge.name] = GaugeMetricFamily(
+                f"catalog_{gauge.name}", gauge.description, labels=(*LABELS, *gauge.labels)
+            )
+        by_name[gauge.name].add_metric((name, *gauge.labels.values()), gauge.value)
     yield from by_name.values()

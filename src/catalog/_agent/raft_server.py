@@ -30,10 +30,11 @@ LAG_CHECK_SECONDS: Final = 0.5
 BEHIND_SECONDS: Final = 3.0
 BEHIND_ELECTION_TIMEOUTS: Final = 3
 """A replica is behind once its age exceeds both limits, so an ordinary election does not count."""
-
 LAG_CHECKS_MIN: Final = 3
 """The number of checks that must detect the lag. After a pause of this process, such as a garbage
 collection, they give the replica the time to confirm that it is current."""
+NEVER: Final = -inf
+"""The time of something that has not happened. Its age is infinite, which exceeds any limit."""
 
 
 class RunningServer:
@@ -50,37 +51,39 @@ class RunningServer:
         self.raft: quorum.Server = formed.replica.server
         self.autopilot: Autopilot = formed.autopilot
         self.nursery: trio.Nursery = nursery
+        self._config = membership.config
+        self._agents = membership.agents
+
         route = _ReplicaRoute(nursery, self.replica, self.autopilot.outage)
         self.servers: Servers = Servers(
             lambda _: route, QueryCache(nursery.start_soon), registry_type, None
         )
         """Calls this replica with the server's own authority, which needs no token."""
-        full = f"server {self.raft.name} has {clients_max()} clients already"
-        self.client_slots: Slots = Slots(clients_max(), full)
+        full_message = f"server {self.raft.name} has {clients_max()} clients already"
+        self.client_slots: Slots = Slots(clients_max(), full_message)
         """Shared by the callers at the agent's port and at its WAN port."""
         self.is_serving: bool = False
         """With access control, false until the replica enforces the cluster's mode."""
+
         self.is_behind: bool = False
         """True if the server may miss changes: it has no leader, is catching up, has left, or its
         disk has stalled."""
-        self._last_lag = (-inf, -inf)
-        """When this server last began to be behind, and when it was last seen to be."""
-        self._config = membership.config
-        self._agents = membership.agents
+        self._fell_behind_at = NEVER
+        self._last_behind_at = NEVER
         self._clock = trio.lowlevel.current_clock()  # unlike `trio.current_time`, for any thread
         self._started_at = trio.current_time()
-        self._last_up_to_date_at = -inf
+        self._last_current_at = NEVER
         nursery.start_soon(self._monitor_lag)
 
     @property
     def age(self) -> float:
         """Seconds since the replica was last known to be current."""
-        return self._clock.current_time() - self._last_up_to_date_at
+        return self._clock.current_time() - self._last_current_at
 
     @property
     def was_current(self) -> bool:
         """False if the replica has not caught up since it started, or its state is incorrect."""
-        return self._last_up_to_date_at > -inf
+        return self._last_current_at != NEVER
 
     @property
     def knows_all_members(self) -> bool:
@@ -89,10 +92,9 @@ class RunningServer:
 
     @property
     def recent_lag(self) -> float:
-        """The seconds for which the server has been behind, until now or just now; otherwise 0."""
-        began_at, seen_at = self._last_lag
-        is_recent = trio.current_time() < seen_at + BEHIND_SECONDS
-        return seen_at - began_at if is_recent else 0.0
+        """The seconds for which the server has been behind; 0 unless it is, or was a moment ago."""
+        is_recent = trio.current_time() < self._last_behind_at + BEHIND_SECONDS
+        return self._last_behind_at - self._fell_behind_at if is_recent else 0.0
 
     def begin_serving(self) -> None:
         """Let users call this server from now on."""
@@ -120,14 +122,15 @@ class RunningServer:
             finally:
                 ended.set()
 
-        if not self.nursery.cancel_scope.cancel_called:
-            self.nursery.start_soon(serve)
-            try:
+        if self.nursery.cancel_scope.cancel_called:
+            return
+        self.nursery.start_soon(serve)  # in the server's nursery, so that it stops with the server
+        try:
+            await ended.wait()
+        finally:  # the caller closes the stream next, so the replica must have stopped using it
+            scope.cancel()
+            with trio.CancelScope(shield=True):
                 await ended.wait()
-            finally:  # the caller closes the stream next, so the replica must have let go of it
-                scope.cancel()
-                with trio.CancelScope(shield=True):
-                    await ended.wait()
 
     async def while_leading(
         self,
@@ -145,53 +148,64 @@ class RunningServer:
 
         """
         wait_change = wait_change or self._agents.wait_change
-        survive = partial(_run_logging_errors, work)
-        await repeat_while_leading(self.raft, survive, wait_change=wait_change)
+        logged_work = partial(_run_logging_errors, work)
+        await repeat_while_leading(self.raft, logged_work, wait_change=wait_change)
 
     def repeat_work(self) -> None:
         """Trigger the leader's work, as a membership change does."""
         self._agents.wake()
 
     async def _monitor_lag(self) -> None:
+        """Keep `age` and `is_behind` up to date, until cancelled."""
         limit = max(BEHIND_SECONDS, BEHIND_ELECTION_TIMEOUTS * self._config.raft.election_timeout)
+        # Counting begins before the limit, so that a steadily growing lag is reported on time.
+        counted_lag = limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS
         lagging_checks = 0
         while True:
-            statistics = self.raft.statistics()
-            is_unusable = statistics.removed or (self.was_current and not statistics.caught_up)
-            with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
-                try:
-                    _, age = await self.replica.read_stale_with_age(nothing)
-                    self._last_up_to_date_at = trio.current_time() - age
-                except quorum.errors.StateDiverged:
-                    is_unusable = True
-                    self._last_up_to_date_at = -inf
+            is_usable = await self._probe_replica()
             lag = min(self.age, trio.current_time() - self._started_at)
             is_late = lag >= limit and lagging_checks >= LAG_CHECKS_MIN
-            lagging_checks = (
-                lagging_checks + 1 if lag >= limit - LAG_CHECKS_MIN * LAG_CHECK_SECONDS else 0
-            )
-            if is_unusable or is_late:
-                began_at = self._last_lag[0] if self.is_behind else trio.current_time()
-                self._last_lag = began_at, trio.current_time()
-            if self.is_behind != (is_unusable or is_late):
-                self.is_behind = not self.is_behind
-                self._log_lag()
+            lagging_checks = lagging_checks + 1 if lag >= counted_lag else 0
+            if is_late or not is_usable:
+                self._mark_behind()
+            else:
+                self._mark_current()
             await trio.sleep(LAG_CHECK_SECONDS)
 
-    def _log_lag(self) -> None:
+    async def _probe_replica(self) -> bool:
+        """Measure the replica's age. Return false if the replica is unusable, whatever its age."""
+        statistics = self.raft.statistics()
+        is_catching_up_again = self.was_current and not statistics.caught_up
+        with trio.move_on_after(LAG_CHECK_SECONDS), suppress(quorum.Stopped):
+            try:
+                _, age = await self.replica.read_stale_with_age(nothing)
+            except quorum.errors.StateDiverged:
+                self._last_current_at = NEVER
+                return False
+            self._last_current_at = trio.current_time() - age
+        return not (statistics.removed or is_catching_up_again)
+
+    def _mark_behind(self) -> None:
+        self._last_behind_at = trio.current_time()
+        if self.is_behind:
+            return
+        self.is_behind = True
+        self._fell_behind_at = self._last_behind_at
         text = (
             "server %(server)s may miss changes, because it has no contact with a leader, is "
             "catching up, or its disk is stalled; subscriptions and blocking queries go elsewhere"
         )
+        log_event(WARNING, "behind", text, server=self.raft.name)
+
+    def _mark_current(self) -> None:
         if self.is_behind:
-            log_event(WARNING, "behind", text, server=self.raft.name)
-        else:
+            self.is_behind = False
             text = "server %(server)s is current again"
             log_event(WARNING, "current_again", text, server=self.raft.name)
 
 
 class _ReplicaRoute(Route):
-    """Leads only to the replica in this process."""
+    """A route that always uses the replica in this process."""
 
     def __init__(
         self, nursery: trio.Nursery, replica: quorum.Replica[Any], outage: Callable[[], str]
@@ -208,7 +222,10 @@ class _ReplicaRoute(Route):
 
 
 async def _run_logging_errors(work: Callable[[], Awaitable[float | None]]) -> float:
-    """Run the leader's work and log its errors, which would otherwise stop each leader in turn."""
+    """Run the leader's work once, and return the seconds until its next run.
+
+    Unexpected errors are only logged, because they would otherwise stop each leader in turn.
+    """
     try:
         seconds = await work()
     except QuorumError:

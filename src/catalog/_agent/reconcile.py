@@ -16,16 +16,14 @@ Nothing is written where the catalog is already correct, so a quiet cluster caus
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from attrs import frozen
 
 from catalog._cluster.agent_info import MemberHealth, Role
+from catalog._cluster.metadata import KnownAgent
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import ALIVE, FAILED, Node, NodeView, Service
-
-if TYPE_CHECKING:
-    from catalog._cluster.metadata import KnownAgent
 
 Operation: TypeAlias = tuple[Callable[..., int], *tuple[Any, ...]]
 """A command of `Services`, followed by its arguments."""
@@ -54,11 +52,25 @@ class MemberView:
 
 def node_of(agent: KnownAgent) -> Node:
     """Return an agent's node in the catalog; raise `ValueError` for invalid metadata."""
-    data = agent.metadata
-    host = agent.address[0]
-    wan = data.wan.rpartition(":")[0].strip("[]")
-    tagged = {} if wan in ("", host) else {"wan": wan}
-    return Node(agent.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)
+    metadata = agent.metadata
+    host, _ = agent.address
+    bracketed_host, _, _ = metadata.wan.rpartition(":")
+    wan_host = bracketed_host.strip("[]")
+    tagged_addresses = {} if wan_host in ("", host) else {"wan": wan_host}
+    return Node(
+        agent.name,
+        host,
+        metadata.meta,
+        metadata.role,
+        metadata.datacenter,
+        metadata.node_id,
+        tagged_addresses,
+    )
+
+
+def is_external(view: NodeView) -> bool:
+    """Return true for a node that was registered from outside, and so has no gossip health."""
+    return view.health is None
 
 
 def reconcile(
@@ -76,24 +88,32 @@ def reconcile(
         leader: the name of the leader's node.
 
     """
-    gone: list[Operation] = []
-    living: list[Operation] = []
+    for_departed: list[Operation] = []
+    for_alive: list[Operation] = []
     for name in sorted(nodes.keys() | members.keys()):
         view = nodes.get(name)
         member = members.get(name)
         if member is not None and (member.health.alive or name == leader):
             if view is None or not _is_in_sync(view, member):
-                living.append((Services.register_agent, member.node, member.service))
-        elif view is None or name == leader:
-            continue  # an unknown node stays unregistered
-        elif member is not None and member.health is MemberHealth.FAILED:
-            if view.health != FAILED:
-                gone.append((Services.set_node_health, name, FAILED.status, FAILED.output))
-        elif member is not None or view.health is not None:
-            gone.append((Services.deregister_node, name))
-    return gone, living
+                for_alive.append((Services.register_agent, member.node, member.service))
+        elif view is not None and name != leader:
+            for_departed += _reconcile_departed(name, view, member)
+    return for_departed, for_alive
+
+
+def _reconcile_departed(name: str, view: NodeView, member: MemberView | None) -> list[Operation]:
+    """Return the operation, if any, for a registered node that gossip does not consider alive."""
+    if member is None:
+        return [] if is_external(view) else [(Services.deregister_node, name)]
+    if member.health is not MemberHealth.FAILED:
+        return [(Services.deregister_node, name)]
+    if view.health != FAILED:
+        return [(Services.set_node_health, name, FAILED.status, FAILED.output)]
+    return []
 
 
 def _is_in_sync(view: NodeView, member: MemberView) -> bool:
-    services = (None, *(instance.service for instance in view.instances))
-    return view.node == member.node and view.health == ALIVE and member.service in services
+    """Return whether the catalog already has a live member's node, health and service."""
+    services = [instance.service for instance in view.instances]
+    has_service = member.service is None or member.service in services
+    return view.node == member.node and view.health == ALIVE and has_service

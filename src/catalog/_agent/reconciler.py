@@ -19,6 +19,7 @@ from catalog._agent.reconcile import (
     SERVERS,
     MemberView,
     Operation,
+    is_external,
     node_of,
     reconcile,
 )
@@ -58,36 +59,50 @@ class Reconciler:
         self._agents = agents
         self._knows_all_members = knows_all_members
         self._has_sessions = has_sessions
-        self._first_index = raft.statistics().last_index
-        """The entries up to this one were in the log when the server started."""
+        self._start_index = raft.statistics().last_index
+        """The last index of the log when the server started."""
         self._is_restored = False
 
     async def note_restore(self) -> None:
         """After a restore, distrust the backup's node health, and tell the agents to resync."""
         self._is_restored = True
-        with suppress(rumor.AgentClosed):  # the intervals of the agents remain
+        with suppress(rumor.AgentClosed):  # the agents still resync periodically
             await self._gossip.publish(RESTORED_RECORD_KEY, str(self._raft.applied_index).encode())
 
     async def reconcile(self) -> float:
         """Write what differs; return the seconds until the next comparison."""
         nodes = await self._nodes()
-        _, recovered_at = split_id(self._raft.statistics().cluster_id)
-        if not self._is_restored and 0 < recovered_at >= self._first_index:
+        if not self._is_restored and self._was_recovered_since_start():
             await self.note_restore()
         members = self._members(nodes)
-        if not self._knows_all_members():  # so a node that gossip does not know may be alive
-            for name in nodes.keys() - members.keys():
-                if self._is_restored and nodes[name].health is not None:
-                    members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
-                elif name not in self._agents.known:
-                    del nodes[name]
+        if not self._knows_all_members():
+            self._spare_unknown_nodes(nodes, members)
         for name in sorted(nodes.keys() - members.keys()):
-            if nodes[name].health is not None and await self._has_long_session(name):
+            if not is_external(nodes[name]) and await self._has_long_session(name):
                 members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
         for operations in reconcile(nodes, members, leader=self._gossip.name):
             for start in range(0, len(operations), WRITES_MAX):
                 await self._write_all(operations[start : start + WRITES_MAX])
         return RECONCILE_SECONDS
+
+    def _was_recovered_since_start(self) -> bool:
+        """Return whether the cluster was recovered while this server ran, or as it started."""
+        _, recovery_index = split_id(self._raft.statistics().cluster_id)
+        return recovery_index > 0 and recovery_index >= self._start_index
+
+    def _spare_unknown_nodes(
+        self, nodes: dict[str, NodeView], members: dict[str, MemberView]
+    ) -> None:
+        """Edit both arguments so that no node is deregistered only because gossip lacks it.
+
+        Soon after the server's start, such a node may be alive. It is left alone, or marked as
+        failed if its health comes from a backup.
+        """
+        for name in nodes.keys() - members.keys():
+            if self._is_restored and not is_external(nodes[name]):
+                members[name] = MemberView(nodes[name].node, MemberHealth.FAILED)
+            elif name not in self._agents.known:
+                del nodes[name]
 
     async def _has_long_session(self, node: str) -> bool:
         """Return whether deregistering a node could free a lock that its holder still relies on.
@@ -98,35 +113,39 @@ class Reconciler:
             return False
         sessions = (await self._servers.read(Sessions.all, node)).value
         return any(
-            not session.node_checks and (session.ttl or 0) > session.lock_delay
+            session.ttl is not None and session.ttl > session.lock_delay
             for session in sessions
+            if not session.node_checks
         )
 
     async def _nodes(self) -> dict[str, NodeView]:
         """Return the nodes, with only the instances of the `SERVERS` service."""
         views = (await self._servers.read(Services.nodes, instances=False)).value
         nodes = {view.node.name: view for view in views}
-        for row in (await self._servers.read(Services.lookup, SERVERS)).value.instances:
-            if (view := nodes.get(row.node.name)) is not None:
-                nodes[row.node.name] = evolve_unchecked(view, instances=(*view.instances, row))
+        servers = (await self._servers.read(Services.lookup, SERVERS)).value
+        for instance in servers.instances:
+            name = instance.node.name
+            if (view := nodes.get(name)) is not None:
+                nodes[name] = evolve_unchecked(view, instances=(*view.instances, instance))
         return nodes
 
     def _members(self, nodes: Iterable[str]) -> dict[str, MemberView]:
         """Return the members, except those that have left and whose node is already removed."""
         members = {}
         for name in sorted({*self._agents.present, *nodes}):
-            known = self._agents.known.get(name)
-            if known is None or self._agents.is_foreign(known):
+            agent = self._agents.known.get(name)
+            if agent is None or self._agents.is_foreign(agent):
                 continue
+            _, port = agent.address
             try:
-                members[name] = MemberView(node_of(known), known.health, known.address[1])
+                members[name] = MemberView(node_of(agent), agent.health, port)
             except (TypeError, ValueError) as error:
                 text = "ignoring member %(member)r: its metadata is invalid: %(error)s"
                 log_event(WARNING, "member_ignored", text, member=name, error=str(error))
         return members
 
     async def _write_all(self, operations: list[Operation]) -> None:
-        """Send commands at once. Raise the first error, so that the comparison is repeated."""
+        """Send commands concurrently. Raise the first error, so that the comparison is repeated."""
         errors: list[QuorumError] = []
 
         async def write(operation: Operation) -> None:

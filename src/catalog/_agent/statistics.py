@@ -32,9 +32,9 @@ class NodeStatistics:
     waiting: int
     """The calls that wait for a change, such as blocking queries."""
     replica_age: float | None
-    """Seconds since the server's replica was last known to be current; `None`: no server."""
+    """Seconds since the server's replica was last known to be current, or `None` without one."""
     gossip_wan: rumor.AgentStatistics | None
-    """The WAN gossip pool; `None`: this node is not in it."""
+    """The statistics of the WAN gossip pool, or `None` if this node is not in it."""
     gauges: tuple[Gauge, ...]
     """The gauges of the node's components."""
 

@@ -84,7 +84,7 @@ async def test_a_watch_that_returns_to_its_replica_waits_until_that_has_caught_u
     await server.hand_over()
     watch = server.watch(Jobs.count)
     with monkeypatch.context() as elsewhere:
-        elsewhere.setattr(server.node._local_route, "_is_behind", lambda: True)
+        elsewhere.setattr(server.node._home_route, "_is_behind", lambda: True)
         raft.isolate("s1")
         await cluster.nodes["s2"].do(Jobs.add)
         assert 1 == await anext(watch)

@@ -98,7 +98,7 @@ class AgentTokens:
         """Set and save a token, or clear it with "". Raises `QuorumError` if saving fails."""
         if not self.is_enabled():
             raise AccessDisabled(DISABLED)
-        AccessConfig(agent=secret)  # it must be valid as a setting
+        AccessConfig(agent=secret)  # raises if the secret would be invalid as a setting
         self._saved_tokens[purpose.value] = secret
         if self._file.directory is None:
             text = "this agent has no data_dir: its tokens are lost when it stops"

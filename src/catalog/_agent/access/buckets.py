@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 from zlib import crc32
 
 from attrs import fields_dict, frozen
@@ -41,11 +41,16 @@ class Difference:
     rows: AccessRows
 
 
+class _DigestedRows(NamedTuple):
+    rows: Rows
+    digest: bytes
+
+
 class Comparer:
     """The queries that compare digests. A server runs them on its own replica."""
 
     def __init__(self) -> None:
-        self._last_digests: dict[Bucket, tuple[Rows, bytes]] = {}
+        self._last_digests: dict[Bucket, _DigestedRows] = {}
         """The rows that each bucket had last time, and their digest."""
 
     def digests(self, registry: BaseRegistry) -> Digests:
@@ -54,18 +59,24 @@ class Comparer:
 
     def difference(self, registry: BaseRegistry, theirs: Digests) -> Reply[Difference]:
         """Return what the primary has in the buckets that do not match a secondary's digests."""
-        split = _split(registry)
-        ours = self._digests_of(split)
-        buckets = sorted(it for it in {*ours, *theirs} if ours.get(it) != theirs.get(it))
-        return Reply(Difference(tuple(buckets), _join(split, buckets)), last_change(registry).index)
+        by_bucket = _split(registry)
+        ours = self._digests_of(by_bucket)
+        buckets = sorted(
+            bucket for bucket in {*ours, *theirs} if ours.get(bucket) != theirs.get(bucket)
+        )
+        return Reply(
+            Difference(tuple(buckets), _join(by_bucket, buckets)), last_change(registry).index
+        )
 
-    def _digests_of(self, split: Mapping[Bucket, Rows]) -> Digests:
+    def _digests_of(self, by_bucket: Mapping[Bucket, Rows]) -> Digests:
+        """Return each bucket's digest, hashing only the buckets that have changed."""
         digests = {}
-        for bucket, rows in split.items():
+        for bucket, rows in by_bucket.items():
             last = self._last_digests.get(bucket)
-            if last is None or last[0] != rows:  # cheap, because unchanged rows are identical
-                last = self._last_digests[bucket] = rows, _digest_of(rows)
-            digests[bucket] = last[1]
+            if last is None or last.rows != rows:  # cheap, because unchanged rows are identical
+                last = _DigestedRows(rows, _digest_of(rows))
+                self._last_digests[bucket] = last
+            digests[bucket] = last.digest
         return digests
 
 
@@ -82,7 +93,7 @@ def rows_in(registry: BaseRegistry, buckets: Iterable[Bucket]) -> AccessRows:
 def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
     """Return the replicated rows by bucket, in key order."""
     part = registry.tokens
-    split = defaultdict[Bucket, Rows](dict)
+    by_bucket = defaultdict[Bucket, Rows](dict)
     tables: dict[str, Rows] = {
         "tokens": {key: token for key, token in part.token_rows.scan().items() if not token.local},
         "policies": part.policy_rows.scan(),
@@ -90,15 +101,15 @@ def _split(registry: BaseRegistry) -> dict[Bucket, Rows]:
     }
     for table, rows in tables.items():
         for key, row in rows.items():
-            split[table, crc32(key.encode()) % BUCKETS][key] = row
-    return split
+            by_bucket[table, crc32(key.encode()) % BUCKETS][key] = row
+    return by_bucket
 
 
-def _join(split: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> AccessRows:
+def _join(by_bucket: Mapping[Bucket, Rows], buckets: Iterable[Bucket]) -> AccessRows:
     """Return the rows of some buckets, without secrets."""
     tables = defaultdict[str, Rows](dict)
     for table, number in buckets:
-        tables[table] |= split.get((table, number), {})
+        tables[table] |= by_bucket.get((table, number), {})
     tokens = {key: evolve_unchecked(row, secret=HIDDEN) for key, row in tables["tokens"].items()}
     return AccessRows(tokens, tables["policies"], tables["roles"])
 

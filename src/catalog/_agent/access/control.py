@@ -16,12 +16,13 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from hmac import compare_digest
 from math import inf
+from random import Random
 from typing import Any, Final, TypeVar
 
 import trio
 
 from catalog._agent.access.agent_tokens import AgentToken, AgentTokens
-from catalog._agent.access.enforcement import EnforcementFollower
+from catalog._agent.access.enforcement import EnforcementFollower, denies_by_default
 from catalog._agent.access.known_tokens import KnownTokens, SavedTokens
 from catalog._calls.servers import Servers
 from catalog._cluster.callers import READ, WRITE, Caller, Need
@@ -37,7 +38,7 @@ from catalog.errors import NO_TOKEN, AccessDisabled, QuorumError, TokenNotFound
 
 T = TypeVar("T")
 
-PREPARE_SECONDS: Final = 3.0
+PREFETCH_INTERVAL_SECONDS: Final = 3.0
 """The pause between two checks that the agent knows the tokens which an outage will need."""
 UNCHECKED: Final = Bearer("unchecked", ((MANAGEMENT.name, MANAGEMENT.rules),), WRITE)
 """Any caller, once access control is off."""
@@ -52,6 +53,7 @@ class AccessControl:
         servers: Servers,
         nursery: trio.Nursery,
         authorizer: Authorizer,
+        random: Random,
     ) -> None:
         config = membership.config
         self._acl = config.acl
@@ -60,7 +62,8 @@ class AccessControl:
         self._servers = servers
         registry_type: Any = servers.registry_type
         self._has_own_check = registry_type._allows is not BaseRegistry._allows  # noqa: SLF001 - hidden from clients
-        self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers)
+
+        self.enforcement: EnforcementFollower = EnforcementFollower(membership, servers, random)
         self.tokens: AgentTokens = AgentTokens(config.acl, config.data_dir, server=config.server)
         self.tokens.is_enabled = lambda: self.enforcement.value.enabled
         self._saved_tokens = None if config.server else SavedTokens(config.data_dir)
@@ -69,14 +72,14 @@ class AccessControl:
         )
         rules = Rule("agent", WRITE, config.name), Rule("node", READ, prefix=True)
         self._recovery_bearer = Bearer("agent-recovery", (("agent recovery", rules),))
+
         self._in_flight: dict[trio.CancelScope, tuple[AgentCall, Callable[[], list[Need]]]] = {}
         self.enforcement.on_change.append(self._restart_reads)
 
     @property
     def denies(self) -> bool:
         """True if calls are denied unless a rule allows them."""
-        now = self.enforcement.value
-        return now.enabled and now.default_policy == "deny" and not now.report_only
+        return denies_by_default(self.enforcement.value)
 
     @property
     def own_token(self) -> str:
@@ -89,9 +92,9 @@ class AccessControl:
 
     def allows_gossip(self, service: str) -> bool:
         """Return whether a service of this name may use gossip replication."""
-        now = self.enforcement.value
+        mode = self.enforcement.value
         # Report-only mode must not disturb an agent that has yet to get its `[acl]` table.
-        is_restricted = now.enabled and (self._acl.enabled or not now.report_only)
+        is_restricted = mode.enabled and (self._acl.enabled or not mode.report_only)
         patterns = self.enforcement.gossip_services
         acl = evolve_unchecked(self._acl, enabled=is_restricted, gossip_services=patterns)
         return acl.allows_gossip(service)
@@ -107,16 +110,19 @@ class AccessControl:
         """Follow the cluster, save the known tokens, and fetch those that an outage will need."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.enforcement.run)
-            if self._saved_tokens is None:
-                return
-            nursery.start_soon(self._saved_tokens.run)
-            await self.enforcement.wait_needed()
-            while True:
-                if self.enforcement.value.enabled and self.enforcement.gossip_services:
-                    for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
-                        with suppress(QuorumError):
-                            await self._token_cache.find(secret)
-                await trio.sleep(PREPARE_SECONDS)
+            if self._saved_tokens is not None:
+                nursery.start_soon(self._saved_tokens.run)
+                await self._prefetch_tokens()
+
+    async def _prefetch_tokens(self) -> None:
+        """Keep the DNS and default tokens cached, so that gossip services resolve in an outage."""
+        await self.enforcement.wait_needed()
+        while True:
+            if self.enforcement.value.enabled and self.enforcement.gossip_services:
+                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                    with suppress(QuorumError):
+                        await self._token_cache.find(secret)
+            await trio.sleep(PREFETCH_INTERVAL_SECONDS)
 
     async def caller(self, token: str) -> Caller:
         """Return the permissions of a token; raise `TokenNotFound` if it does not exist."""
@@ -158,7 +164,7 @@ class AccessControl:
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
         """Run a call if its token has what it needs, and return what that token may read."""
-        while True:
+        while True:  # `_restart_reads` cancels the scope to begin again
             with trio.CancelScope() as scope:
                 self._in_flight[scope] = call, needs
                 try:
@@ -179,6 +185,7 @@ class AccessControl:
         needs: Callable[[], list[Need]],
         run: Callable[[Caller], Awaitable[T]],
     ) -> T:
+        """Perform the steps in the module's docstring once."""
         if not await self._is_enabled_for(call.token):
             return await run(Caller(call.token, self._name))
         request = Request(call.offer.name, call.arguments, CALLER_ADDRESS.get())
@@ -194,14 +201,20 @@ class AccessControl:
             result = await run(caller)
         else:
             result = await self._while_permitted(caller, bearer, required, run)
-            caller.permissions = permissions_of(await self._resolve_token(request, call.token))
-            if caller.missing(required):  # the agent's copy may still lack what was granted above
-                caller.permissions = permissions_of(
-                    await self._resolve_token(request, call.token, fresh=True)
-                )
-            caller.require(*required)
+            await self._check_again(request, caller, required)
         visible: T = caller.visible(result)
         return visible
+
+    async def _check_again(
+        self, request: Request, caller: CheckedCaller, required: list[Need]
+    ) -> None:
+        """Update the caller's permissions after a read; raise `Denied` if it has lost one."""
+        bearer = await self._resolve_token(request, caller.token)
+        caller.permissions = permissions_of(bearer)
+        if caller.missing(required):  # the cache may still lack a permission that was just granted
+            bearer = await self._resolve_token(request, caller.token, fresh=True)
+            caller.permissions = permissions_of(bearer)
+        caller.require(*required)
 
     async def _while_permitted(
         self,
@@ -222,7 +235,7 @@ class AccessControl:
         scope = trio.move_on_after(max(0.0, seconds))
         with scope, self._token_cache.listening(caller.token, on_access_change):
             return await run(caller)
-        caller.require(*required)
+        caller.require(*required)  # raises if the read was cancelled for a lost permission
         raise TokenNotFound(NO_TOKEN)
 
     async def _is_enabled_for(self, secret: str) -> bool:
@@ -238,6 +251,7 @@ class AccessControl:
         return bool(recovery) and compare_digest(secret.encode(), recovery.encode())
 
     async def _resolve_token(self, request: Request, secret: str, *, fresh: bool = False) -> Bearer:
+        """Return a token's bearer. In report-only mode, an invalid token counts as anonymous."""
         if self._is_recovery_token(secret):
             return self._recovery_bearer
         try:
@@ -264,4 +278,5 @@ class AccessControl:
 
 
 def _is_write(call: AgentCall, required: list[Need]) -> bool:
+    """Return true for a call that may change something, and so must not be interrupted."""
     return not call.offer.repeatable or any(need.access is WRITE for need in required)

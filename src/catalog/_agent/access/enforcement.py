@@ -12,10 +12,11 @@ Client agents repeat the hint, because gossip does not tell a newcomer of server
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from logging import INFO, WARNING
 from math import inf
+from random import Random
 from typing import Final
 
 import trio
@@ -25,15 +26,17 @@ import rumor
 from catalog._calls.servers import Servers
 from catalog._cluster.config.access import AccessConfig
 from catalog._cluster.config.saved_files import SavedFile
-from catalog._cluster.leader_task import RETRY_SECONDS
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Enforcement, configured_enforcement
 from catalog.errors import AccessDisabled, QuorumError, StartError
+from quorumkit._tasks.backoff import pauses
 
 FILE: Final = "enforcement.json"
 GOSSIP_FILE: Final = "gossip-services.json"
+RETRY_SECONDS: Final = (0.25, 0.5)
+"""The first and the longest pause after a failure. Both are short, because callers may wait."""
 
 
 @frozen
@@ -44,51 +47,74 @@ class _SavedGossipServices:
 class EnforcementFollower:
     """One agent's copy of `Tokens.enforcement` and `Tokens.gossip_services`."""
 
-    def __init__(self, membership: Membership, servers: Servers) -> None:
-        config = self._config = membership.config
+    def __init__(self, membership: Membership, servers: Servers, random: Random) -> None:
+        config = membership.config
+        self._config = config
         self._gossip = membership.gossip
         self._agents = membership.agents
+        self._random = random
         self.servers: Servers = servers.with_token("")
+        self.on_change: list[Callable[[], None]] = []
+
         self.configured: Enforcement = configured_enforcement(config.acl, config.datacenter)
-        """The first value, which counts only in a cluster that has never had access control."""
+        """The mode in the settings. It applies only if the cluster has never had access control."""
+        self.gossip_services: tuple[str, ...] = config.acl.gossip_services
+        """This agent's setting, or else the servers'."""
         self._file = SavedFile(config.data_dir, FILE, Enforcement, "move it aside")
-        self._saved_value: Enforcement | None = None
         self._gossip_file = SavedFile(
             config.data_dir, GOSSIP_FILE, _SavedGossipServices, "move it aside"
         )
-        self.gossip_services: tuple[str, ...] = config.acl.gossip_services
-        """This agent's setting, or else the servers'."""
+        self._saved_value: Enforcement | None = None
         if not config.serverless:
-            with suppress(StartError):  # without the file, the agent asks before it answers
-                self._saved_value = self._file.load()
-                if not self.gossip_services and (saved := self._gossip_file.load()):
-                    self.gossip_services = saved.patterns
+            self._load_files()
+
         self.value: Enforcement = self._saved_value or self.configured
-        self.on_change: list[Callable[[], None]] = []
+        """The mode that this agent enforces."""
         self._is_confirmed = False
         """True once the servers have answered this process."""
-        self._may_be_enabled = False
+        self._replica_has_mode = False
+
+    def _load_files(self) -> None:
+        with suppress(StartError):  # without the file, the agent asks before it answers
+            self._saved_value = self._file.load()
+            if not self.gossip_services and (saved := self._gossip_file.load()):
+                self.gossip_services = saved.patterns
 
     @property
     def is_in_doubt(self) -> bool:
         """True if `value` is only a guess, in a cluster that may have access control."""
         if self._is_confirmed or (self._saved_value is not None and self._saved_value.enabled):
             return False
-        return self.value.enabled or self._may_be_enabled or self._agents.advertise_access_control
+        return self.value.enabled or self._replica_has_mode or self._agents.advertise_access_control
 
-    def suspect(self) -> None:
+    @property
+    def _is_needed(self) -> bool:
+        """True if there is any sign that the cluster has, or once had, access control."""
+        has_heard_servers = self._is_confirmed or self._saved_value is not None
+        return has_heard_servers or self.value.enabled or self.is_in_doubt
+
+    def retry_pauses(self) -> Iterator[float]:
+        """Return the pauses between the attempts of an access control task."""
+        return pauses(*RETRY_SECONDS, self._random)
+
+    def note_stored_mode(self) -> None:
         """Note that the replica in this process has, or once had, access control."""
-        self._may_be_enabled = True
+        self._replica_has_mode = True
         self._agents.wake()
 
     async def confirm(self) -> None:
         """Ask the servers, unless they have answered before; raise `Unavailable` if none does."""
+        if self._is_confirmed:
+            return
+        value = await self._fetch_enforcement()
+        await self._fetch_gossip_services(value)
+        await self._adopt_if_first(value)
+
+    async def _adopt_if_first(self, value: Enforcement) -> None:
+        """Adopt a fetched value, unless the watch has meanwhile delivered one that may be newer."""
         if not self._is_confirmed:
-            found = await self._fetch_enforcement()
-            await self._fetch_gossip_services(found)
-            if not self._is_confirmed:  # otherwise the watch may have a newer value
-                self._adopt(found)
-                await self._advertise()
+            self._adopt(value)
+            await self._advertise()
 
     async def is_enabled_now(self) -> bool:
         """Ask the leader whether access control is on; the watch may not have heard yet."""
@@ -100,9 +126,7 @@ class EnforcementFollower:
 
     async def wait_needed(self) -> None:
         """Wait until there is any sign that the cluster has access control."""
-        while not (
-            self.value.enabled or self._saved_value or self._is_confirmed or self.is_in_doubt
-        ):
+        while not self._is_needed:
             await self._agents.wait_change()
 
     async def run(self) -> None:
@@ -110,18 +134,22 @@ class EnforcementFollower:
         await self.wait_needed()
         async with trio.open_nursery() as nursery:
             if not self._config.acl.gossip_services:
-                nursery.start_soon(self._follow_gossip_services)
-            while True:
-                with suppress(QuorumError):
-                    await self._follow()
-                await trio.sleep(RETRY_SECONDS)
+                nursery.start_soon(self._keep_following, self._follow_gossip_services)
+            await self._keep_following(self._follow_enforcement)
 
     def reconfigure(self, acl: AccessConfig) -> str:
-        """Take note of a reloaded file. Return how it disagrees with the cluster, if it does."""
+        """Record reloaded settings. Return how they disagree with the cluster, or else ""."""
         self.configured = configured_enforcement(acl, self._config.datacenter)
         return self._warn_of_disagreement()
 
-    async def _follow(self) -> None:
+    async def _keep_following(self, follow: Callable[[], Awaitable[None]]) -> None:
+        """Restart a watch whenever it fails, until cancelled."""
+        for pause in self.retry_pauses():
+            with suppress(QuorumError):
+                await follow()
+            await trio.sleep(pause)
+
+    async def _follow_enforcement(self) -> None:
         async for value in self.servers.watch(Tokens.enforcement):
             await self._fetch_gossip_services(value)
             await self._adopt_and_save(value)
@@ -134,24 +162,25 @@ class EnforcementFollower:
                 self._adopt_gossip_services(self.gossip_services or patterns)
 
     async def _follow_gossip_services(self) -> None:
-        while True:
-            with suppress(QuorumError):
-                async for patterns in self.servers.watch(Tokens.gossip_services):
-                    if patterns or self.gossip_services:  # most clusters need no file
-                        self._adopt_gossip_services(patterns)
-                        await self._gossip_file.try_to_save(_SavedGossipServices(patterns))
-            await trio.sleep(RETRY_SECONDS)
+        async for patterns in self.servers.watch(Tokens.gossip_services):
+            if patterns or self.gossip_services:  # most clusters need no file
+                self._adopt_gossip_services(patterns)
+                await self._gossip_file.try_to_save(_SavedGossipServices(patterns))
 
     def _adopt_gossip_services(self, patterns: tuple[str, ...]) -> None:
         if patterns != self.gossip_services:
             self.gossip_services = patterns
-            for notify in self.on_change:
-                notify()
+            self._notify()
+
+    def _notify(self) -> None:
+        for callback in self.on_change:
+            callback()
 
     async def _fetch_enforcement(self) -> Enforcement:
         enforcement, age = await self.servers.read_stale_with_age(Tokens.enforcement)
         # A server that has not caught up since its start may have a value from long ago.
-        return enforcement if age < inf else await self.servers.read(Tokens.enforcement)
+        has_caught_up = age < inf
+        return enforcement if has_caught_up else await self.servers.read(Tokens.enforcement)
 
     def _adopt(self, value: Enforcement) -> None:
         if self._is_confirmed and value == self.value:
@@ -160,8 +189,7 @@ class EnforcementFollower:
         self._is_confirmed = True
         log_event(INFO, "acl_mode", "access control: %(mode)s", mode=str(value))
         self._warn_of_disagreement()
-        for notify in self.on_change:
-            notify()
+        self._notify()
 
     async def _adopt_and_save(self, value: Enforcement) -> None:
         """Adopt a value, save it, and advertise it."""
@@ -171,6 +199,7 @@ class EnforcementFollower:
         await self._advertise()
 
     async def _advertise(self) -> None:
+        """Publish in this agent's gossip metadata whether access control is on."""
         self._agents.read()
         me = self._agents.me
         enabled = self.value.enabled
@@ -180,9 +209,11 @@ class EnforcementFollower:
                 await self._gossip.set_meta(evolve(me.metadata, access_control=enabled).to_meta())
 
     def _warn_of_disagreement(self) -> str:
+        """Log and return how the settings disagree with the cluster; empty if they agree."""
         ours = self.configured
         theirs = self.value
-        if not self._is_confirmed or ours == theirs or not (ours.enabled or theirs.enabled):
+        disagrees = ours != theirs and (ours.enabled or theirs.enabled)
+        if not (self._is_confirmed and disagrees):
             return ""
         text = (
             f"this agent follows its cluster, where access control is {theirs}, although its "
@@ -191,3 +222,8 @@ class EnforcementFollower:
         )
         log_event(WARNING, "acl_disagrees", "%(reason)s", reason=text)
         return text
+
+
+def denies_by_default(mode: Enforcement) -> bool:
+    """Return true for the strictest mode, in which a call is denied unless a rule allows it."""
+    return mode.enabled and mode.default_policy == "deny" and not mode.report_only

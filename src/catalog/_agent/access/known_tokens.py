@@ -8,7 +8,7 @@ A server asks its own replica again after each entry, so it never lags behind a 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
@@ -23,6 +23,7 @@ from catalog._cluster.config.saved_files import SavedFile
 from catalog._registry.access.part import Tokens
 from catalog._registry.access.values import Bearer
 from catalog.errors import QuorumError, StartError, TokenNotFound, Unavailable
+from quorumkit._bounded import BoundedDict
 
 FILE: Final = "permissions.json"
 TOKENS_MAX: Final = 1024
@@ -46,6 +47,11 @@ class _WatchedToken:
     resolved: tuple[Hashable, Bearer] | None = None
     """On a server: a `Route.local_version`, and the replica's answer at that version."""
 
+    @property
+    def is_in_use(self) -> bool:
+        """True if a call with this token is waiting, or the token was used recently."""
+        return bool(self.listeners) or trio.current_time() < self.used_at + IDLE_SECONDS
+
 
 class KnownTokens:
     """Finds the bearers of secrets. `saved` is `None` on a server, whose replica has all tokens."""
@@ -61,7 +67,8 @@ class KnownTokens:
         self._nursery = nursery
         self._saved_tokens = saved
         self._has_expired = has_expired
-        self._watched_tokens: dict[str, _WatchedToken] = {}
+        self._is_server = saved is None
+        self._watched_tokens = BoundedDict[str, _WatchedToken](TOKENS_MAX)
         self._backoff_until = -inf
 
     async def find(self, secret: str, *, fresh: bool = False) -> Bearer:
@@ -73,27 +80,15 @@ class KnownTokens:
 
         """
         watched = self._watched_tokens.get(secret)
-        if (
-            watched
-            and not fresh
-            and (unchanged := self._cached_at_version(self._local_version(), watched))
-        ):
-            self._keep_watching(secret, unchanged)
-            return unchanged
-        bearer = None if watched is None else watched.bearer
-        if bearer is None and self._saved_tokens is not None:
-            bearer = self._saved_tokens.get(secret)
-        try:
-            if bearer is None:
-                bearer = await self._resolve(secret, fresh=fresh)
-            elif fresh or watched is None or self._saved_tokens is None:
-                bearer = (
-                    await self._with_short_timeout(lambda: self._resolve(secret, fresh=fresh))
-                    or bearer
-                )
-        except TokenNotFound:
-            self._save_and_notify(secret, None)
-            raise
+        bearer = None
+        if watched is not None and not fresh:
+            bearer = self._cached_bearer(watched)
+        if bearer is None:
+            try:
+                bearer = await self._resolve_or_fall_back(secret, fresh=fresh)
+            except TokenNotFound:
+                self._save_and_notify(secret, None)
+                raise
         self._keep_watching(secret, bearer)
         return bearer
 
@@ -105,7 +100,8 @@ class KnownTokens:
     @contextmanager
     def listening(self, secret: str, changed: Callable[[Bearer | None], None]) -> Iterator[None]:
         """During the block, report each change to a just-resolved token; `None` if it is gone."""
-        listeners = self._watched_tokens[secret].listeners if secret in self._watched_tokens else {}
+        watched = self._watched_tokens.get(secret)
+        listeners = {} if watched is None else watched.listeners
         listeners[changed] = None
         try:
             yield
@@ -113,7 +109,19 @@ class KnownTokens:
             del listeners[changed]
 
     def _local_version(self) -> Hashable | None:
-        return self._servers.routes("").local_version() if self._saved_tokens is None else None
+        return self._servers.routes("").local_version() if self._is_server else None
+
+    def _cached_bearer(self, watched: _WatchedToken) -> Bearer | None:
+        """Return a watched token's bearer if it can be used without asking a replica."""
+        if self._is_server:
+            return self._cached_at_version(self._local_version(), watched)
+        return watched.bearer
+
+    def _last_known(self, secret: str) -> Bearer | None:
+        """Return a token's bearer from its watch or from the file, however old it is."""
+        if (watched := self._watched_tokens.get(secret)) is not None:
+            return watched.bearer
+        return None if self._saved_tokens is None else self._saved_tokens.get(secret)
 
     def _cached_at_version(self, version: Hashable, watched: _WatchedToken) -> Bearer | None:
         """Return the replica's last answer, if it would give the same one at this version."""
@@ -123,43 +131,54 @@ class KnownTokens:
         is_valid = cached_version == version and not self._has_expired(bearer.expires)
         return bearer if is_valid else None
 
-    async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
-        servers = self._servers.with_token(secret)
-        if not fresh:
-            version = self._local_version()
-            watched = self._watched_tokens.get(secret)
-            bearer, age = await servers.read_stale_with_age(Tokens.resolve)
-            if watched and version and age < inf and version == self._local_version():
-                watched.resolved = version, bearer
-            # A server that has not caught up since its start may have tokens that ended long ago.
-            if age < inf or (self._saved_tokens is None and not secret):
-                return bearer
-        return await servers.read(Tokens.resolve)
-
-    async def _with_short_timeout(self, fetch: Callable[[], Awaitable[Bearer]]) -> Bearer | None:
-        """Return the servers' answer; `None` if it does not come at once."""
+    async def _resolve_or_fall_back(self, secret: str, *, fresh: bool) -> Bearer:
+        """Ask the servers. If they do not answer quickly, use the last known bearer, if any."""
+        last_known = self._last_known(secret)
+        if last_known is None:
+            return await self._resolve(secret, fresh=fresh)
         if trio.current_time() >= self._backoff_until:
             with trio.move_on_after(RESOLVE_SECONDS), suppress(Unavailable):
-                return await fetch()
+                return await self._resolve(secret, fresh=fresh)
             self._backoff_until = trio.current_time() + BACKOFF_SECONDS
-        return None
+        return last_known
+
+    async def _resolve(self, secret: str, *, fresh: bool) -> Bearer:
+        """Ask the servers, with a stale read unless `fresh` is set or the answer is too old."""
+        servers = self._servers.with_token(secret)
+        if fresh:
+            return await servers.read(Tokens.resolve)
+        version = self._local_version()
+        watched = self._watched_tokens.get(secret)
+        bearer, age = await servers.read_stale_with_age(Tokens.resolve)
+        # A server that has not caught up since its start may still have revoked tokens.
+        has_caught_up = age < inf
+        is_same_version = version is not None and version == self._local_version()
+        if watched is not None and has_caught_up and is_same_version:
+            watched.resolved = version, bearer
+        is_anonymous_at_server = self._is_server and not secret
+        if has_caught_up or is_anonymous_at_server:
+            return bearer
+        return await servers.read(Tokens.resolve)
 
     def _keep_watching(self, secret: str, bearer: Bearer) -> None:
-        watched = self._watched_tokens.pop(secret, None)
+        """Record a use of a token, and start its watch if it has none."""
+        now = trio.current_time()
+        watched = self._watched_tokens.get(secret)
         if watched is None:
-            watched = _WatchedToken(bearer, 0.0)
+            watched = _WatchedToken(bearer, used_at=now)
             self._save_and_notify(secret, bearer)
             self._nursery.start_soon(self._watch, secret, watched)
-        self._watched_tokens[secret] = watched
-        watched.used_at = trio.current_time()
-        if len(self._watched_tokens) > TOKENS_MAX:
-            self._watched_tokens.pop(next(iter(self._watched_tokens))).scope.cancel()
+        watched.used_at = now
+        if evicted := self._watched_tokens.put(secret, watched):
+            _, least_recently_used = evicted
+            least_recently_used.scope.cancel()
 
     async def _watch(self, secret: str, watched: _WatchedToken) -> None:
+        """Follow a token's changes until it is idle, evicted or deleted, or the watch fails."""
         results = self._servers.with_token(secret).watch(Tokens.resolve)
         with watched.scope, suppress(QuorumError):  # the next use of the token asks again
             try:
-                while watched.listeners or trio.current_time() < watched.used_at + IDLE_SECONDS:
+                while watched.is_in_use:
                     with trio.move_on_after(IDLE_SECONDS):
                         watched.bearer = await anext(results)
                         self._save_and_notify(secret, watched.bearer)
@@ -184,10 +203,10 @@ class SavedTokens:
 
     def __init__(self, directory: Path | None) -> None:
         self._file = SavedFile(directory, FILE, dict[str, Bearer], "move it aside")
-        self._bearers: dict[str, Bearer] = {}
+        self._bearers = BoundedDict[str, Bearer](TOKENS_MAX)
         self._changed = trio.Event()
         with suppress(StartError):  # it is only a cache
-            self._bearers = self._file.load() or {}
+            self._bearers.update(self._file.load() or {})
 
     def get(self, secret: str) -> Bearer | None:
         """Return a token as it was last seen."""
@@ -196,19 +215,22 @@ class SavedTokens:
     def set(self, secret: str, bearer: Bearer | None) -> None:
         """Cache a token; `None` means that it is no longer valid."""
         key = quorum.caller_of(secret)
-        if self._bearers.pop(key, None) != bearer:
+        if self._bearers.get(key) != bearer:
             self._changed.set()
-        if bearer is not None:
-            self._bearers[key] = bearer
-        if len(self._bearers) > TOKENS_MAX:
-            del self._bearers[next(iter(self._bearers))]
+        if bearer is None:
+            self._bearers.pop(key, None)
+        else:
+            self._bearers.put(key, bearer)
 
     async def run(self) -> None:
         """Write the changes until cancelled."""
-        while (directory := self._file.directory) is not None:
+        directory = self._file.directory
+        if directory is None:
+            return
+        while True:
             await self._changed.wait()
             self._changed = trio.Event()
             if not await self._file.try_to_save(dict(self._bearers)):
-                with suppress(OSError):  # the old file may have tokens that have ended
+                with suppress(OSError):  # the old file may contain revoked tokens
                     await trio.to_thread.run_sync((directory / FILE).unlink)
             await trio.sleep(SAVE_SECONDS)

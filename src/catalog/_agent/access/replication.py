@@ -65,23 +65,25 @@ class Replication:
         self._authorizer = authorizer
         self._comparer = Comparer()
 
-    async def run(self, primary: Primary, servers: Servers, followed: str) -> NoReturn:
+    async def run(self, primary: Primary, servers: Servers, followed_id: str) -> NoReturn:
         """Copy each change, and raise the first error.
 
-        `followed` is the ID of the cluster from which the current copy came; empty if unknown.
+        `followed_id` is the ID of the cluster from which the current copy came; empty if unknown.
         """
         try:
             after = None
             cluster_id = await primary.cluster_id()
             while True:
-                is_followed = followed == cluster_id
+                is_followed = followed_id == cluster_id
                 ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
-                before, cluster_id = cluster_id, await primary.cluster_id()
-                if before != cluster_id:  # either cluster may have sent these rows
+                previous_id = cluster_id
+                cluster_id = await primary.cluster_id()
+                if previous_id != cluster_id:  # either cluster may have sent these rows
                     after = None
                     continue
-                if lost := self._tokens_at_risk(ours, theirs.value, followed, cluster_id):
-                    self._pause(primary.name, len(lost))
+                at_risk = self._tokens_at_risk(ours, theirs.value, followed_id, cluster_id)
+                if at_risk:
+                    self._pause(primary.name, len(at_risk))
                 else:
                     await self._replicate(servers, ours, theirs)
                     if not is_followed:
@@ -107,12 +109,12 @@ class Replication:
         return (await servers.read(Tokens.export, local=True)).value, theirs
 
     def _tokens_at_risk(
-        self, ours: AccessRows, theirs: AccessRows, source_id: str, cluster_id: str
+        self, ours: AccessRows, theirs: AccessRows, followed_id: str, cluster_id: str
     ) -> list[Token]:
-        """Return the valid tokens of the copy that the rows of another cluster would delete."""
-        if source_id in (cluster_id, ANY_CLUSTER):
+        """Return the valid tokens that we would delete by replicating a different cluster."""
+        if followed_id in (cluster_id, ANY_CLUSTER):
             return []
-        if not source_id and _accessors(ours) & _accessors(theirs):
+        if not followed_id and _accessors(ours) & _accessors(theirs):
             return []  # no ID is recorded yet, but a new cluster would share no token with us
         return [
             token
@@ -125,6 +127,7 @@ class Replication:
     async def _replicate(
         self, servers: Servers, ours: AccessRows, theirs: Reply[AccessRows]
     ) -> None:
+        """Make our rows equal to the primary's, and record the success."""
         for changes in _diff_batches(ours, theirs.value):
             await servers.do(Tokens.mirror, changes)
         now = self._authorizer.wall_clock()
@@ -155,6 +158,6 @@ def _diff_batches(ours: AccessRows, theirs: AccessRows) -> Iterator[AccessRows]:
         old = getattr(ours, table)
         new = getattr(theirs, table)
         keys = sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))
-        for at in range(0, len(keys), ROWS_MAX):
-            rows = {key: new.get(key) for key in keys[at : at + ROWS_MAX]}
+        for start in range(0, len(keys), ROWS_MAX):
+            rows = {key: new.get(key) for key in keys[start : start + ROWS_MAX]}
             yield evolve(AccessRows({}, {}, {}), **{table: rows})

@@ -13,7 +13,7 @@ from functools import partial
 from logging import INFO, WARNING
 from math import inf
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 from uuid import uuid4
 
 import trio
@@ -21,13 +21,13 @@ from attrs import evolve
 
 import quorum
 from catalog._agent.access.buckets import Comparer, Difference, Digests, last_change
-from catalog._agent.access.enforcement import EnforcementFollower
+from catalog._agent.access.enforcement import EnforcementFollower, denies_by_default
 from catalog._agent.access.replication import Primary, Replication, ReplicationStatus
 from catalog._calls.read_options import ReadOptions
 from catalog._calls.servers import Servers
 from catalog._cluster.agent_info import AgentInfo
 from catalog._cluster.callers import Caller
-from catalog._cluster.leader_task import RETRY_SECONDS, repeat_while_leading
+from catalog._cluster.leader_task import repeat_while_leading
 from catalog._cluster.log import log_event
 from catalog._cluster.membership import Membership
 from catalog._cluster.rpc.offers import CALLER_ADDRESS, AgentCall, call_of, offered
@@ -52,9 +52,19 @@ from quorumkit._tasks.nursery import background_tasks
 RESET_FILE: Final = "acl-bootstrap-reset"
 """To allow another bootstrap, write the last one's index to this file in the leader's directory."""
 FIRST_REPLICATION_SECONDS: Final = 2.0
-"""The longest time for which a secondary data centre without any tokens holds back its callers."""
+"""How long a new secondary data centre delays its callers while it waits for the first tokens."""
 MIRROR_SECONDS: Final = 60.0
 """The longest wait for a change in the primary data centre; then all rows are compared again."""
+
+
+class _Expiry(NamedTuple):
+    """When a token expires, in seconds since the epoch."""
+
+    expires: float
+    accessor: str
+
+
+_NO_EXPIRY: Final = _Expiry(inf, "")
 
 
 class AccessServer:
@@ -68,11 +78,11 @@ class AccessServer:
         ask_elsewhere: Callable[[AgentCall], Awaitable[Any]],
     ) -> None:
         self._config = membership.config
-        self._authorizer = authorizer
         self._agents = membership.agents
-        self._enforcement = enforcement
         self._operator = membership.operator
         self._connections = membership.network.connections
+        self._authorizer = authorizer
+        self._enforcement = enforcement
         self._call_datacenter = ask_elsewhere
         self._replication = Replication(authorizer)
         self._comparer = Comparer()
@@ -132,16 +142,14 @@ class AccessServer:
         try:
             await self._wait_until_acl_needed(tokens, serve)
             async with background_tasks() as nursery:
-                nursery.start_soon(_retry_forever, partial(self._serve_if_safe, tokens, serve))
-                await _retry_forever(partial(self._set_up, tokens))
+                nursery.start_soon(self._retry, self._serve_if_safe, tokens, serve)
+                await self._retry(self._set_up, tokens)
             self._is_set_up.set()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_retry_forever, partial(self._record_cluster_id, tokens))
-                nursery.start_soon(_retry_forever, partial(self._share_gossip_services, tokens))
-                nursery.start_soon(_retry_forever, partial(self._follow_restores, replica, tokens))
-                nursery.start_soon(
-                    _retry_forever, partial(_serve_after_first_replication, tokens, serve)
-                )
+                nursery.start_soon(self._retry, self._record_cluster_id, tokens)
+                nursery.start_soon(self._retry, self._share_gossip_services, tokens)
+                nursery.start_soon(self._retry, self._follow_restores, replica, tokens)
+                nursery.start_soon(self._retry, _serve_after_first_replication, tokens, serve)
                 await repeat_while_leading(
                     replica.server,
                     partial(self._run_leader_tasks, tokens),
@@ -149,6 +157,18 @@ class AccessServer:
                 )
         finally:
             self._servers = None
+
+    async def _retry(self, work: Callable[..., Awaitable[None]], *args: object) -> None:
+        """Repeat `work(*args)` until it succeeds."""
+        for pause in self._enforcement.retry_pauses():
+            try:
+                await work(*args)
+            except quorum.Stopped:
+                await trio.sleep_forever()  # until the server's tasks are cancelled
+            except QuorumError:
+                await trio.sleep(pause)
+            else:
+                return
 
     async def _wait_for_change(self, after: int | None) -> None:
         """Hold a secondary data centre's call until the index of the rows exceeds `after`."""
@@ -165,42 +185,53 @@ class AccessServer:
         return enforcement.primary_datacenter if enforcement.enabled else ""
 
     async def _other_leader(self, caller: Caller) -> Address | None:
-        """Return the leader's address, unless this agent leads."""
+        """Return the leader's address, or `None` if this agent leads or knows no leader."""
         peers = (await self._operator.peers(caller)).peers
         leader = next((peer.name for peer in peers if peer.leader), "")
         return None if leader == self._config.name else self._agents.servers.get(leader)
 
     def _require_local_server(self) -> Servers:
         if self._servers is None:
-            raise NoLeader("this agent is no running server")
+            raise NoLeader("this agent is not running a server")
         return self._servers
 
     def _new_token(self, secret: str, description: str) -> Token:
         return Token(str(uuid4()), secret, description, created=self._authorizer.wall_clock())
 
     async def _bootstrap_locally(self, token: Token) -> Token:
+        """Write the bootstrap token through this server, and use up its reset file, if any."""
         servers = self._require_local_server()
-        directory = self._config.data_dir
         if not self._enforcement.value.enabled:
             raise AccessDisabled(DISABLED)
-        # The configured token counts as a bootstrap, and must not come second.
+        # Wait until the configured token has been created, because it counts as the bootstrap.
         with trio.move_on_after(self._config.timeout):
             await self._is_set_up.wait()
         if not self._is_set_up.is_set():
             raise NoLeader("this server is still turning on access control: try again")
-        path = directory and directory / RESET_FILE
-        reset = None if path is None else await trio.to_thread.run_sync(_read_reset_index, path)
+        reset_index = await self._read_reset_file()
         try:
-            await servers.read(Tokens.check_bootstrap, reset)  # so that a refusal writes nothing
-            created = await servers.do(Tokens.bootstrap, token, reset)
+            # Check with a read first, so that a refusal adds nothing to the log.
+            await servers.read(Tokens.check_bootstrap, reset_index)
+            created = await servers.do(Tokens.bootstrap, token, reset_index)
         except Refused as refusal:
             raise Denied(f"Permission denied: {refusal.detail}") from None
-        if path and reset is not None:
-            await trio.to_thread.run_sync(path.unlink)
+        if self._reset_file is not None and reset_index is not None:
+            await trio.to_thread.run_sync(self._reset_file.unlink)
         source = CALLER_ADDRESS.get() or "this agent"
         text = "access control was bootstrapped from %(source)s: token %(accessor)s"
         log_event(WARNING, "acl_bootstrapped", text, source=source, accessor=token.accessor)
         return created
+
+    @property
+    def _reset_file(self) -> Path | None:
+        directory = self._config.data_dir
+        return None if directory is None else directory / RESET_FILE
+
+    async def _read_reset_file(self) -> int | None:
+        """Return the index with which an operator has allowed another bootstrap, if any."""
+        if self._reset_file is None:
+            return None
+        return await trio.to_thread.run_sync(_read_reset_index, self._reset_file)
 
     # The start of a server.
 
@@ -212,64 +243,74 @@ class AccessServer:
 
         async def check_replica(query: Callable[..., Awaitable[bool]]) -> None:
             if await query(_has_acl_mode):  # after a restore, no agent may know of it yet
-                enforcement.suspect()
+                enforcement.note_stored_mode()
 
         with trio.move_on_after(self._config.raft.election_timeout), suppress(QuorumError):
             await check_replica(tokens.read_stale)
         if not (enforcement.value.enabled or enforcement.is_in_doubt):
             serve()
         async with background_tasks() as nursery:
-            nursery.start_soon(_retry_forever, partial(check_replica, tokens.read))
+            nursery.start_soon(self._retry, check_replica, tokens.read)
             await enforcement.wait_needed()
 
     async def _serve_if_safe(
         self, tokens: quorum.Replica[Tokens], serve: Callable[[], None]
     ) -> None:
         """Serve stale reads without a leader, unless the replica may be too old to check them."""
-        async for own in tokens.watch(Tokens.enforcement):
-            is_strictest = own.enabled and own.default_policy == "deny" and not own.report_only
-            is_expected = own == self._enforcement.value and not self._enforcement.is_in_doubt
-            if (is_strictest or is_expected) and not await tokens.read_stale(
-                _awaits_first_replication
-            ):
+        async for stored in tokens.watch(Tokens.enforcement):
+            is_expected = stored == self._enforcement.value and not self._enforcement.is_in_doubt
+            is_mode_safe = is_expected or denies_by_default(stored)
+            if is_mode_safe and not await tokens.read_stale(_awaits_first_replication):
                 serve()
                 return
 
     async def _set_up(self, tokens: quorum.Replica[Tokens]) -> None:
         """Give a new cluster its first mode, and create the configured management token."""
-        configured = self._enforcement.configured
-        datacenter = self._config.datacenter
-        stored, current_mode, written_in = await tokens.read(_mode_and_origin)
-        cluster_id = tokens.server.statistics().cluster_id
-        target_mode = current_mode
-        if stored is None or stored.datacenter != datacenter:
-            target_mode = _merge_strictest(configured, current_mode)
-        elif split_id(cluster_id)[1] and written_in != cluster_id:
-            # A backup or a recovery may have brought back a mode that was tightened since.
-            target_mode = _merge_strictest(current_mode, configured)
-        has_no_copy = await tokens.read(_awaits_first_replication)
-        if has_no_copy and (configured_primary := self._config.acl.primary_datacenter):
-            # After a wrong name, no management token would ever arrive to correct it with.
-            target_mode = evolve(
-                target_mode,
-                primary_datacenter="" if configured_primary == datacenter else configured_primary,
-            )
-        mode = mode_of(target_mode, datacenter)
-        if target_mode.enabled and (target_mode != current_mode or mode != stored):
-            await tokens.do(Tokens.set_mode, mode, None if mode.primary else self._initial_token())
+        stored, current, recorded_id = await tokens.read(_mode_and_origin)
+        target = self._merge_configured(
+            stored, current, is_recovered=_is_new_recovery(tokens.server, recorded_id)
+        )
+        if await tokens.read(_awaits_first_replication):
+            target = self._with_configured_primary(target)
+        mode = mode_of(target, self._config.datacenter)
+        if target.enabled and (target != current or mode != stored):
+            initial_token = None if mode.primary else self._initial_token()
+            await tokens.do(Tokens.set_mode, mode, initial_token)
             text = "this server's settings have set access control to %(mode)s"
-            log_event(INFO, "acl_set_up", text, mode=str(target_mode))
+            log_event(INFO, "acl_set_up", text, mode=str(target))
         await self._create_initial_token(tokens)
+
+    def _merge_configured(
+        self, stored: Mode | None, current: Enforcement, *, is_recovered: bool
+    ) -> Enforcement:
+        """Return the mode to use. The settings apply only to a new or a recovered data centre."""
+        configured = self._enforcement.configured
+        if stored is None or stored.datacenter != self._config.datacenter:
+            return _merge_strictest(configured, current)
+        if is_recovered:  # this may have brought back a mode that was tightened since
+            return _merge_strictest(current, configured)
+        return current
+
+    def _with_configured_primary(self, mode: Enforcement) -> Enforcement:
+        """Let the settings correct the primary's name while no token has been replicated.
+
+        With a wrong name, no management token would ever arrive with which to correct it.
+        """
+        primary = self._config.acl.primary_datacenter
+        if not primary:
+            return mode
+        is_primary = primary == self._config.datacenter
+        return evolve(mode, primary_datacenter="" if is_primary else primary)
 
     async def _record_cluster_id(self, tokens: quorum.Replica[Tokens]) -> None:
         """Record that the mode was reviewed after the last recovery, so that this happens once."""
-        stored, _, written_in = await tokens.read(_mode_and_origin)
-        cluster_id = tokens.server.statistics().cluster_id
-        if stored is not None and split_id(cluster_id)[1] and written_in != cluster_id:
+        stored, _, recorded_id = await tokens.read(_mode_and_origin)
+        if stored is not None and _is_new_recovery(tokens.server, recorded_id):
+            cluster_id = tokens.server.statistics().cluster_id
             await self._require_local_server().do(Tokens.note_cluster, OWN_CLUSTER, cluster_id)
 
     async def _share_gossip_services(self, tokens: quorum.Replica[Tokens]) -> None:
-        """Replicate this setting. The last server to start wins, so an edit can be rolled out."""
+        """Replicate `acl.gossip_services`. The last server to start wins, which rolls out edits."""
         acl = self._config.acl
         if acl.enabled and acl.gossip_services != await tokens.read(Tokens.gossip_services):
             await self._require_local_server().do(Tokens.set_gossip_services, acl.gossip_services)
@@ -277,8 +318,9 @@ class AccessServer:
     async def _follow_restores(
         self, replica: quorum.Replica[Any], tokens: quorum.Replica[Tokens]
     ) -> None:
+        """Create the configured management token again whenever a restored backup lacks it."""
         indexes: quorum.Replica[Indexes] = replica.part(lambda registry: registry.indexes)
-        async for _ in indexes.watch(lambda it: it.floors.get("recovery")):
+        async for _ in indexes.watch(lambda part: part.floors.get("recovery")):
             await self._create_initial_token(tokens)
 
     def _initial_token(self) -> Token | None:
@@ -286,10 +328,11 @@ class AccessServer:
         return self._new_token(secret, "Initial Management Token") if secret else None
 
     async def _create_initial_token(self, tokens: quorum.Replica[Tokens]) -> None:
+        """Create the configured management token, if there is one and it is missing."""
         if (token := self._initial_token()) is None:
             return
-        is_due, last_bootstrap = await tokens.read(_lacks_token, quorum.caller_of(token.secret))
-        if is_due:
+        is_missing, last_bootstrap = await tokens.read(_lacks_token, quorum.caller_of(token.secret))
+        if is_missing:
             with suppress(Refused):  # another server was faster
                 await tokens.do(Tokens.bootstrap, token, last_bootstrap)
 
@@ -298,58 +341,52 @@ class AccessServer:
     async def _run_leader_tasks(self, tokens: quorum.Replica[Tokens]) -> float:
         """Do the work of a primary or a secondary data centre, until that role changes."""
         sources = tokens.watch(_source_of_tokens)
-        name, source_id = await anext(sources)
+        primary_name, followed_id = await anext(sources)
         async with background_tasks() as nursery:
-            if name:
-                primary = Primary(
-                    name,
-                    partial(self._call_primary, name, AccessServer.export),
-                    partial(self._call_primary, name, AccessServer.difference),
-                    partial(self._fetch_cluster_id, name),
-                )
+            if primary_name:
+                primary = self._primary(primary_name)
                 nursery.start_soon(
-                    self._replication.run, primary, self._require_local_server(), source_id
+                    self._replication.run, primary, self._require_local_server(), followed_id
                 )
             else:
-                nursery.start_soon(_retry_forever, partial(self._delete_expired, tokens))
+                nursery.start_soon(self._retry, self._delete_expired, tokens)
             await anext(sources)
-        return 0.0
+        return 0.0  # start again at once, in the new role
+
+    def _primary(self, name: str) -> Primary:
+        return Primary(
+            name,
+            partial(self._call_primary, name, AccessServer.export),
+            partial(self._call_primary, name, AccessServer.difference),
+            partial(self._fetch_cluster_id, name),
+        )
 
     async def _call_primary(self, name: str, method: Callable[..., Any], *args: object) -> Any:
         return await self._call_datacenter(call_of(method, args, {}, "", name))
 
     async def _fetch_cluster_id(self, datacenter: str) -> str:
+        """Return the part of a data centre's cluster ID that a recovery keeps."""
         info: AgentInfo = await self._call_primary(datacenter, AgentStatus.info)
-        return split_id(info.epoch or "")[0]
+        original_id, _ = split_id(info.epoch or "")
+        return original_id
 
     async def _delete_expired(self, tokens: quorum.Replica[Tokens]) -> None:
-        results = tokens.watch(_first_to_expire)
-        expires = inf
-        accessor = ""
+        """Delete each token when it expires, until cancelled."""
+        expiries = tokens.watch(_first_to_expire)
+        first = _NO_EXPIRY
         while True:
-            with trio.move_on_after(max(0.0, expires - self._authorizer.wall_clock())):
-                expires, accessor = await anext(results)
-            if self._authorizer.has_expired(expires):
+            with trio.move_on_after(max(0.0, first.expires - self._authorizer.wall_clock())):
+                first = await anext(expiries)
+            if self._authorizer.has_expired(first.expires):
                 with suppress(Refused):  # it has just been deleted
-                    await tokens.do(Tokens.delete_token, accessor)
-                expires = inf
-
-
-async def _retry_forever(work: Callable[[], Awaitable[None]]) -> None:
-    """Repeat some work until it succeeds."""
-    while True:
-        try:
-            return await work()
-        except quorum.Stopped:
-            await trio.sleep_forever()  # until the server's tasks are cancelled
-        except QuorumError:
-            await trio.sleep(RETRY_SECONDS)
+                    await tokens.do(Tokens.delete_token, first.accessor)
+                first = _NO_EXPIRY
 
 
 async def _serve_after_first_replication(
     tokens: quorum.Replica[Tokens], serve: Callable[[], None]
 ) -> None:
-    """Give a new secondary data centre a moment to copy the tokens, which it would deny before."""
+    """Give a new secondary data centre a moment to copy the tokens, or it would reject them all."""
     with trio.move_on_after(FIRST_REPLICATION_SECONDS):
         async for is_waiting in tokens.watch(_awaits_first_replication):
             if not is_waiting:
@@ -368,6 +405,13 @@ def _merge_strictest(ours: Enforcement, other: Enforcement) -> Enforcement:
     )
 
 
+def _is_new_recovery(server: quorum.Server, recorded_id: str) -> bool:
+    """Return whether the cluster was recovered after `recorded_id` was stored with its mode."""
+    cluster_id = server.statistics().cluster_id
+    _, recovery_index = split_id(cluster_id)
+    return recovery_index > 0 and cluster_id != recorded_id
+
+
 def _has_acl_mode(tokens: Tokens) -> bool:
     return len(tokens.modes) > 0
 
@@ -383,6 +427,7 @@ def _mode_and_origin(tokens: Tokens) -> tuple[Mode | None, Enforcement, str]:
 
 
 def _source_of_tokens(tokens: Tokens) -> tuple[str, str]:
+    """Return the primary data centre's name and its recorded cluster ID; each may be empty."""
     return tokens.enforcement().primary_datacenter, tokens.cluster_ids.get(PRIMARY_CLUSTER) or ""
 
 
@@ -392,10 +437,10 @@ def _lacks_token(tokens: Tokens, key: str) -> tuple[bool, int | None]:
     return manages_tokens and key not in tokens.token_rows, tokens.bootstraps.get("")
 
 
-def _first_to_expire(tokens: Tokens) -> tuple[float, str]:
+def _first_to_expire(tokens: Tokens) -> _Expiry:
     rows = tokens.token_rows.scan().values()
-    expiries = [(token.expires, token.accessor) for token in rows if token.expires is not None]
-    return min(expiries, default=(inf, ""))
+    expiries = [_Expiry(row.expires, row.accessor) for row in rows if row.expires is not None]
+    return min(expiries, default=_NO_EXPIRY)
 
 
 def _read_reset_index(path: Path) -> int | None:
