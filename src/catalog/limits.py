@@ -50,7 +50,10 @@ def text_line(chars_max: int) -> Validator:
     def check(self: object, attribute: Attribute[Any], value: object) -> None:
         if not isinstance(value, str):
             raise TypeError(f"{field_name(self, attribute)} must be a str, not {value!r}")
-        if not 0 < len(value) <= chars_max or (not value.isprintable() and CONTROL.search(value)):
+        has_valid_length = 0 < len(value) <= chars_max
+        # `isprintable` is faster than the search, and is true for nearly all strings.
+        is_valid = has_valid_length and (value.isprintable() or not CONTROL.search(value))
+        if not is_valid:
             raise ValueError(
                 f"{field_name(self, attribute)} must have 1 to {chars_max} characters and no "
                 f"control characters, not {value[:300]!r}"
@@ -189,7 +192,7 @@ EMPTY: Mapping[str, Any] = MappingProxyType({})
 
 def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a read-only copy, sorted by name, so that equal mappings have equal encodings."""
-    if not isinstance(value, (dict, MappingProxyType, Mapping)):  # the last test is slow
+    if not isinstance(value, (dict, MappingProxyType, Mapping)):  # testing for `Mapping` is slow
         raise TypeError(f"expected a mapping by name, not {value!r}")
     if not value:
         return EMPTY

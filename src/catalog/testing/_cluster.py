@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
 from random import Random
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 from uuid import UUID
 
 import trio
@@ -27,7 +27,7 @@ import rumor
 from catalog._agent.agent import Agent, LeaderWork, for_node
 from catalog._agent.compose import compose
 from catalog._agent.raft_server import RunningServer
-from catalog._agent.running import NodeOptions
+from catalog._agent.running import NodeOptions, RunningNode
 from catalog._client.api import Client, start_client
 from catalog._client.remote import TIMEOUT_SECONDS, RemoteAgent
 from catalog._cluster.bootstrap import BootstrapState
@@ -42,6 +42,7 @@ from quorum.testing import simulate_crash
 from quorumkit._net.addresses import Address, format_address
 from quorumkit._simulation.scheduling import without_threads
 from quorumkit._tasks.nursery import background_tasks
+from quorumkit._tasks.polling import poll_until
 
 POLL_SECONDS: Final = 0.1
 """The interval at which `Cluster` polls."""
@@ -57,7 +58,6 @@ RAFT: Final = quorum.Config(
 )
 """Snapshots are so frequent that a server that was away restores one."""
 
-T = TypeVar("T")
 Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
 MakeRegistry: TypeAlias = Callable[[], BaseRegistry]
 
@@ -81,7 +81,7 @@ class _Machine:
     disk: _Disk
     registry: MakeRegistry
     scope: trio.CancelScope | None = None
-    """Cancels the node; `None`: it does not run."""
+    """Cancels the node. It is `None` while the node is not running."""
     ended: trio.Event = field(factory=trio.Event)
 
 
@@ -124,7 +124,8 @@ class Cluster:
         """
         self.start_soon(name, registry)
         problem = f"{name} has not joined the others, or has left again,"
-        return await _poll_until(lambda: self.nodes.get(name), problem)
+        await _wait_until(lambda: name in self.nodes, problem)
+        return self.nodes[name]
 
     def start_soon(self, name: str, registry: MakeRegistry | None = None) -> None:
         """Start a node as `start` does, without waiting for it."""
@@ -138,12 +139,14 @@ class Cluster:
     async def crash(self, name: str) -> None:
         """Stop a node without notifying the others. Only a server's data survives."""
         machine = self._machines[name]
-        if machine.scope is not None:
-            if (node := self.nodes.get(name)) and node.raft:
-                self.compare()
-                simulate_crash(node.raft)
-            machine.scope.cancel()
-            await machine.ended.wait()
+        if machine.scope is None:
+            return
+        agent = self.nodes.get(name)
+        if agent is not None and agent.raft is not None:
+            self.compare()
+            simulate_crash(agent.raft)
+        machine.scope.cancel()
+        await machine.ended.wait()
 
     @asynccontextmanager
     async def connect(
@@ -158,12 +161,18 @@ class Cluster:
         With `cache_dir`, a real directory, the client starts even if these agents are down.
         """
         addresses = [self._machines[name].address for name in names]
-        kind = type(self._registry())
+        registry_type = type(self._registry())
         random = Random(self._random.getrandbits(64))
         async with background_tasks() as nursery:
             connections = self._network.connections("", Handshake("", ""), nursery)
             agent = RemoteAgent(
-                connections, addresses, nursery, kind, timeout=timeout, token=token, random=random
+                connections,
+                addresses,
+                nursery,
+                registry_type,
+                timeout=timeout,
+                token=token,
+                random=random,
             )
             yield await start_client(agent, cache_dir, sorted(addresses), wait=False)
 
@@ -182,26 +191,25 @@ class Cluster:
     async def leader(self) -> Agent:
         """Wait until exactly one running server leads, and return its agent."""
 
-        def find() -> Agent | None:
-            leaders = [
-                agent for agent in self.nodes.values() if agent.raft and agent.raft.is_leader
-            ]
-            return leaders[0] if len(leaders) == 1 else None
+        def leaders() -> list[Agent]:
+            return [agent for agent in self.nodes.values() if agent.raft and agent.raft.is_leader]
 
-        return await _poll_until(find, "there is no leader")
+        await _wait_until(lambda: len(leaders()) == 1, "there is no leader")
+        return leaders()[0]
 
     async def settle(self) -> None:
         """Wait until all running servers have applied the same entries, and `compare` them."""
         await self.leader()
-
-        def equally_far() -> bool:
-            if len(self.servers) < sum(agent.node.config.server for agent in self.nodes.values()):
-                return False
-            last = max(server.raft.statistics().last_index for server in self.servers)
-            return all(server.raft.applied_index == last for server in self.servers)
-
-        await _poll_until(equally_far, "the servers have not applied the same entries")
+        await _wait_until(self._have_all_applied, "the servers have not applied the same entries")
         await self.wait_compared()
+
+    def _have_all_applied(self) -> bool:
+        """Return whether all running servers take part in Raft, and have applied every entry."""
+        expected = [agent for agent in self.nodes.values() if agent.node.config.server]
+        if len(self.servers) < len(expected):
+            return False
+        last_index = max(server.raft.statistics().last_index for server in self.servers)
+        return all(server.raft.applied_index == last_index for server in self.servers)
 
     async def wait_compared(self) -> None:
         """Give the servers time to compare their current states, then call `compare`."""
@@ -214,7 +222,8 @@ class Cluster:
                 await trio.sleep(POLL_SECONDS)
         # Without a quorum, the servers compare nothing themselves.
         replicas = [server.replica for server in self.servers if server.raft.applied_index == goal]
-        if len({replica._session.machine.state_digest() for replica in replicas}) > 1:  # noqa: SLF001
+        digests = {replica._session.machine.state_digest() for replica in replicas}  # noqa: SLF001
+        if len(digests) > 1:
             raise AssertionError(f"the servers have different states at entry {goal}")
 
     def compare(self) -> None:
@@ -227,6 +236,7 @@ class Cluster:
                 )
 
     def _add_machine(self, name: str) -> _Machine:
+        """Create the address, the settings and the disk of a new node."""
         address = self._seeds.get(name) or self._network.add(name)
         config = AgentConfig(
             name,
@@ -244,33 +254,38 @@ class Cluster:
         if config.server:  # its simulated disk stands for a `data_dir`
             config = evolve(config, gossip=evolve(config.gossip, crash_detection=False))
         disk = _Disk(None, BootstrapState(name, config.cluster))
-        machine = self._machines[name] = _Machine(config, address, disk, self._registry)
+        machine = _Machine(config, address, disk, self._registry)
+        self._machines[name] = machine
         return machine
 
     async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
-        config = machine.config
-        random = Random(self._random.getrandbits(64))
+        """Run a node until it crashes or leaves the cluster."""
+        name = machine.config.name
         try:
             with scope:
-                async with background_tasks() as nursery:
-                    handshake = Handshake(config.cluster, config.name, config.datacenter)
-                    network = Transports(self._network, machine.address, handshake, nursery)
-                    async with compose(
-                        config,
-                        machine.registry(),
-                        network,
-                        machine.disk,
-                        self._options,
-                        random=random,
-                    ) as node:
-                        agent = self.nodes[config.name] = Agent(node)
-                        if self._application is not None:
-                            node.nursery.start_soon(self._application, agent)
-                        await node.left.wait()
+                async with self._open_node(machine) as node:
+                    agent = Agent(node)
+                    self.nodes[name] = agent
+                    if self._application is not None:
+                        node.nursery.start_soon(self._application, agent)
+                    await node.left.wait()
         finally:
-            self.nodes.pop(config.name, None)
+            self.nodes.pop(name, None)
             machine.scope = None
             machine.ended.set()
+
+    @asynccontextmanager
+    async def _open_node(self, machine: _Machine) -> AsyncIterator[RunningNode]:
+        """Compose a node from the simulated network and the machine's disk."""
+        config = machine.config
+        random = Random(self._random.getrandbits(64))
+        handshake = Handshake(config.cluster, config.name, config.datacenter)
+        async with background_tasks() as nursery:
+            network = Transports(self._network, machine.address, handshake, nursery)
+            async with compose(
+                config, machine.registry(), network, machine.disk, self._options, random=random
+            ) as node:
+                yield node
 
 
 @asynccontextmanager
@@ -322,7 +337,7 @@ async def open_cluster(
                 cluster.start_soon(name)
             for name in names:
                 await cluster.start(name)
-            await _poll_until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
+            await _wait_until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
             await cluster.leader()
             yield cluster
             await cluster.wait_compared()
@@ -330,31 +345,29 @@ async def open_cluster(
                 simulate_crash(server.raft)
 
 
-async def _poll_until(find: Callable[[], T | None], problem: str) -> T:
-    """Return the first true result of a function."""
-    deadline = trio.current_time() + WAIT_SECONDS_MAX
-    while not (found := find()):
-        if trio.current_time() > deadline:
-            raise AssertionError(f"{problem} after {WAIT_SECONDS_MAX:g} s")
-        await trio.sleep(POLL_SECONDS)
-    return found
+async def _wait_until(condition: Callable[[], bool], problem: str) -> None:
+    """Poll a condition; raise `AssertionError` with `problem` if it stays false for too long."""
+    if not await poll_until(condition, seconds=WAIT_SECONDS_MAX, interval=POLL_SECONDS):
+        raise AssertionError(f"{problem} after {WAIT_SECONDS_MAX:g} s")
 
 
 @contextmanager
 def _raising_logged_faults() -> Iterator[None]:
     """Fail for an exception that a node has logged and survived, as in an offered method."""
-    faults: list[logging.LogRecord] = []
+    faults: list[tuple[logging.LogRecord, BaseException | None]] = []
 
-    def note(record: logging.LogRecord) -> bool:
+    def record_fault(record: logging.LogRecord) -> bool:
         if record.exc_info and record.levelno >= logging.ERROR:
-            faults.append(record)
+            _, error, _ = record.exc_info
+            faults.append((record, error))
         return True
 
     log = logging.getLogger("catalog")
-    log.addFilter(note)
+    log.addFilter(record_fault)
     try:
         yield
     finally:
-        log.removeFilter(note)
-        if faults and (cause := faults[0].exc_info):
-            raise AssertionError(f"{faults[0].getMessage()}: {cause[1]!r}") from cause[1]
+        log.removeFilter(record_fault)
+        if faults:
+            record, error = faults[0]
+            raise AssertionError(f"{record.getMessage()}: {error!r}") from error

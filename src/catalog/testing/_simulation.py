@@ -27,6 +27,8 @@ FAULT_SECONDS: Final = 2.0
 """The usual time between two faults."""
 FINISH_SECONDS: Final = 30.0
 """The time that workloads get to end after the faults."""
+ONE_WAY_PROBABILITY: Final = 0.3
+"""The probability that a partition drops messages in only one direction."""
 CALM_SECONDS: Final = 20.0
 """The time without faults before the last checks, in which gossip and the autopilot converge."""
 
@@ -77,16 +79,16 @@ def simulate(
     require_valid(seconds=seconds, servers=servers)
     if clients < 0:
         raise ValueError(f"clients is {clients}, must not be negative")
-    succeeded: list[set[str]] = []
+    succeeded: list[set[str]] = []  # the names of the commands that have succeeded, per server
 
-    async def record_commands(node: Agent) -> None:
-        server = await node.node.wait_server()
+    async def record_commands(agent: Agent) -> None:
+        server = await agent.node.wait_server()
         succeeded.append(server.replica._session.machine.succeeded)  # noqa: SLF001
 
     async def play(run: Run) -> None:
-        async def work(node: Agent) -> None:
-            node.nursery.start_soon(record_commands, node)
-            await run.repeat(partial(workload, node), pause=PAUSE_SECONDS)
+        async def work(agent: Agent) -> None:
+            agent.nursery.start_soon(record_commands, agent)
+            await run.repeat(partial(workload, agent), pause=PAUSE_SECONDS)
 
         async with open_cluster(
             registry,
@@ -102,21 +104,28 @@ def simulate(
             await inject_faults(run, target, names, seconds=seconds, interval=FAULT_SECONDS)
             for name in names:
                 await cluster.start(name)
-            calm = trio.current_time() + CALM_SECONDS
+            calm_until = trio.current_time() + CALM_SECONDS
             await run.finish(grace_seconds=FINISH_SECONDS)
-            await trio.sleep_until(calm)
+            await trio.sleep_until(calm_until)
             await cluster.settle()
-            if outcome and (error := await run_check(outcome, await cluster.leader())):
-                run.fail(f"Outcome: {describe(error)}", error)
+            if outcome is not None:
+                leader = await cluster.leader()
+                if error := await run_check(outcome, leader):
+                    run.fail(f"Outcome: {describe(error)}", error)
 
     counts = run_seeds(play, seeds, expected=EXPECTED)
-    own = quorum.lowlevel.Replicated(registry()).application_commands
-    if own and all(map(own.isdisjoint, succeeded)):
+    _require_tested_commands(registry, set[str]().union(*succeeded))
+    return counts
+
+
+def _require_tested_commands(registry: MakeRegistry, succeeded: set[str]) -> None:
+    """Raise `SimulationFailed` if the registry has commands of its own, and none has succeeded."""
+    commands = quorum.lowlevel.Replicated(registry()).application_commands
+    if commands and commands.isdisjoint(succeeded):
         raise SimulationFailed(
             f"none of the registry's own commands succeeded in any run, so they were not tested: "
-            f"let the workload call one, such as {min(own)!r}"
+            f"let the workload call one, such as {min(commands)!r}"
         )
-    return counts
 
 
 @frozen
@@ -136,7 +145,7 @@ class _Target:
         self.cluster.start_soon(name)
 
     def partition(self, names: Sequence[str]) -> str:
-        one_way = self.run.random.random() < 0.3
+        one_way = self.run.random.random() < ONE_WAY_PROBABILITY
         self.cluster.partition(*names, one_way=one_way)
         return describe_partition(names, one_way=one_way)
 
