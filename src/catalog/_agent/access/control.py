@@ -255,9 +255,7 @@ class AccessControl:
         if self._is_recovery_token(secret):
             return self._recovery_bearer
         try:
-            bearer = await self._token_cache.find(secret, fresh=fresh)
-            if self._authorizer.has_expired(bearer.expires):
-                raise TokenNotFound(NO_TOKEN)  # noqa: TRY301 - it is handled like an unknown one
+            bearer = await self._find_unexpired(secret, fresh=fresh)
         except TokenNotFound:
             self._authorizer.note_unknown(request, report_only=self._report_only)
             if not self._report_only:
@@ -266,7 +264,13 @@ class AccessControl:
         except AccessDisabled:  # it may have been turned off during this call
             if await self.enforcement.is_enabled_now():
                 raise
-            return UNCHECKED
+            bearer = UNCHECKED
+        return bearer
+
+    async def _find_unexpired(self, secret: str, *, fresh: bool) -> Bearer:
+        bearer = await self._token_cache.find(secret, fresh=fresh)
+        if self._authorizer.has_expired(bearer.expires):
+            raise TokenNotFound(NO_TOKEN)
         return bearer
 
     def _checked_caller(self, request: Request, secret: str, bearer: Bearer) -> CheckedCaller:

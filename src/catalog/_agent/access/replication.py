@@ -71,27 +71,30 @@ class Replication:
         `followed_id` is the ID of the cluster from which the current copy came; empty if unknown.
         """
         try:
-            after = None
-            cluster_id = await primary.cluster_id()
-            while True:
-                is_followed = followed_id == cluster_id
-                ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
-                previous_id = cluster_id
-                cluster_id = await primary.cluster_id()
-                if previous_id != cluster_id:  # either cluster may have sent these rows
-                    after = None
-                    continue
-                at_risk = self._tokens_at_risk(ours, theirs.value, followed_id, cluster_id)
-                if at_risk:
-                    self._pause(primary.name, len(at_risk))
-                else:
-                    await self._replicate(servers, ours, theirs)
-                    if not is_followed:
-                        await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
-                after = theirs.index
+            await self._follow(primary, servers, followed_id)
         except QuorumError as error:
             self._record_error(reason_of(error))
             raise
+
+    async def _follow(self, primary: Primary, servers: Servers, followed_id: str) -> NoReturn:
+        after = None
+        cluster_id = await primary.cluster_id()
+        while True:
+            is_followed = followed_id == cluster_id
+            ours, theirs = await self._fetch(primary, servers, after, is_followed=is_followed)
+            previous_id = cluster_id
+            cluster_id = await primary.cluster_id()
+            if previous_id != cluster_id:  # either cluster may have sent these rows
+                after = None
+                continue
+            at_risk = self._tokens_at_risk(ours, theirs.value, followed_id, cluster_id)
+            if at_risk:
+                self._pause(primary.name, len(at_risk))
+            else:
+                await self._replicate(servers, ours, theirs)
+                if not is_followed:
+                    await servers.do(Tokens.note_cluster, PRIMARY_CLUSTER, cluster_id)
+            after = theirs.index
 
     async def _fetch(
         self, primary: Primary, servers: Servers, after: int | None, *, is_followed: bool

@@ -186,18 +186,19 @@ class Pool:
         outage = Outage()
         while True:
             if not self._knows_live_remote_server():
-                try:
-                    await self.join(seeds)
-                except Unavailable as error:
-                    if outage.failed(str(error), trio.current_time()):
-                        text = "%(node)s: %(error)s"
-                        log_event(
-                            WARNING, "wan_waits", text, node=self.gossip.name, error=str(error)
-                        )
+                await self._try_join(seeds, outage)
             elif outage.ended():
                 text = "%(node)s has reached another data centre"
                 log_event(WARNING, "wan_joined", text, node=self.gossip.name)
             await trio.sleep(JOIN_INTERVAL_SECONDS)
+
+    async def _try_join(self, seeds: Sequence[str], outage: Outage) -> None:
+        try:
+            await self.join(seeds)
+        except Unavailable as error:
+            if outage.failed(str(error), trio.current_time()):
+                text = "%(node)s: %(error)s"
+                log_event(WARNING, "wan_waits", text, node=self.gossip.name, error=str(error))
 
     def _knows_live_remote_server(self) -> bool:
         return any(
