@@ -6,7 +6,7 @@ periodic full sync (`catalog._agent.local.sync_interval`) repairs failed writes 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from copy import copy
 from logging import INFO, WARNING
 from typing import Final
@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 import quorum
-from catalog._agent.local.difference import catalog_state_of, difference
+from catalog._agent.local.difference import Stored, catalog_state_of, difference
 from catalog._agent.local.group_commit import GroupCommit
 from catalog._agent.local.owners import REREGISTER_SECONDS
 from catalog._agent.local.registrations import NODE, LocalState
@@ -25,7 +25,7 @@ from catalog.errors import Denied, Overloaded, ProtocolError, QuorumError
 from quorumkit._tasks.outage import Outage
 
 REFUSALS: Final = (Denied, quorum.CommandFailed, ProtocolError, ValueError, TypeError)
-"""The errors by which one registration is refused. The last three mean that it cannot be sent."""
+"""The errors that reject one registration. The last three mean that it cannot even be sent."""
 
 
 class AntiEntropy:
@@ -37,41 +37,49 @@ class AntiEntropy:
         writer: NodeWriter,
         interval: SyncInterval,
         *,
-        may_return: Callable[[str], bool],
-        accepted: Callable[[], None],
+        may_reregister: Callable[[str], bool],
+        on_accepted: Callable[[], None],
     ) -> None:
         self._local = local
         self._writer = writer
         self._interval = interval
-        self._may_reregister = may_return
+        self._may_reregister = may_reregister
         """Tells whether a program may register a service again after the agent's restart."""
-        self._on_accepted = accepted
-        """Is called when the catalog has accepted a definition that was made with a token."""
+        self._on_accepted = on_accepted
+        """Called when the catalog has accepted a definition that was made with a token."""
+
+        # What the catalog has.
         self.index: int = 0
-        """The index at which the catalog had all changes that are written."""
-        self._started_at = self._full_sync_at = self._output_sync_at = trio.current_time()
-        """The agent's start time, and the times of the next full sync and the next output sync."""
+        """The log index at which the catalog has all changes that were written so far."""
         self._indexes: dict[str, int] = {}
         """The index of the last write of each registration."""
-        self._is_full_sync_due = True
-        self._compares_outputs = True
         self._catalog_keys: set[str] = set()
         """The keys of the registrations that the catalog may have."""
         self._errors: dict[str, Exception] = {}
         """Why the catalog does not have a registration, by its key."""
-        self._outage = Outage()
+
+        # When to write.
+        now = trio.current_time()
+        self._startup_ends_at = now + REREGISTER_SECONDS
+        """Until then, programs may still be registering their services again."""
+        self._full_sync_at = now
+        self._output_sync_at = now
+        """The first full sync after this time also compares the outputs of checks."""
+        self._is_full_sync_due = True
+        self._compares_outputs = True
         self._writes = GroupCommit(self._sync)
         self._wakeup = trio.Event()
+        self._outage = Outage()
 
     async def write(self, key: str) -> int:
-        """Return the index at which the catalog has a registration as it is now.
+        """Write a registration's current state to the catalog, and return the log index.
 
         After an error it is written later, unless the caller undoes its change.
         """
         try:
             await self._writes.commit()
             if key in self._errors:
-                raise self._errors[key]  # noqa: TRY301 - it needs the same treatment
+                raise self._errors[key]  # noqa: TRY301 - a refused write is retried, too
         except BaseException:
             self.write_soon()
             raise
@@ -82,14 +90,14 @@ class AntiEntropy:
         self._wakeup.set()
 
     def full_sync_soon(self) -> None:
-        """Compare everything within a few seconds; the agents spread over this time."""
+        """Start a full sync after a short random delay, so that agents do not sync in lockstep."""
         self._full_sync_at = min(
             self._full_sync_at, trio.current_time() + self._interval.after_server()
         )
         self._wakeup.set()
 
     async def run(self) -> None:
-        """Write changes to the catalog, and compare everything now and then, until cancelled."""
+        """Write changes to the catalog, and run periodic full syncs, until cancelled."""
         while True:
             self._wakeup = trio.Event()
             await self._run_round(trio.current_time())
@@ -97,30 +105,37 @@ class AntiEntropy:
                 await self._wakeup.wait()
 
     async def _run_round(self, now: float) -> None:
-        """Write what has changed, or compare everything if it is time to."""
+        """Write what has changed, or run a full sync if one is scheduled."""
         is_full_sync = now >= self._full_sync_at
-        syncs_outputs = now >= self._output_sync_at
         if is_full_sync:
             self._is_full_sync_due = True
-            self._compares_outputs = syncs_outputs
-        is_starting = now < self._started_at + REREGISTER_SECONDS
+            self._compares_outputs = now >= self._output_sync_at
         try:
             await self._writes.commit()
             self._raise_if_overloaded()
         except QuorumError as error:
-            if is_starting or self._outage.failed(type(error).__name__, now):
-                text = "changes on this node do not reach the catalog: %(error)s"
-                log_event(INFO if is_starting else WARNING, "sync_failed", text, error=str(error))
+            self._log_failure(error, now)
             self._full_sync_at = trio.current_time() + self._interval.next_attempt()
             return
         if self._outage.ended():
             log_event(WARNING, "sync_goes_on", "changes on this node reach the catalog again")
         if is_full_sync:
-            if syncs_outputs:
-                self._output_sync_at = now + self._interval.next_outputs()
-            self._full_sync_at = now + self._interval.next_full()
-            if is_starting:
-                self._full_sync_at = min(self._full_sync_at, self._started_at + REREGISTER_SECONDS)
+            self._schedule_next_full_sync(now)
+
+    def _log_failure(self, error: QuorumError, now: float) -> None:
+        """Log a failed sync. During startup that is no outage: the agent is still joining."""
+        text = "changes on this node do not reach the catalog: %(error)s"
+        if now < self._startup_ends_at:
+            log_event(INFO, "sync_failed", text, error=str(error))
+        elif self._outage.failed(type(error).__name__, now):
+            log_event(WARNING, "sync_failed", text, error=str(error))
+
+    def _schedule_next_full_sync(self, now: float) -> None:
+        if self._compares_outputs:
+            self._output_sync_at = now + self._interval.next_outputs()
+        self._full_sync_at = now + self._interval.next_full()
+        if now < self._startup_ends_at:  # then remove the services that have not returned
+            self._full_sync_at = min(self._full_sync_at, self._startup_ends_at)
 
     def _raise_if_overloaded(self) -> None:
         """Treat a shed write like an outage, so that the next attempt backs off."""
@@ -129,7 +144,7 @@ class AntiEntropy:
                 raise copy(error)
 
     async def _sync(self) -> None:
-        """Write the registrations that have changed, or all that differ if a comparison is due."""
+        """Write the registrations that have changed, or all that differ if a full sync is due."""
         local = self._local
         changed, local.changed = local.changed, {}
         try:
@@ -143,33 +158,39 @@ class AntiEntropy:
             self._is_full_sync_due = True  # a write that is in doubt may yet overtake a later one
             raise
 
-    async def _compare(self, changed: Iterable[str]) -> list[str]:
-        """Return the keys of the registrations that differ in the catalog."""
+    async def _compare(self, changed: Container[str]) -> list[str]:
+        """Read the catalog, and return the keys of the registrations to write or to remove."""
         local = self._local
-        reply = await self._writer.read()
-        # The node may be that of an agent whose name differs only in case.
-        view = reply.value if reply.value and reply.value.node.name == local.node.name else None
-        stored = catalog_state_of(view, local.node.role)
-        delta = difference(local, stored, outputs=self._compares_outputs)
-        self.index = max(self.index, reply.index)
-        for key in (local.registrations.keys() | self._errors.keys()).difference(delta):
+        stored = await self._read_catalog()
+        differing = difference(local, stored, outputs=self._compares_outputs)
+        for key in (local.registrations.keys() | self._errors.keys()).difference(differing):
             if key not in local.changed:
                 self._mark_in_sync(key)
         # The agent's token may not see all that it has written with other tokens.
-        hidden_keys = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
+        hidden = sorted(self._catalog_keys - local.registrations.keys() - stored.keys())
         self._catalog_keys |= stored.keys()
-        is_starting = trio.current_time() < self._started_at + REREGISTER_SECONDS
-        # Removing a service that returns would end the sessions that depend on its checks.
-        return [
-            key
-            for key in (*delta, *hidden_keys)
-            if key in local.registrations
-            or key in changed
-            or not (is_starting and self._may_reregister(key))
-        ]
+        return [key for key in (*differing, *hidden) if key in changed or not self._is_awaited(key)]
+
+    async def _read_catalog(self) -> dict[str, Stored]:
+        """Return this node's registrations as the catalog has them."""
+        reply = await self._writer.read()
+        self.index = max(self.index, reply.index)
+        node = self._local.node
+        # The catalog's node may be that of an agent whose name differs only in case.
+        if reply.value is None or reply.value.node.name != node.name:
+            return {}
+        return catalog_state_of(reply.value, node.role)
+
+    def _is_awaited(self, key: str) -> bool:
+        """Return whether a missing service may still be registered again after a restart.
+
+        Removing it in the meantime would end the sessions that depend on its checks.
+        """
+        is_starting = trio.current_time() < self._startup_ends_at
+        return is_starting and key not in self._local.registrations and self._may_reregister(key)
 
     async def _write_all(self, keys: Iterable[str]) -> None:
-        """Write registrations at the same time, so that they share entries of the log."""
+        """Write registrations concurrently, so that they share log entries."""
         keys_to_write = [
             key for key in keys if key in self._catalog_keys or self._local.in_raft(key)
         ]
@@ -192,28 +213,32 @@ class AntiEntropy:
             raise failures[0]
 
     async def _write_one(self, key: str) -> None:
+        """Write one registration. A refusal is stored in `_errors` instead of being raised."""
         self._indexes.pop(key, None)  # the answer may be lost although the write succeeds
         try:
-            self._indexes[key] = index = await self._writer.write(key)
+            index = await self._writer.write(key)
         except REFUSALS as error:
-            if not isinstance(self._errors.get(key), REFUSALS):
+            is_first_refusal = not isinstance(self._errors.get(key), REFUSALS)
+            if is_first_refusal:
                 text = "the catalog does not have %(key)r: %(error)s"
                 log_event(WARNING, "sync_refused", text, key=key or "the node", error=str(error))
             self._errors[key] = error
             return
+        self._indexes[key] = index
         self.index = max(self.index, index)
         self._errors.pop(key, None)
         if key not in self._local.changed:  # else it was replaced during the write
             self._mark_in_sync(key)
 
     def _mark_in_sync(self, key: str) -> None:
-        """Note that the catalog has a registration as it is here."""
+        """Note that the catalog has a registration's current state."""
         self._errors.pop(key, None)
-        if (known := self._local.in_raft(key)) is None:
+        registration = self._local.in_raft(key)
+        if registration is None:
             self._catalog_keys.discard(key)
             self._indexes.pop(key, None)
             return
-        was_accepted = known.source.accepted
-        known.accept()
-        if known.token and key != NODE and not was_accepted:
+        is_newly_accepted = key != NODE and not registration.source.accepted
+        registration.accept()
+        if is_newly_accepted and registration.token:
             self._on_accepted()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import trio
 
@@ -24,27 +24,34 @@ from catalog._registry.calls import Reply
 from catalog._registry.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog._registry.services.values import NodeView
 from catalog.errors import NotRegistered, QuorumError
+from quorumkit._tasks.backoff import pauses
 
 ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""
-RETRY_SECONDS: Final = 5.0
-"""The longest pause of an alias check after an error."""
+ALIAS_RETRY_SECONDS: Final = (1.0, 5.0)
+"""The first and the longest pause of an alias check after an error."""
 TIMEOUT_STEPS: Final = 4
-"""The number of parts in which the timeout of a probe is counted."""
+"""The number of sleeps into which a probe's timeout is divided; see `_cancel_after`."""
 
 ActiveCheck: TypeAlias = Probe | AliasCheck
+"""A check that the agent runs itself, unlike a TTL check."""
 
 
-class CheckOwner(Protocol):
-    """The owner of the checks; `catalog._agent.local.registrar.Registrar` describes the methods."""
+class _CheckTask(NamedTuple):
+    check: ActiveCheck
+    scope: trio.CancelScope
+
+
+class CheckSource(Protocol):
+    """What `CheckRunner` needs of `catalog._agent.local.registrar.Registrar`."""
 
     local: LocalState
 
     async def wait_checks(self) -> list[str]:
-        """Return the IDs of the checks that have changed."""
+        """Wait until checks are added, removed or redefined, and return their IDs."""
 
     def take_result(self, check_id: str, status: Status, output: str) -> None:
-        """Take the result of a check."""
+        """Record the result of a check."""
 
     async def read_alias_target(
         self, node: str, check_id: str, options: ReadOptions
@@ -55,38 +62,48 @@ class CheckOwner(Protocol):
 class CheckRunner:
     """Runs the checks that are registered with this agent."""
 
-    def __init__(self, registrar: CheckOwner, *, random: Random, scripts: bool = False) -> None:
+    def __init__(self, registrar: CheckSource, *, random: Random, scripts: bool = False) -> None:
         self._registrar = registrar
         self._random = random
         self._allows_scripts = scripts
         self._clients = probes.Clients()
+        self._tasks: dict[str, _CheckTask] = {}
+        """The running checks by ID."""
 
     async def run(self) -> None:
         """Run the registered checks until cancelled."""
-        running: dict[str, tuple[ActiveCheck, trio.CancelScope]] = {}
-        local = self._registrar.local
         async with self._clients.closing(), trio.open_nursery() as nursery:
             while True:
                 for check_id in await self._registrar.wait_checks():
-                    check = local.definition(check_id)
-                    if check_id in running:
-                        if running[check_id][0] == check:
-                            continue  # the service was registered again
-                        running.pop(check_id)[1].cancel()
-                    if isinstance(check, ActiveCheck):
-                        running[check_id] = check, trio.CancelScope()
-                        nursery.start_soon(self._run_check, check_id, *running[check_id])
+                    self._update_task(check_id, nursery)
+
+    def _update_task(self, check_id: str, nursery: trio.Nursery) -> None:
+        """Start, restart or stop a check's task, so that it runs the current definition."""
+        check = self._registrar.local.definition(check_id)
+        if (task := self._tasks.get(check_id)) is not None:
+            if task.check == check:
+                return  # the service was registered again
+            task.scope.cancel()
+            del self._tasks[check_id]
+        if isinstance(check, ActiveCheck):
+            scope = trio.CancelScope()
+            self._tasks[check_id] = _CheckTask(check, scope)
+            nursery.start_soon(self._run_check, check_id, check, scope)
 
     async def _run_check(self, check_id: str, check: ActiveCheck, scope: trio.CancelScope) -> None:
         with scope, suppress(NotRegistered):  # it may be removed during a probe
             if isinstance(check, AliasCheck):
                 await self._watch_alias(check_id, check)
-                return
-            due = trio.current_time() + self._random.random() * check.interval
-            while True:
-                await trio.sleep_until(due)
-                self._registrar.take_result(check_id, *await self.probe(check))
-                due = max(due + check.interval, trio.current_time())
+            else:
+                await self._probe_periodically(check_id, check)
+
+    async def _probe_periodically(self, check_id: str, check: Probe) -> None:
+        due_at = trio.current_time() + self._random.random() * check.interval
+        while True:
+            await trio.sleep_until(due_at)
+            status, output = await self.probe(check)
+            self._registrar.take_result(check_id, status, output)
+            due_at = max(due_at + check.interval, trio.current_time())
 
     async def probe(self, check: Probe) -> Result:
         """Run one probe, and return its result."""
@@ -106,16 +123,18 @@ class CheckRunner:
     async def _watch_alias(self, check_id: str, check: AliasCheck) -> None:
         """Report the status of an alias check's target whenever it changes."""
         after: int | None = None
+        retry_pauses = pauses(*ALIAS_RETRY_SECONDS, self._random)
         while True:
+            options = ReadOptions(after=after, wait=ALIAS_SECONDS)
             try:
-                reply = await self._registrar.read_alias_target(
-                    check.node, check_id, ReadOptions(after=after, wait=ALIAS_SECONDS)
-                )
+                reply = await self._registrar.read_alias_target(check.node, check_id, options)
             except QuorumError:
-                await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
+                await trio.sleep(next(retry_pauses))
                 continue
+            retry_pauses = pauses(*ALIAS_RETRY_SECONDS, self._random)
             after = reply.index
-            self._registrar.take_result(check_id, *alias_result(check, reply.value, check_id))
+            status, output = alias_result(check, reply.value, check_id)
+            self._registrar.take_result(check_id, status, output)
 
 
 async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
@@ -133,11 +152,13 @@ def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Res
     target = f"service {check.service_id!r}" if check.service_id else "the node"
     if view is None:
         return Status.CRITICAL, f"{target}: its node is not in the catalog"
-    states = [*view.checks, *(() if view.health is None else (view.health,))]
+    states = list(view.checks)
+    if view.health is not None:
+        states.append(view.health)
     if check.service_id:
-        found = [instance for instance in view.instances if instance.service.id == check.service_id]
-        if not found:
+        instances = {instance.service.id: instance for instance in view.instances}
+        if check.service_id not in instances:
             return Status.CRITICAL, f"{target} is not in the catalog"
-        states += found[0].checks
+        states += instances[check.service_id].checks
     status = worst(state.status for state in states if state.id != check_id)
     return status, f"{target} is {status.value}"

@@ -24,7 +24,7 @@ class Deadlines:
     """The valid heap entry of each key; all other entries are obsolete."""
 
     def add(self, key: str) -> None:
-        """Take note of a deadline that is new, or earlier than before."""
+        """Schedule a deadline that is new, or earlier than before."""
         deadline = self._deadline_of(key)
         if deadline < self._scheduled_at.get(key, inf):
             self._scheduled_at[key] = deadline
@@ -38,16 +38,16 @@ class Deadlines:
             if self._scheduled_at.get(key) == scheduled_at:
                 if self._deadline_of(key) <= scheduled_at:
                     return scheduled_at
-                del self._scheduled_at[key]
+                del self._scheduled_at[key]  # the deadline was postponed or removed
                 self.add(key)
             heappop(self._heap)
         return inf
 
     def due(self, *, now: float) -> list[str]:
         """Remove and return the keys whose deadlines have come, the soonest first."""
-        found = []
+        keys = []
         while self.next <= now:
-            key = heappop(self._heap)[1]
+            _, key = heappop(self._heap)
             del self._scheduled_at[key]
-            found.append(key)
-        return found
+            keys.append(key)
+        return keys

@@ -65,15 +65,29 @@ def _differs(ours: Registration | None, theirs: Stored | None, *, outputs: bool)
     """Compare a local registration with the catalog's, optionally with the check outputs."""
     if ours is None or theirs is None:
         return ours is not None or theirs is not None
-    service = ours.service and ours.service.without_credentials()
-    if service and theirs.service and service.enable_tag_override and not ours.retagged:
-        service = evolve_unchecked(service, tags=theirs.service.tags)
-    states = ours.states
-    known = {state.id: state for state in theirs.checks}
-    if service != theirs.service or states.keys() != known.keys():
+    if _expected_service(ours, theirs) != theirs.service:
         return True
-    for check_id, before in known.items():
-        output = states[check_id].output if outputs or not before.output else before.output
-        if before != evolve_unchecked(states[check_id], output=output):
-            return True
-    return False
+    our_states = ours.states
+    their_states = {state.id: state for state in theirs.checks}
+    return our_states.keys() != their_states.keys() or any(
+        _check_differs(state, their_states[check_id], outputs=outputs)
+        for check_id, state in our_states.items()
+    )
+
+
+def _expected_service(ours: Registration, theirs: Stored) -> Service | None:
+    """Return the definition that the catalog should have; `None` for the node."""
+    if ours.service is None:
+        return None
+    service = ours.service.without_credentials()
+    keeps_catalog_tags = service.enable_tag_override and not ours.retagged
+    if keeps_catalog_tags and theirs.service is not None:
+        return evolve_unchecked(service, tags=theirs.service.tags)
+    return service
+
+
+def _check_differs(ours: CheckState, theirs: CheckState, *, outputs: bool) -> bool:
+    """Compare two states of a check. Without `outputs`, only a check's first output counts."""
+    if not outputs and theirs.output:
+        ours = evolve_unchecked(ours, output=theirs.output)
+    return ours != theirs

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from copy import copy
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -20,22 +20,32 @@ PAUSE_SECONDS_MAX: Final = 0.01
 """The longest pause after a write. A pause also never lasts longer than that write did."""
 
 
+class _Failure(NamedTuple):
+    write_number: int
+    error: Unavailable
+
+
 class GroupCommit:
     """Calls `write` for groups of callers, one group at a time."""
 
     def __init__(self, write: Callable[[], Awaitable[None]]) -> None:
         self._write = write
         self._waiters = trio.lowlevel.ParkingLot()
+
         self._is_writing = False
-        self._last_started = self._last_succeeded = 0
-        """The numbers of the last write that started, and of the last one that succeeded."""
-        self._last_failure: tuple[int, Unavailable] | None = None
-        """The number and the error of the last write that found the servers unavailable."""
+        self._last_started = 0
+        """The number of the last write that started. Writes are numbered from 1."""
+        self._last_succeeded = 0
+        """The number of the last write that succeeded."""
+        self._last_failure: _Failure | None = None
+        """The last write that found the servers unavailable."""
+
+        self._arrived_callers = 0
+        """The number of callers since the last write started."""
         self._expected_callers = 0
         """The number of callers that the next write waits for."""
         self._pause_until = -inf
-        self._arrived_callers = 0
-        """The number of callers since the last write started."""
+        """The time at which the next write stops waiting for them."""
 
     async def commit(self) -> None:
         """Return after a write that started after this call.
@@ -43,24 +53,27 @@ class GroupCommit:
         If the servers are unavailable, the whole group gets that error, because each attempt takes
         seconds. Any other error goes to the caller that performed the write; the others try again.
         """
-        needed = self._last_started + 1
+        next_write = self._last_started + 1
         self._arrived_callers += 1
-        while self._last_succeeded < needed:
-            if self._last_failure is not None and self._last_failure[0] >= needed:
-                raise copy(self._last_failure[1])
+        while self._last_succeeded < next_write:
+            failure = self._last_failure
+            if failure is not None and failure.write_number >= next_write:
+                raise copy(failure.error)
             if self._is_writing:
                 await self._waiters.park()
-            elif (
-                self._arrived_callers < self._expected_callers
-                and trio.current_time() < self._pause_until
-            ):
+            elif self._expects_more_callers():
                 with trio.move_on_at(self._pause_until):
                     await self._waiters.park()
             else:
                 await self._write_for_group()
 
+    def _expects_more_callers(self) -> bool:
+        is_group_complete = self._arrived_callers >= self._expected_callers
+        return not is_group_complete and trio.current_time() < self._pause_until
+
     async def _write_for_group(self) -> None:
-        group, self._arrived_callers = self._arrived_callers, 0
+        group_size = self._arrived_callers
+        self._arrived_callers = 0
         self._is_writing = True
         started_at = trio.current_time()
         self._last_started += 1
@@ -68,11 +81,11 @@ class GroupCommit:
             await self._write()
             self._last_succeeded = self._last_started
         except Unavailable as error:
-            self._last_failure = self._last_started, error
+            self._last_failure = _Failure(self._last_started, error)
             raise
         finally:
             now = trio.current_time()
             self._is_writing = False
-            self._expected_callers = group + self._arrived_callers
+            self._expected_callers = group_size + self._arrived_callers
             self._pause_until = now + min(now - started_at, PAUSE_SECONDS_MAX)
             self._waiters.unpark_all()

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Final
 
 from attrs import define, field
 
@@ -19,13 +20,13 @@ from catalog._registry.services.checks import Check, Probe, Status, TtlCheck
 from catalog._registry.services.values import CheckState
 from catalog.limits import clip
 
-REMINDER_SECONDS = 30.0
+REMINDER_SECONDS: Final = 30.0
 """The shortest time between two log lines about a check whose status has not changed."""
 
 
 @define
 class CheckRun:
-    """A check of this agent, from its registration on."""
+    """A registered check, with the state that its results have led to."""
 
     check: Check
     state: CheckState
@@ -34,14 +35,13 @@ class CheckRun:
     """Time of the last report to a TTL check; at first the time of its registration."""
     _successes: int = field(default=0, init=False)
     _failures: int = field(default=0, init=False)
-    _critical_since: float = field(default=inf, init=False)
-    """`inf` unless the check is critical."""
-    logged: tuple[str, float] = field(default=("", -inf), init=False)
-    """The output that was logged last, and when."""
+    _status_since: float = field(init=False)
+    """The time at which the check got its current status."""
+    _logged_output: str = field(default="", init=False)
+    _logged_at: float = field(default=-inf, init=False)
 
     def __attrs_post_init__(self) -> None:
-        if self.state.status is Status.CRITICAL:
-            self._critical_since = self._reported_at
+        self._status_since = self._reported_at
 
     @classmethod
     def begin(cls, id: str, check: Check, *, now: float, service: str = "") -> CheckRun:
@@ -67,22 +67,29 @@ class CheckRun:
         """
         self._reported_at = now
         if status is Status.CRITICAL:
-            self._failures = self._failures + 1
+            self._failures += 1
             self._successes = 0
         else:
-            self._successes = self._successes + 1
+            self._successes += 1
             self._failures = 0
-        settled = self._apply_thresholds(status)
-        return settled is not None and self._set_status(settled, output, now=now)
+        new_status = self._apply_thresholds(status)
+        if new_status is None:
+            return False
+        return self._set_status(new_status, output, now=now)
+
+    def mark_logged(self, *, now: float) -> None:
+        """Note that the current output was logged."""
+        self._logged_output = self.state.output
+        self._logged_at = now
 
     def has_new_reason(self, *, now: float) -> bool:
-        """Return true if the check still fails, but not for the reason last logged."""
-        output, time = self.logged
-        failing = self.state.status is not Status.PASSING
-        return failing and self.state.output != output and now - time >= REMINDER_SECONDS
+        """Return whether to log that the check still fails, but for another reason."""
+        is_failing = self.state.status is not Status.PASSING
+        is_reminder_due = now - self._logged_at >= REMINDER_SECONDS
+        return is_failing and is_reminder_due and self.state.output != self._logged_output
 
     def expire(self, *, now: float) -> bool:
-        """Make a TTL check critical if its TTL is over; return whether it was."""
+        """Make a TTL check critical if its TTL has expired; return whether it did."""
         if now < self.expires_at:
             return False
         text = "TTL expired"
@@ -91,17 +98,24 @@ class CheckRun:
         return self._set_status(Status.CRITICAL, text, now=now)
 
     @property
+    def is_ttl_running(self) -> bool:
+        """True for a TTL check that is not critical yet."""
+        return self.expires_at < inf
+
+    @property
     def expires_at(self) -> float:
-        """The end of the TTL; `inf` if there is none, or the check is critical already."""
+        """The deadline for the next report; `inf` if no TTL is running."""
         if isinstance(self.check, TtlCheck) and self.state.status is not Status.CRITICAL:
             return self._reported_at + self.check.ttl
         return inf
 
     @property
     def removes_at(self) -> float:
-        """The time at which the service is removed if the check stays critical."""
+        """The deadline for a critical check to recover before its service is removed, or `inf`."""
         seconds = self.check.deregister_critical_after
-        return inf if seconds is None else self._critical_since + seconds
+        if seconds is None or self.state.status is not Status.CRITICAL:
+            return inf
+        return self._status_since + seconds
 
     def _apply_thresholds(self, status: Status) -> Status | None:
         """Return the status after this result; `None` if a threshold is not reached yet."""
@@ -112,16 +126,15 @@ class CheckRun:
             return status if self._successes >= check.success_before_passing else None
         if self._failures >= check.failures_before_critical:
             return status
-        warning = check.failures_before_warning
-        return Status.WARNING if warning is not None and self._failures >= warning else None
+        threshold = check.failures_before_warning
+        is_warning = threshold is not None and self._failures >= threshold
+        return Status.WARNING if is_warning else None
 
     def _set_status(self, status: Status, output: str, *, now: float) -> bool:
-        before = self.state.status
-        former_output = self.state.output
-        if status is not before or output != self.state.output:
-            self.state = evolve_unchecked(self.state, status=status, output=clip(output))
-        if status is not Status.CRITICAL:
-            self._critical_since = inf
-        elif before is not Status.CRITICAL:
-            self._critical_since = now
-        return is_news(status, output, former_status=before, former_output=former_output)
+        """Store a status and an output; return whether the catalog must learn of them at once."""
+        former = self.state
+        if status is not former.status:
+            self._status_since = now
+        if status is not former.status or output != former.output:
+            self.state = evolve_unchecked(former, status=status, output=clip(output))
+        return is_news(status, output, former_status=former.status, former_output=former.output)

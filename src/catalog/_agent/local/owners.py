@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from hmac import compare_digest
 from logging import WARNING
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
 import trio
 
@@ -28,12 +27,16 @@ DISCONNECT_SECONDS: Final = 0.1
 precede the block's release, or the end of this agent."""
 PROCESS_ENDED: Final = "the process that registered it has ended"
 
-BlockKey: TypeAlias = tuple[str, str]
-"""A service ID and an owner."""
+
+class BlockKey(NamedTuple):
+    """Identifies a `registered` block."""
+
+    service_id: str
+    owner: str
 
 
 class Owners:
-    """Tells the records of an agent's services which of their blocks are alive."""
+    """Tracks which blocks are alive, and updates the records of their services."""
 
     def __init__(
         self,
@@ -47,17 +50,18 @@ class Owners:
         self._writer = writer
         self._on_change = on_change
         self._on_new_deadline = on_new_deadline
+        self._started_at = trio.current_time()
+
         self._hold_counts: Counter[BlockKey] = Counter()
-        """The open calls of `hold`. The agent may notice a lost connection after the next one."""
+        """Counts the open `hold` calls. A block may reconnect before its old call has ended."""
         self._deadlines: dict[BlockKey, float] = {}
         """The times at which disconnected blocks count as dead, in order."""
         self._awaited = {
-            (service_id, claim.owner)
+            BlockKey(service_id, claim.owner)
             for service_id, record in local.records().items()
             for claim in record.blocks
         }
         """The blocks from before the agent's restart that have not returned yet."""
-        self._started_at = trio.current_time()
 
     @property
     def deadline(self) -> float:
@@ -66,7 +70,7 @@ class Owners:
 
     async def hold(self, service_id: str, owner: str) -> None:
         """Count a block as alive until this is cancelled."""
-        block = service_id, owner
+        block = BlockKey(service_id, owner)
         self._hold_counts[block] += 1
         self._deadlines.pop(block, None)
         try:
@@ -83,27 +87,39 @@ class Owners:
                 self._on_new_deadline()
 
     def note_call(self, service_id: str, owner: str) -> None:
-        """Prepare for a claim or a release, which must not count on a block that has just died."""
-        self._awaited.discard((service_id, owner))
-        self._deadlines.pop((service_id, owner), None)
-        blocks = [(service_id, claim.owner) for claim in self._local.record(service_id).blocks]
-        self._lose([block for block in blocks if block in self._deadlines])
+        """Prepare for a block's claim or release, which proves that this block is alive.
+
+        The service's disconnected blocks count as dead at once, so that the call does not take them
+        for running workers.
+        """
+        caller = BlockKey(service_id, owner)
+        self._awaited.discard(caller)
+        self._deadlines.pop(caller, None)
+        blocks = [
+            BlockKey(service_id, claim.owner) for claim in self._local.record(service_id).blocks
+        ]
+        self._declare_dead([block for block in blocks if block in self._deadlines])
 
     def note_life(self, service_id: str) -> None:
-        """Bring a displaced service back: it runs, so it shares its port, as behind a proxy."""
+        """Revive a service that was displaced. It is running, so it must be sharing its port."""
         record = self._local.record(service_id)
-        if record.down_reason not in ("", PROCESS_ENDED):
+        is_displaced = bool(record.down_reason) and record.down_reason != PROCESS_ENDED
+        if is_displaced:
             self._update(service_id, record.revive([claim.owner for claim in record.claims]))
 
     async def release(self, service_id: str, owner: str) -> None:
-        """End a block. After the agent's restart, the service's other blocks may first return."""
-        is_awaited = any(awaited == service_id for awaited, _ in self._awaited)
+        """End a block's claim.
+
+        The last release removes the service. So after the agent's restart, the service's other
+        blocks first get some time to reconnect.
+        """
+        is_awaited = bool(self._awaited_blocks(service_id))
         self.note_call(service_id, owner)
         if is_awaited:
             with trio.CancelScope(shield=True):  # the caller may not wait
                 await trio.sleep_until(self._started_at + RECONNECT_SECONDS)
             if self._local.record(service_id).claim_of(owner):
-                self._lose([block for block in self._awaited if block[0] == service_id])
+                self._declare_dead(self._awaited_blocks(service_id))
         self._update(service_id, self._local.record(service_id).release(owner))
 
     def displace_others(self, claim: Claim, token: str) -> list[str]:
@@ -115,7 +131,7 @@ class Owners:
         for service_id in self._local.sharing_address(claim.service):
             other = self._local.registrations[service_id]
             record = other.record.displace(claim)
-            if record is not other.record and compare_digest(other.token.encode(), token.encode()):
+            if record is not other.record and other.source.has_token(token):
                 self._update(service_id, record)
                 displaced.append(service_id)
         return displaced
@@ -123,29 +139,35 @@ class Owners:
     def expire(self, now: float) -> None:
         """Count the blocks as dead that have not reconnected in time."""
         while self.deadline <= now:
-            self._lose([next(iter(self._deadlines))])
+            self._declare_dead([next(iter(self._deadlines))])
 
     async def forget_missing(self) -> None:
         """Count the blocks as dead that have not returned after the agent's restart."""
         await trio.sleep_until(self._started_at + REREGISTER_SECONDS)
-        self._lose([block for block in self._awaited if block not in self._hold_counts])
+        self._declare_dead([block for block in self._awaited if block not in self._hold_counts])
         self._awaited.clear()
 
-    def _lose(self, blocks: list[BlockKey]) -> None:
-        for service_id, owner in sorted(blocks):
-            self._deadlines.pop((service_id, owner), None)
-            self._awaited.discard((service_id, owner))
-            self._update(service_id, self._local.record(service_id).lose(owner, PROCESS_ENDED))
+    def _awaited_blocks(self, service_id: str) -> list[BlockKey]:
+        return [block for block in self._awaited if block.service_id == service_id]
+
+    def _declare_dead(self, blocks: list[BlockKey]) -> None:
+        for block in sorted(blocks):
+            self._deadlines.pop(block, None)
+            self._awaited.discard(block)
+            record = self._local.record(block.service_id)
+            self._update(block.service_id, record.lose(block.owner, PROCESS_ENDED))
 
     def _update(self, service_id: str, record: InstanceRecord) -> None:
-        before = self._local.record(service_id)
-        if record == before:
+        """Store and publish a service's next record, if it differs from the current one."""
+        former = self._local.record(service_id)
+        if record == former:
             return
-        if record.down_reason and record.down_reason != before.down_reason:
+        if record.down_reason and record.down_reason != former.down_reason:
             text = "%(service)s is critical: %(reason)s"
             log_event(WARNING, "owner_lost", text, service=service_id, reason=record.down_reason)
-        known = self._local.registrations.get(service_id)
-        if known and record.claims and record.claims[-1].owner != known.owner:
-            self._writer.remember_token(service_id, known.token)  # the older one may have expired
+        registration = self._local.registrations.get(service_id)
+        if registration and record.claims and record.claims[-1].owner != registration.owner:
+            # An older claim takes over, whose token may have expired.
+            self._writer.remember_token(service_id, registration.token)
         self._local.update(service_id, record, now=trio.current_time())
         self._on_change(service_id)

@@ -12,7 +12,7 @@ configuration file.
 failure ends those processes too, so the agent can do without the file.
 
 A restart does not change the status of checks: the last result stands until its TTL expires, or
-until the next probe. SavedResults older than `RESULT_SECONDS` are ignored, except those with a TTL.
+until the next probe. Results older than `RESULT_SECONDS` are ignored, except those with a TTL.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache
 from hashlib import blake2b
+from hmac import compare_digest
 from logging import DEBUG, WARNING
 from math import inf
 from pathlib import Path
@@ -49,6 +50,8 @@ CLAIMS: Final = "claims"
 RESULTS: Final = "checks"
 MAGIC: Final = b"catalog registrations 2\n"
 DIGEST_BYTES: Final = 16
+RANK_DIGITS: Final = 20
+"""The start time in an owner ID is padded or truncated to this length, to make it comparable."""
 SAVE_SECONDS: Final = 5.0
 """Time between two writes of check results; after a crash they may be this much older."""
 CONFIRM_SECONDS: Final = 30.0
@@ -59,7 +62,7 @@ RESULT_SECONDS: Final = 60.0 + CONFIRM_SECONDS
 
 @frozen
 class ClaimSource:
-    """The call that has made a claim."""
+    """How a claim was made: with which token, and whether to save it."""
 
     token: str = field(default="", repr=False)
     """The secret of its token. The catalog is written with it."""
@@ -68,6 +71,10 @@ class ClaimSource:
     accepted: bool = False
     """True once the catalog has had the claim's definition. Until then only a cached token may have
     permitted it, so it is written with no other token."""
+
+    def has_token(self, token: str) -> bool:
+        """Return whether the claim was made with this token, comparing in constant time."""
+        return compare_digest(self.token.encode(), token.encode())
 
 
 @frozen
@@ -80,17 +87,23 @@ class SavedInstance:
     @classmethod
     def of(cls, record: InstanceRecord, sources: Mapping[str, ClaimSource]) -> SavedInstance:
         """Return the part of a record that survives a restart."""
-        kept = {owner: source for owner, source in sources.items() if source.save}
-        claims = tuple(claim for claim in record.claims if claim.owner in kept)
-        return cls(evolve(record, claims=claims), kept)
+        saved_sources = {owner: source for owner, source in sources.items() if source.save}
+        claims = tuple(claim for claim in record.claims if claim.owner in saved_sources)
+        return cls(evolve(record, claims=claims), saved_sources)
 
-    def is_defined_by(self, claim: Claim, source: ClaimSource) -> bool:
-        """Return whether the newest claim has this definition, this owner and this token."""
-        return (
+    def defined_by(self, claim: Claim, source: ClaimSource) -> SavedInstance:
+        """Return this instance if its newest claim matches, or else one with only that claim."""
+        is_match = (
             self.record.service == claim.service
             and self.record.claims[-1].owner == claim.owner
             and self.sources[claim.owner].token == source.token
         )
+        return self if is_match else SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
+
+    def without_claims(self) -> SavedInstance:
+        """Return the part of this instance that outlasts its claims."""
+        record = self.record
+        return SavedInstance(InstanceRecord(overrides=record.overrides, revoked=record.revoked))
 
 
 @frozen
@@ -125,28 +138,42 @@ class SavedRegistrations:
     """See `InstanceRecord.down_reason`; by service ID."""
 
     def completed_by(self, instances: Mapping[str, SavedInstance]) -> dict[str, SavedInstance]:
-        """Return each service's record. Where `instances` disagree with this file, it counts."""
-        services = {service.id: service for service in self.services}
+        """Return each service's record, with the details that the file `claims` adds.
+
+        That file is not synced, so `instances` may be out of date. Where they disagree with these
+        registrations, the registrations win.
+        """
+        definitions = self._defining_claims()
         drained = set(self.drained)
-        accepted = set(self.accepted)
+        service_ids = dict.fromkeys([*definitions, *self.maintenance, *self.drained, *instances])
+        service_ids.pop("", None)  # the node's maintenance
         completed = {}
-        for key in dict.fromkeys([*services, *self.maintenance, *self.drained, *instances]):
-            instance = instances.get(key) or SavedInstance(InstanceRecord())
-            name = instance.record.overrides.service_name
-            overrides = Overrides(name, self.maintenance.get(key), key in drained)
-            if (service := services.get(key)) is None:
-                instance = SavedInstance(InstanceRecord(revoked=instance.record.revoked))
+        for service_id in service_ids:
+            instance = instances.get(service_id) or SavedInstance(InstanceRecord())
+            if service_id in definitions:
+                claim, source = definitions[service_id]
+                instance = instance.defined_by(claim, source)
             else:
-                overrides = evolve(overrides, service_name=service.name)
-                claim = unranked_claim(service, self.owners.get(key, PLAIN))
-                source = ClaimSource(self.tokens.get(key, ""), accepted=key in accepted)
-                if not instance.is_defined_by(claim, source):
-                    instance = SavedInstance(InstanceRecord((claim,)), {claim.owner: source})
-            reason = self.vacated.get(key, "")
-            record = evolve(instance.record, overrides=overrides, down_reason=reason)
-            completed[key] = evolve(instance, record=record)
-        completed.pop("", None)  # the node
+                instance = instance.without_claims()
+            overrides = Overrides(
+                service_name=instance.record.service_name,
+                maintenance=self.maintenance.get(service_id),
+                is_draining=service_id in drained,
+            )
+            down_reason = self.vacated.get(service_id, "")
+            record = evolve(instance.record, overrides=overrides, down_reason=down_reason)
+            completed[service_id] = evolve(instance, record=record)
         return completed
+
+    def _defining_claims(self) -> dict[str, tuple[Claim, ClaimSource]]:
+        """Return the claim that defines each service, with its source, by service ID."""
+        accepted = set(self.accepted)
+        definitions = {}
+        for service in self.services:
+            claim = unranked_claim(service, self.owners.get(service.id, PLAIN))
+            source = ClaimSource(self.tokens.get(service.id, ""), accepted=service.id in accepted)
+            definitions[service.id] = claim, source
+        return definitions
 
 
 @frozen
@@ -157,9 +184,12 @@ class SavedClaims:
 
 
 def unranked_claim(service: Service, owner: str) -> Claim:
-    """Return the claim of an owner that has named no rank. Its ID begins with its start time."""
-    digits = owner.partition("-")[0]
-    rank = int(digits[:20].ljust(20, "0")) if digits.isdecimal() else 0
+    """Return a claim for an owner that has given no rank.
+
+    A block's owner ID begins with its start time, which then serves as the rank.
+    """
+    start_time, _, _ = owner.partition("-")
+    rank = int(start_time[:RANK_DIGITS].ljust(RANK_DIGITS, "0")) if start_time.isdecimal() else 0
     return Claim(service, owner, rank, process_of(owner))
 
 
@@ -172,6 +202,13 @@ class CheckResult:
     output: str
     remaining: float
     """Seconds until the TTL ends; `inf` if none is running."""
+
+    def is_valid(self, *, since_saved: float, since_confirmed: float) -> bool:
+        """Return whether the result still counts. Both arguments are in seconds."""
+        has_ttl = self.remaining < inf
+        if has_ttl:  # it may have been renewed up to `SAVE_SECONDS` after it was saved
+            return since_saved - SAVE_SECONDS < self.remaining
+        return since_confirmed < RESULT_SECONDS
 
 
 @frozen
@@ -188,11 +225,11 @@ class RegistrationFiles:
     """The files of one agent."""
 
     def __init__(self, directory: Path, saved: SavedRegistrations) -> None:
+        self.path = directory / REGISTRATIONS
+        self._results_path = directory / RESULTS
+        self._claims_path = directory / CLAIMS
         self.saved = saved
         """The content of the registrations file."""
-        self.path = directory / REGISTRATIONS
-        self._results = directory / RESULTS
-        self._claims = directory / CLAIMS
         self._saved_claims: SavedClaims | None = None
 
     def save(self, saved: SavedRegistrations) -> None:
@@ -211,21 +248,22 @@ class RegistrationFiles:
 
     def save_instances(self, instances: Mapping[str, SavedInstance]) -> None:
         """Replace the records that complete the registrations; raise `OSError` if that fails."""
-        if (claims := SavedClaims(instances)) != self._saved_claims:
-            _replace_without_sync(self._claims, claims)
+        claims = SavedClaims(instances)
+        if claims != self._saved_claims:
+            _replace_without_sync(self._claims_path, claims)
             self._saved_claims = claims
 
     def load_instances(self) -> Mapping[str, SavedInstance]:
         """Return the saved records; none if the file is missing or corrupt."""
         try:
-            return _verify_and_decode(self._claims.read_bytes(), SavedClaims).instances
+            return _verify_and_decode(self._claims_path.read_bytes(), SavedClaims).instances
         except (OSError, ProtocolError):
             return {}
 
     def save_results(self, results: Mapping[str, CheckResult]) -> None:
         """Replace the results of checks, without a sync. A failure is only logged."""
         try:
-            _replace_without_sync(self._results, SavedResults(time(), tuple(results.items())))
+            _replace_without_sync(self._results_path, SavedResults(time(), tuple(results.items())))
         except OSError as error:
             text = "the results of checks cannot be saved: %(error)s"
             log_event(WARNING, "checks_not_saved", text, error=str(error))
@@ -233,22 +271,22 @@ class RegistrationFiles:
     def confirm_results(self) -> None:
         """Note that the saved results still hold. If that fails, they only expire sooner."""
         with suppress(OSError):
-            os.utime(self._results)
+            os.utime(self._results_path)
 
     def load_results(self) -> dict[str, CheckResult]:
         """Return the results that still count; none if the file is missing or corrupt."""
         try:
-            results = _verify_and_decode(self._results.read_bytes(), SavedResults)
-            stopped = time() - self._results.stat().st_mtime
+            results = _verify_and_decode(self._results_path.read_bytes(), SavedResults)
+            since_confirmed = time() - self._results_path.stat().st_mtime
         except (OSError, ProtocolError) as error:
-            text = "there are no results of checks from before: %(error)s"
+            text = "no saved check results were loaded: %(error)s"
             log_event(DEBUG, "checks_not_loaded", text, error=str(error))
             return {}
-        age = time() - results.saved - SAVE_SECONDS
+        since_saved = time() - results.saved
         return {
             check_id: result
             for check_id, result in results.checks
-            if (stopped < RESULT_SECONDS if result.remaining == inf else age < result.remaining)
+            if result.is_valid(since_saved=since_saved, since_confirmed=since_confirmed)
         }
 
 
@@ -281,6 +319,7 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
 
 
 def _replace_without_sync(path: Path, content: object) -> None:
+    """Replace a file atomically. The new content may not survive a power failure."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_suffix(".new")
     temporary.touch(0o600)

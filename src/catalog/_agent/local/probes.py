@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 Result: TypeAlias = tuple[Status, str]
 
-CAUSES_MAX = 8
+CAUSES_MAX: Final = 8
 """The number of chained exceptions that are searched for the system's reason."""
 TOO_MANY_REQUESTS: Final = 429
 """The one status that is a warning, as in Consul: the service runs, but is overloaded."""
@@ -48,6 +48,10 @@ SILENCE_SECONDS: Final = 1.0
 """The time to wait for an answer to a datagram. A missing answer is not an error."""
 SERVING: Final = 1
 """The status `SERVING` of gRPC's health protocol."""
+GRPC_NAME_BYTES_MAX: Final = 127
+"""A gRPC service name is truncated to this size, so that its length is a varint of one byte."""
+SCRIPT_STATUSES: Final = {0: Status.PASSING, 1: Status.WARNING}
+"""The status of a script check by exit status. Any other is critical."""
 
 
 class Clients:
@@ -64,7 +68,7 @@ class Clients:
         import httpx  # noqa: PLC0415 - an extra
 
         if (verify, http2) not in self._clients:
-            client = self._clients[verify, http2] = httpx.AsyncClient(
+            client = httpx.AsyncClient(
                 trust_env=False,  # the environment's proxies are not for local services
                 max_redirects=REDIRECTS_MAX,
                 timeout=None,  # noqa: S113 - the caller limits the time
@@ -75,6 +79,7 @@ class Clients:
                 event_hooks={"request": [_drop_custom_headers]},
             )
             client.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=()))
+            self._clients[verify, http2] = client
         return self._clients[verify, http2]
 
     @asynccontextmanager
@@ -94,7 +99,8 @@ async def _drop_custom_headers(request: httpx.Request) -> None:
         return
     target = request.url
     original = request.url.join(check.url)
-    if target.netloc != original.netloc or target.scheme not in (original.scheme, "https"):
+    is_downgrade = target.scheme not in (original.scheme, "https")
+    if target.netloc != original.netloc or is_downgrade:
         for name in dict(check.headers):
             if name.lower() not in ("host", "content-length"):  # httpx has corrected these
                 request.headers.pop(name, None)
@@ -127,7 +133,8 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
     output = f"{target}: {code} {response.reason_phrase}: {text}"
     if code == TOO_MANY_REQUESTS:
         return Status.WARNING, output
-    return (Status.PASSING if 200 <= code < 300 else Status.CRITICAL), output
+    status = Status.PASSING if response.is_success else Status.CRITICAL
+    return status, output
 
 
 async def _read_body_prefix(response: Any) -> bytes:
@@ -152,25 +159,41 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
     except ImportError:
         await trio.lowlevel.checkpoint()
         return Status.CRITICAL, "gRPC checks need httpx and h2: pip install 'quorumkit[checks]'"
-    name = service.encode()[:127]
-    message = b"\x0a" + bytes([len(name)]) + name if name else b""
+    scheme = "https" if check.tls else "http"
     try:
         async with client.stream(
             "POST",
-            f"{'https' if check.tls else 'http'}://{address}/grpc.health.v1.Health/Check",
+            f"{scheme}://{address}/grpc.health.v1.Health/Check",
             headers={"content-type": "application/grpc", "te": "trailers"},
-            content=b"\0" + len(message).to_bytes(4, "big") + message,
+            content=_encode_grpc_request(service),
             extensions={"sni_hostname": check.tls_server_name or None},
         ) as response:
             body = await _read_body_prefix(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
         return Status.CRITICAL, f"{target}: {_describe_error(error)}"
-    # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
-    if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
-        state = body[6]
-        return (Status.PASSING if state == SERVING else Status.CRITICAL), f"{target}: state {state}"
-    said = response.headers.get("grpc-message") or response.headers.get("grpc-status")
-    return Status.CRITICAL, f"{target}: no state; {said or f'HTTP {response.status_code}'}"
+    state = _decode_grpc_state(body) if response.status_code == 200 else None
+    if state is None:
+        reason = response.headers.get("grpc-message") or response.headers.get("grpc-status")
+        return Status.CRITICAL, f"{target}: no state; {reason or f'HTTP {response.status_code}'}"
+    status = Status.PASSING if state == SERVING else Status.CRITICAL
+    return status, f"{target}: state {state}"
+
+
+def _encode_grpc_request(service: str) -> bytes:
+    """Return a `HealthCheckRequest` in a gRPC frame. Its field 1 is the name of the service."""
+    name = service.encode()[:GRPC_NAME_BYTES_MAX]
+    message = b"\x0a" + bytes([len(name)]) + name if name else b""
+    return b"\0" + len(message).to_bytes(4, "big") + message
+
+
+def _decode_grpc_state(frame: bytes) -> int | None:
+    """Return the state in a `HealthCheckResponse`, or `None` if the frame has none."""
+    match list(frame):
+        # No compression, the length in four bytes, and the tag of field 1, which is a varint.
+        case [0, _, _, _, _, 0x08, state, *_]:
+            return state
+        case _:
+            return None
 
 
 async def connect(address: str) -> Result:
@@ -198,10 +221,10 @@ async def datagram(address: str, seconds: float) -> Result:
     """Send an empty datagram: critical if the host answers that the port is closed."""
     try:
         host, port = parse_address(address)
-        found = await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_DGRAM)
-        family, kind, protocol, _, where = found[0]
+        candidates = await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_DGRAM)
+        family, kind, protocol, _, socket_address = candidates[0]
         with trio.socket.socket(family, kind, protocol) as socket:
-            await socket.connect(where)
+            await socket.connect(socket_address)
             await socket.send(b"")
             with trio.move_on_after(min(SILENCE_SECONDS, seconds)):
                 await socket.recv(1)
@@ -239,16 +262,16 @@ async def script(args: tuple[str, ...]) -> Result:
                 nursery.cancel_scope.cancel()
             _read_rest(stdout.fileno(), output)
     finally:
-        if code is None:
+        if code is None:  # the probe was cancelled
             end_process_group(process.pid, force=True)
             with trio.CancelScope(shield=True):
                 await process.wait()
-    status = {0: Status.PASSING, 1: Status.WARNING}.get(code, Status.CRITICAL)
+    status = SCRIPT_STATUSES.get(code, Status.CRITICAL)
     return status, output.decode(errors="replace")
 
 
 async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
-    """Append the beginning of a stream to `output`, and read the rest of it."""
+    """Append the beginning of a stream to `output`, and discard the rest."""
     async for chunk in stream:
         output += chunk[: OUTPUT_CHARS_MAX - len(output)]
 
@@ -256,7 +279,10 @@ async def _read(stream: trio.abc.ReceiveStream, output: bytearray) -> None:
 def _read_rest(descriptor: int, output: bytearray) -> None:
     """Append what a program wrote just before it ended, without waiting for more."""
     with suppress(BlockingIOError):
-        while len(output) < OUTPUT_CHARS_MAX and (chunk := os.read(descriptor, OUTPUT_CHARS_MAX)):
+        while len(output) < OUTPUT_CHARS_MAX:
+            chunk = os.read(descriptor, OUTPUT_CHARS_MAX)
+            if not chunk:
+                break
             output += chunk[: OUTPUT_CHARS_MAX - len(output)]
 
 

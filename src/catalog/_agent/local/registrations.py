@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from logging import ERROR
 from math import inf
+from typing import Final
 
 from attrs import Factory, define, evolve, frozen
 
@@ -52,12 +53,13 @@ from catalog._registry.services.values import (
     maintenance_check,
 )
 from catalog.errors import NotRegistered
+from quorumkit._bounded import BoundedDict
 
-NODE = ""
-"""The key of the node itself among the services."""
-SERVICE_DOWN = "_service_vacated:"
+NODE: Final = ""
+"""The key of the node's own registration. The key of any other is its service's ID."""
+SERVICE_DOWN: Final = "_service_vacated:"
 """The prefix of the critical check of a service that is down."""
-ABSENT_MAX = 1024
+ABSENT_MAX: Final = 1024
 """How many absent services keep their record; the oldest is evicted."""
 
 
@@ -79,8 +81,9 @@ class LocalCheck:
             return None
         if caller.may(Need(resource, WRITE, name)):
             return self
-        definition = self.definition and public_check(self.definition)
-        return LocalCheck(self.state, definition, service and service.without_credentials())
+        definition = public_check(self.definition) if self.definition else None
+        public_service = service.without_credentials() if service else None
+        return LocalCheck(self.state, definition, public_service)
 
 
 @define
@@ -88,7 +91,7 @@ class Registration:
     """A service of this agent with its checks, or the node with its own."""
 
     record: InstanceRecord = Factory(InstanceRecord)
-    """It has no claims for the node."""
+    """The claims and overrides. The node's record has no claims."""
     sources: dict[str, ClaimSource] = Factory(lambda: {PLAIN: ClaimSource()})
     """The source of each claim, by its owner."""
     service: Service | None = None
@@ -98,7 +101,7 @@ class Registration:
     separate: dict[str, None] = Factory(dict)
     """IDs of the checks that are not part of the service's definition."""
     marks: list[CheckState] = Factory(list)
-    """The critical checks that nothing runs."""
+    """The critical checks that stand for maintenance, or for a service that is down."""
     retagged: bool = False
     """True until the catalog has the service's own tags, in place of those that others wrote."""
 
@@ -118,7 +121,7 @@ class Registration:
         return self.source.token
 
     def accept(self) -> None:
-        """Note that the catalog has the service as it is here."""
+        """Note that the catalog has accepted the current definition."""
         self.sources[self.owner] = evolve(self.source, accepted=True)
         self.retagged = False
 
@@ -143,25 +146,28 @@ class LocalState:
         serverless: bool = False,
     ) -> None:
         self.node: Node = node
-        self._serverless = serverless
-        self.registrations: dict[str, Registration] = {NODE: Registration()}
-        """The registrations by service ID; see `NODE`."""
-        self.changed: dict[str, None] = {}
-        """Keys of the registrations to write to the servers. `AntiEntropy` drains them."""
         self._on_change = on_change
         """Called with the key of a registration that has changed."""
-        self.redefined: dict[str, None] = {}
-        """IDs of checks that were added, removed or redefined; the reader removes them. TTL
-        checks are left out, because the agent does not run them."""
-        self.has_new_results: bool = False
-        """True if a status has changed or a TTL was renewed; the reader resets it."""
-        self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
-        """The registration of each check, by check ID."""
+        self._serverless = serverless
+
+        self.registrations: dict[str, Registration] = {NODE: Registration()}
+        """The registrations by service ID; see `NODE`."""
+        self._absent = BoundedDict[str, InstanceRecord](ABSENT_MAX)
+        """The records of the services that nobody has a claim on, by ID."""
+        self._check_keys: dict[str, str] = {GOSSIP_CHECK: NODE}
+        """The key of each check's registration, by check ID."""
         self._deadlines = Deadlines(self._deadline_of)
         self._saved_results: dict[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
-        self._absent: dict[str, InstanceRecord] = {}
-        """The records of the services that nobody has a claim on, by ID."""
+
+        # Changes that other components consume.
+        self.changed: dict[str, None] = {}
+        """Keys of the registrations to write to the servers. `AntiEntropy` drains them."""
+        self.redefined: dict[str, None] = {}
+        """IDs of checks that were added, removed or redefined. `Registrar.wait_checks` drains them.
+        TTL checks are left out, because the agent does not run them."""
+        self.has_new_results: bool = False
+        """True if a status has changed or a TTL was renewed. `Saver` resets it."""
 
     # Reading.
 
@@ -181,13 +187,13 @@ class LocalState:
 
     def service(self, service_id: str) -> Service | None:
         """Return a service, or `None`."""
-        found = self.registrations.get(service_id)
-        return None if found is None else found.service
+        registration = self.registrations.get(service_id)
+        return None if registration is None else registration.service
 
     def record(self, service_id: str) -> InstanceRecord:
         """Return what is known of a service, even of an absent one."""
-        if (found := self.registrations.get(service_id)) is not None:
-            return found.record
+        if (registration := self.registrations.get(service_id)) is not None:
+            return registration.record
         return self._absent.get(service_id) or InstanceRecord()
 
     def records(self) -> dict[str, InstanceRecord]:
@@ -196,40 +202,43 @@ class LocalState:
         return self._absent | present
 
     def in_raft(self, key: str) -> Registration | None:
-        """Return a registration if the servers are to store it."""
-        found = self.registrations.get(key)
-        return None if found and found.service and found.service.replication == GOSSIP else found
+        """Return a registration, unless it is missing or is replicated by gossip."""
+        service = self.service(key)
+        if service is not None and service.replication == GOSSIP:
+            return None
+        return self.registrations.get(key)
 
     def definition(self, check_id: str) -> Check | None:
         """Return the definition of a check; `None` if there is none with this ID."""
-        run = self.registrations[self.owner(check_id)].runs.get(check_id)
+        run = self.registrations[self.key_of_check(check_id)].runs.get(check_id)
         return None if run is None else run.check
 
-    def run(self, check_id: str) -> CheckRun:
+    def require_check(self, check_id: str) -> CheckRun:
         """Return a check; raise `NotRegistered` if there is none with this ID."""
-        run = self.registrations[self.owner(check_id)].runs.get(check_id)
+        run = self.registrations[self.key_of_check(check_id)].runs.get(check_id)
         if run is None:
             raise NotRegistered(f"no check {check_id!r} is registered with this agent")
         return run
 
-    def owner(self, check_id: str) -> str:
-        """Return the ID of the service that a check belongs to; `NODE` if to the node."""
-        return self._owners.get(check_id, NODE)
+    def key_of_check(self, check_id: str) -> str:
+        """Return the ID of a check's service; `NODE` for a node check, or an unknown one."""
+        return self._check_keys.get(check_id, NODE)
 
     def ttl_checks(self, service_id: str) -> list[str]:
         """Return the IDs of a service's TTL checks; raise `NotRegistered` without the service."""
         runs = self._require_registration(service_id).runs.items()
         return [check_id for check_id, run in runs if isinstance(run.check, TtlCheck)]
 
-    def entries(self) -> tuple[LocalCheck, ...]:
-        """Return all checks with their definitions, by ID."""
-        found = []
-        for entry in self.registrations.values():
-            found += [
-                LocalCheck(run.state, run.check, entry.service) for run in entry.runs.values()
+    def checks(self) -> tuple[LocalCheck, ...]:
+        """Return all checks with their definitions, sorted by ID."""
+        checks = []
+        for registration in self.registrations.values():
+            service = registration.service
+            checks += [
+                LocalCheck(run.state, run.check, service) for run in registration.runs.values()
             ]
-            found += [LocalCheck(mark, None, entry.service) for mark in entry.marks]
-        return tuple(sorted(found, key=lambda check: check.state.id))
+            checks += [LocalCheck(mark, None, service) for mark in registration.marks]
+        return tuple(sorted(checks, key=lambda check: check.state.id))
 
     def sharing_address(self, service: Service) -> list[str]:
         """Return the IDs of the services that have this service's address and port."""
@@ -238,10 +247,6 @@ class LocalState:
         return [key for key, other in services if place_of(other, self.node.address) == place]
 
     # Services.
-
-    def register(self, service: Service, *, now: float) -> None:
-        """Write the plain claim on a service, without a token; see `claim`."""
-        self.claim(Claim(service), ClaimSource(), is_repetition=False, now=now)
 
     def claim(self, claim: Claim, source: ClaimSource, *, is_repetition: bool, now: float) -> None:
         """Define or repeat a claim; see `InstanceRecord`.
@@ -253,29 +258,33 @@ class LocalState:
         """
         service = claim.service
         self._require_free_ids(service)
-        before = self.record(service.id)
-        record = before.repeat(claim) if is_repetition else before.define(claim)
-        known = self.registrations.setdefault(service.id, Registration())
+        former = self.record(service.id)
+        record = former.repeat(claim) if is_repetition else former.define(claim)
+        registration = self.registrations.setdefault(service.id, Registration())
         was_accepted = any(
-            other.service == service and known.sources[other.owner].accepted
-            for other in before.claims
+            other.service == service and registration.sources[other.owner].accepted
+            for other in former.claims
         )
-        known.sources[claim.owner] = evolve(source, accepted=was_accepted)
+        registration.sources[claim.owner] = evolve(source, accepted=was_accepted)
         self.update(service.id, record, now=now)
 
     def update(self, service_id: str, record: InstanceRecord, *, now: float) -> None:
         """Store a service's next record, and run the checks of its definition."""
         if record.service is not None:
-            known = self.registrations[service_id]
-            self._follow_definition(known, record, now=now)
+            self._follow_definition(self.registrations[service_id], record, now=now)
         self._store(service_id, record)
 
-    def roll_back(self, service_id: str, before: Registration, *, now: float) -> None:
-        """Undo a claim. `before` has the earlier record and a copy of its sources."""
-        known = self.registrations[service_id]
-        known.sources |= before.sources
-        self.update(service_id, before.record, now=now)
-        known.retagged = before.retagged
+    def copy_of(self, service_id: str) -> Registration:
+        """Return a copy of a service's registration for `roll_back`, even if it is absent."""
+        registration = self.registrations.get(service_id) or Registration(self.record(service_id))
+        return evolve(registration, sources=dict(registration.sources))
+
+    def roll_back(self, service_id: str, former: Registration, *, now: float) -> None:
+        """Undo a claim. `former` is the result of `copy_of` from before the claim."""
+        registration = self.registrations[service_id]
+        registration.sources |= former.sources
+        self.update(service_id, former.record, now=now)
+        registration.retagged = former.retagged
 
     def deregister(self, service_id: str) -> None:
         """Remove a service with all its checks; raise `NotRegistered` if it is unknown."""
@@ -286,7 +295,7 @@ class LocalState:
         self._store(service_id, self._require_known(service_id).drain(terminating=terminating))
 
     def maintain(self, service_id: str, reason: str | None) -> None:
-        """Start the maintenance of a service or of the node; `None`: end it.
+        """Start the maintenance of a service or of the node, or end it if `reason` is `None`.
 
         Raises:
             NotRegistered: the service is unknown.
@@ -312,53 +321,59 @@ class LocalState:
         """
         if not check.id:
             raise ValueError("a check that is registered separately needs an ID")
-        found = self._require_registration(service_id) if service_id else self.registrations[NODE]
+        registration = (
+            self.registrations[NODE]
+            if service_id == NODE
+            else self._require_registration(service_id)
+        )
         self._require_free_check_id(check.id, service_id)
-        self._remove_from_definition(found, check.id)
-        found.separate[check.id] = None
-        self._start_check(service_id, found.record.service_name, check.id, check, now=now)
+        self._remove_from_definition(registration, check.id)
+        registration.separate[check.id] = None
+        self._start_check(service_id, registration.record.service_name, check.id, check, now=now)
         self._mark_changed(service_id)
 
     def health_of(self, service_id: str) -> str:
         """Return "maintenance", or else the worst status of a service's and the node's checks."""
-        both = self.registrations[NODE], self._require_registration(service_id)
-        if any(entry.record.overrides.maintenance is not None for entry in both):
+        node_and_service = self.registrations[NODE], self._require_registration(service_id)
+        if any(entry.record.overrides.maintenance is not None for entry in node_and_service):
             return "maintenance"
-        return worst(state.status for entry in both for state in entry.states.values()).value
+        return worst(
+            state.status for entry in node_and_service for state in entry.states.values()
+        ).value
 
     def deregister_check(self, check_id: str) -> str:
-        """Remove a check, or end the maintenance with this ID; return the key of its owner.
+        """Remove a check, or end the maintenance with this ID; return its registration's key.
 
         Raises:
             NotRegistered: there is no such check.
 
         """
-        key = self.owner(check_id)
-        found = self.registrations[key]
-        if any(mark.id == check_id and mark.kind == "maintenance" for mark in found.marks):
+        key = self.key_of_check(check_id)
+        registration = self.registrations[key]
+        if any(mark.id == check_id and mark.kind == "maintenance" for mark in registration.marks):
             self.maintain(key, None)
         else:
-            self.run(check_id)
-            self._remove_from_definition(found, check_id)
-            found.separate.pop(check_id, None)
-            self._remove_run(found, check_id)
+            self.require_check(check_id)
+            self._remove_from_definition(registration, check_id)
+            registration.separate.pop(check_id, None)
+            self._remove_run(registration, check_id)
         self._mark_changed(key)
         return key
 
     def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
-        """Take the result of a check; return whether its status changed.
+        """Record the result of a check; return whether the catalog must learn of it at once.
 
         Raises:
             NotRegistered: there is no such check.
 
         """
-        run = self.run(check_id)
-        changed = run.observe(status, output, now=now)
-        if changed or run.expires_at < inf:
+        run = self.require_check(check_id)
+        is_news = run.observe(status, output, now=now)
+        if is_news or run.is_ttl_running:
             self.has_new_results = True
-        if changed:
+        if is_news:
             self._status_changed(check_id)
-        return changed
+        return is_news
 
     # Time.
 
@@ -371,53 +386,64 @@ class LocalState:
         """Mark expired TTL checks critical, and remove services that were critical for too long.
 
         Returns:
-            The IDs of the affected checks, and the IDs of the affected services.
+            The IDs of the expired checks that still exist, and the IDs of the removed services.
 
         """
         expired = []
         removed = []
         for check_id in self._deadlines.due(now=now):
-            if (key := self._owners.get(check_id)) is None:
+            if (key := self._check_keys.get(check_id)) is None:
                 continue  # another check has just removed its service
             run = self.registrations[key].runs[check_id]
             if run.expire(now=now):
                 self._status_changed(check_id)
                 expired.append(check_id)
-            elif key != NODE:
+            elif key != NODE:  # so the deadline was that of `deregister_critical_after`
                 self._store(key, self.record(key).abandon())
                 removed.append(key)
-        return [check_id for check_id in expired if check_id in self._owners], removed
+        return [check_id for check_id in expired if check_id in self._check_keys], removed
 
     # Persistence.
 
     def saved(self) -> SavedRegistrations:
         """Return the registrations that the agent restores after a restart."""
-        saved = {key: it for key, it in sorted(self.registrations.items()) if it.source.save}
+        saved = {
+            key: entry for key, entry in sorted(self.registrations.items()) if entry.source.save
+        }
+        with_token = {key: entry for key, entry in saved.items() if entry.token}
         records = self.records() | {NODE: self.record(NODE)}
-        reasons = {key: record.overrides.maintenance for key, record in records.items()}
         return SavedRegistrations(
-            self.node.name,
-            tuple(entry.service for entry in saved.values() if entry.service),
-            tuple(
+            node=self.node.name,
+            services=tuple(entry.service for entry in saved.values() if entry.service),
+            checks=tuple(
                 SavedCheck(entry.runs[check_id].check, key)
                 for key, entry in saved.items()
                 for check_id in sorted(entry.separate)
             ),
-            {key: reason for key, reason in reasons.items() if reason is not None},
-            {key: entry.owner for key, entry in saved.items() if entry.owner},
-            tuple(sorted(self.registrations.keys() - saved.keys())),
-            {key: entry.token for key, entry in saved.items() if entry.token},
-            tuple(key for key, entry in saved.items() if entry.token and entry.source.accepted),
-            tuple(key for key, record in records.items() if record.overrides.is_draining),
-            {key: it.record.down_reason for key, it in saved.items() if it.record.down_reason},
+            maintenance={
+                key: record.overrides.maintenance
+                for key, record in records.items()
+                if record.overrides.maintenance is not None
+            },
+            owners={key: entry.owner for key, entry in saved.items() if entry.owner != PLAIN},
+            others=tuple(sorted(self.registrations.keys() - saved.keys())),
+            tokens={key: entry.token for key, entry in with_token.items()},
+            accepted=tuple(key for key, entry in with_token.items() if entry.source.accepted),
+            drained=tuple(key for key, record in records.items() if record.overrides.is_draining),
+            vacated={
+                key: entry.record.down_reason
+                for key, entry in saved.items()
+                if entry.record.down_reason
+            },
         )
 
     def saved_instances(self) -> dict[str, SavedInstance]:
-        """Return the records of which `saved` tells only a part."""
+        """Return the records that `saved` cannot fully describe, for the file `claims`."""
         instances = {key: SavedInstance(record) for key, record in self._absent.items()}
         for key, entry in self.registrations.items():
             record = entry.record
-            if any(claim.is_block or claim.process for claim in record.claims) or record.revoked:
+            has_process = any(claim.is_block or claim.process for claim in record.claims)
+            if has_process or record.revoked:
                 instances[key] = SavedInstance.of(record, entry.sources)
         return instances
 
@@ -429,14 +455,14 @@ class LocalState:
         *,
         now: float,
     ) -> None:
-        """Register again everything that was kept, with the last results of checks.
+        """Restore the saved registrations, with the last results of their checks.
 
-        Call `forget_results` later: the results are also for services that others register again.
+        Call `forget_results` later: until then, services that register again inherit their results.
         """
         self._saved_results = dict(results)
         for key, instance in saved.completed_by(instances).items():
             if (service := instance.record.service) is None:
-                # That is no change to write: the agent's own process may register it again soon.
+                # Do not mark it as changed: the agent's own process may register it again soon.
                 self._remember_absent(key, instance.record)
                 continue
             with _logged_errors(key):
@@ -476,18 +502,20 @@ class LocalState:
         self._on_change(key)
 
     def _store(self, service_id: str, record: InstanceRecord) -> None:
-        """Show a service's next record. Its checks must be those of its definition already."""
+        """Store a service's next record. Use `update` if its definition has other checks."""
         self._absent.pop(service_id, None)
         if record.service is None:
             self._remove_registration(service_id)
             self._remember_absent(service_id, record)
         else:
-            known = self.registrations[service_id]
-            known.retagged |= known.service is not None and resets_tags(known.record, record)
-            known.record = record
-            known.service = record.service
-            known.sources = {claim.owner: known.sources[claim.owner] for claim in record.claims}
-            self._set_marks(service_id, known)
+            registration = self.registrations[service_id]
+            if registration.service is not None and resets_tags(registration.record, record):
+                registration.retagged = True
+            registration.record = record
+            registration.service = record.service
+            sources = registration.sources
+            registration.sources = {claim.owner: sources[claim.owner] for claim in record.claims}
+            self._set_marks(service_id, registration)
         self._mark_changed(service_id)
 
     def _remove_registration(self, service_id: str) -> None:
@@ -495,18 +523,18 @@ class LocalState:
             for check_id in list(removed.runs):
                 self._remove_run(removed, check_id)
             for mark in removed.marks:
-                del self._owners[mark.id]
+                del self._check_keys[mark.id]
 
     def _remember_absent(self, service_id: str, record: InstanceRecord) -> None:
+        """Keep an absent service's record if it would affect the service's next registration."""
         has_revoked_blocks = any(owner != PLAIN for owner in record.revoked)
         if record.overrides or has_revoked_blocks:
-            self._absent[service_id] = record
-            if len(self._absent) > ABSENT_MAX:
-                del self._absent[next(iter(self._absent))]
+            self._absent.put(service_id, record)
 
     def _set_marks(self, key: str, registration: Registration) -> None:
+        """Derive a registration's `marks` from its record."""
         for mark in registration.marks:
-            del self._owners[mark.id]
+            del self._check_keys[mark.id]
         record = registration.record
         marks = []
         if record.overrides.maintenance is not None:
@@ -514,44 +542,48 @@ class LocalState:
         if reason := record.down_reason:
             marks.append(CheckState(SERVICE_DOWN + key, Status.CRITICAL, reason, "Service Process"))
         registration.marks = marks
-        self._owners.update((mark.id, key) for mark in marks)
+        self._check_keys.update((mark.id, key) for mark in marks)
 
     def _follow_definition(
-        self, known: Registration, record: InstanceRecord, *, now: float
+        self, registration: Registration, record: InstanceRecord, *, now: float
     ) -> None:
         """Run the checks of the next record. They keep their status until the provider changes."""
         service = record.claims[-1].service
         checks = service.named_checks()
-        is_same_provider = known.record.generation == record.generation
-        for check_id in list(known.runs):
+        is_same_provider = registration.record.generation == record.generation
+        for check_id in list(registration.runs):
             is_kept = is_same_provider and check_id in checks
-            if not is_kept and check_id not in known.separate:
-                self._remove_run(known, check_id)
+            if not is_kept and check_id not in registration.separate:
+                self._remove_run(registration, check_id)
         for check_id, check in checks.items():
             # While a newer claim defined the service, another service may have taken the ID.
-            if self._owners.get(check_id, service.id) == service.id:
-                known.separate.pop(check_id, None)
+            is_id_free = self._check_keys.get(check_id, service.id) == service.id
+            if is_id_free:
+                registration.separate.pop(check_id, None)
                 self._start_check(service.id, service.name, check_id, check, now=now)
 
-    def _start_check(self, key: str, name: str, check_id: str, check: Check, *, now: float) -> None:
-        registration = self.registrations[key]
-        known = registration.runs.get(check_id)
-        if known is not None:
-            self._mark_redefined(known.check, check_id)
-            known.redefine(check, service=name)
+    def _start_check(
+        self, key: str, service_name: str, check_id: str, check: Check, *, now: float
+    ) -> None:
+        """Add a check, or redefine the one with this ID, which keeps its status."""
+        runs = self.registrations[key].runs
+        if (run := runs.get(check_id)) is not None:
+            self._mark_redefined(run.check, check_id)
+            run.redefine(check, service=service_name)
         else:
-            run = CheckRun.begin(check_id, check, now=now, service=name)
-            last = self._saved_results.pop(check_id, None)
-            if last is not None and last.kind == check.KIND:
-                run.resume(last.status, last.output, now=now)
-            registration.runs[check_id] = run
-            self._owners[check_id] = key
+            run = CheckRun.begin(check_id, check, now=now, service=service_name)
+            saved = self._saved_results.pop(check_id, None)
+            if saved is not None and saved.kind == check.KIND:
+                run.resume(saved.status, saved.output, now=now)
+            runs[check_id] = run
+            self._check_keys[check_id] = key
         self._mark_redefined(check, check_id)
         self._deadlines.add(check_id)
 
     def _remove_run(self, registration: Registration, check_id: str) -> None:
-        self._mark_redefined(registration.runs.pop(check_id).check, check_id)
-        del self._owners[check_id]
+        run = registration.runs.pop(check_id)
+        self._mark_redefined(run.check, check_id)
+        del self._check_keys[check_id]
 
     def _mark_redefined(self, check: Check, check_id: str) -> None:
         if not isinstance(check, TtlCheck):
@@ -560,11 +592,8 @@ class LocalState:
     def _remove_from_definition(self, registration: Registration, check_id: str) -> None:
         """Take a check out of its service's definition; the others keep their IDs."""
         service = registration.service
-        if (
-            service is None
-            or check_id in registration.separate
-            or check_id not in registration.runs
-        ):
+        is_in_definition = check_id in registration.runs and check_id not in registration.separate
+        if service is None or not is_in_definition:
             return
         named_checks = service.named_checks().items()
         rest = tuple(evolve(check, id=name) for name, check in named_checks if name != check_id)
@@ -572,12 +601,13 @@ class LocalState:
         self._store(service.id, registration.record.amend(amended))
 
     def _status_changed(self, check_id: str) -> None:
-        self._mark_changed(self._owners[check_id])
+        self._mark_changed(self._check_keys[check_id])
         self._deadlines.add(check_id)
 
     def _deadline_of(self, check_id: str) -> float:
-        key = self._owners.get(check_id)
-        run = None if key is None else self.registrations[key].runs.get(check_id)
+        """Return the time at which a check expires or removes its service; `inf` if never."""
+        key = self.key_of_check(check_id)
+        run = self.registrations[key].runs.get(check_id)
         if run is None:
             return inf
         return run.expires_at if key == NODE else min(run.expires_at, run.removes_at)
@@ -589,9 +619,9 @@ class LocalState:
             self._require_free_check_id(check_id, service.id)
 
     def _require_free_check_id(self, check_id: str, key: str) -> None:
-        owner = self._owners.get(check_id, key)
-        if owner != key:
-            owner_text = f"service {owner!r}" if owner else "the node"
+        other_key = self._check_keys.get(check_id, key)
+        if other_key != key:
+            owner_text = "the node" if other_key == NODE else f"service {other_key!r}"
             raise ValueError(f"check {check_id!r} belongs to {owner_text}: choose another check ID")
         reserved = (SERVICE_MAINTENANCE, NODE_MAINTENANCE, SERVICE_DOWN)
         if check_id == GOSSIP_CHECK or check_id.startswith(reserved):
@@ -604,6 +634,7 @@ class LocalState:
         return registration
 
     def _require_known(self, service_id: str) -> InstanceRecord:
+        """Return the record of a service that is registered, or is absent but has overrides."""
         record = self.record(service_id)
         if service_id == NODE or not record.is_known:
             raise _not_registered(service_id)

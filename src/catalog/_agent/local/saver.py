@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from math import inf
 
 import trio
 
@@ -16,33 +15,40 @@ class Saver:
     """Saves one `LocalState`; without `files` it does nothing."""
 
     def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
-        self.local = local
-        self.files = files
-        self._version = self._saved_version = 0
-        """The versions of the registrations in memory and on disk."""
+        self._local = local
+        self._files = files
+        self._is_stopped = False
+        self._version = 0
+        """Counts the changes of the registrations."""
+        self._saved_version = 0
+        """The version that is on disk."""
         self._save_lock = trio.Lock()
 
     def note_change(self) -> None:
         """Note that the registrations differ from the saved ones."""
         self._version += 1
 
+    def stop(self) -> None:
+        """Leave the saved registrations as they are, whatever changes from now on."""
+        self._is_stopped = True
+
     async def save(self) -> None:
-        """Return when the registrations are on the agent's disk as they are now.
+        """Return when the current registrations are on the agent's disk.
 
         Raises:
             QuorumError: they cannot be written; they are written with the next change.
 
         """
-        files = self.files
-        wanted = self._version
-        if files is None:
+        files = self._files
+        if files is None or self._is_stopped:
             return
+        required_version = self._version
         async with self._save_lock:
-            if self._saved_version >= wanted:
-                return
+            if self._saved_version >= required_version:
+                return  # another caller's write has included the change
             version = self._version
-            saved = self.local.saved()
-            instances = self.local.saved_instances()
+            saved = self._local.saved()
+            instances = self._local.saved_instances()
 
             def write() -> None:
                 files.save_instances(instances)
@@ -60,22 +66,24 @@ class Saver:
 
     async def run(self) -> None:
         """Save the results of checks, and changes that nobody waits for, until cancelled."""
-        local = self.local
-        files = self.files
-        confirmed = -inf
+        local = self._local
+        files = self._files
+        if files is None:
+            return
+        confirm_at = trio.current_time()
         try:
-            while files is not None:
+            while True:
                 with suppress(QuorumError):  # the next request that changes something reports it
                     await self.save()
                 await trio.sleep(SAVE_SECONDS)
                 now = trio.current_time()
                 if local.has_new_results:
                     local.has_new_results = False
-                    confirmed = now
+                    confirm_at = now + CONFIRM_SECONDS
                     await trio.to_thread.run_sync(files.save_results, local.results(now=now))
-                elif now >= confirmed + CONFIRM_SECONDS and local.has_checks:
-                    confirmed = now
+                elif now >= confirm_at and local.has_checks:
+                    confirm_at = now + CONFIRM_SECONDS
                     await trio.to_thread.run_sync(files.confirm_results)
         finally:
-            if self.files is not None:
-                self.files.save_results(self.local.results(now=trio.current_time()))
+            if not self._is_stopped:
+                files.save_results(local.results(now=trio.current_time()))

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from math import ceil, log2
 from typing import TYPE_CHECKING, Final
 
+from quorumkit._tasks.backoff import pauses
+
 if TYPE_CHECKING:
     from random import Random
 
@@ -19,44 +21,41 @@ FEW_AGENTS: Final = 128
 RETRY_SECONDS: Final = (0.5, 15.0)
 """The first and the longest pause after an error, with few agents."""
 SERVER_SECONDS: Final = 3.0
-"""The longest time until a comparison after a server has joined, with few agents."""
+"""The longest time until a full sync after a server has joined, with few agents."""
 OUTPUT_SECONDS: Final = 300.0
-"""The average time between two comparisons that include the outputs of checks."""
+"""The average time between two full syncs that include the outputs of checks."""
 
 
 def spread(agents: int) -> int:
-    """Return the factor by which this number of agents lengthens the times."""
+    """Return the factor by which this number of agents lengthens the intervals."""
     if agents <= FEW_AGENTS:
         return 1
     return ceil(log2(agents / FEW_AGENTS)) + 1
 
 
 class SyncInterval:
-    """Returns random times until the next comparison, in seconds."""
+    """Returns random times until the next full sync, in seconds."""
 
     def __init__(self, interval: float, random: Random, agents: Callable[[], int]) -> None:
-        self._count_agents = agents
-        """Returns the number of live agents."""
         self._interval = interval
         self._random = random
-        self._failures = 0
+        self._count_agents = agents
+        """Returns the number of live agents."""
+        self._retry_pauses = pauses(*RETRY_SECONDS, random)
 
     def next_full(self) -> float:
-        """Return the time until the next full comparison, after a success."""
-        self._failures = 0
+        """Return the time until the next full sync, after a success."""
+        self._retry_pauses = pauses(*RETRY_SECONDS, self._random)
         return self._interval * (1.0 + spread(self._count_agents()) * self._random.random())
 
     def next_outputs(self) -> float:
-        """Return the time until the next comparison that includes outputs."""
+        """Return the time until the next full sync that includes outputs."""
         return OUTPUT_SECONDS * self._random.uniform(0.5, 1.5)
 
     def next_attempt(self) -> float:
         """Return the time until the next attempt after an error; it grows each time."""
-        first, longest = RETRY_SECONDS
-        seconds = min(first * 2.0**self._failures, longest) * spread(self._count_agents())
-        self._failures = min(self._failures + 1, 10)
-        return seconds * self._random.uniform(0.5, 1.0)
+        return next(self._retry_pauses) * spread(self._count_agents())
 
     def after_server(self) -> float:
-        """Return the time until a full comparison after a server has joined."""
+        """Return the time until a full sync after a server has joined."""
         return SERVER_SECONDS * spread(self._count_agents()) * self._random.random()

@@ -35,10 +35,11 @@ class NodeWriter:
     def __init__(self, local: LocalState, servers: Callable[[], Servers]) -> None:
         self._local = local
         self._own_servers = servers
-        """Returns the servers with the token that the agent has at present."""
+        """Returns the servers with the agent's current token."""
         self._latest_tokens: dict[str, str] = {}
         """The token of the last call that changed each registration."""
         self._pending_registrations: Counter[str] = Counter()
+        """Counts the open `registering` blocks by key."""
 
     def remember_token(self, key: str, token: str) -> None:
         """Remember the token of a call that was permitted to change a registration."""
@@ -47,7 +48,7 @@ class NodeWriter:
 
     @contextmanager
     def registering(self, key: str) -> Iterator[None]:
-        """Write a registration only with its own token, so that the servers decide about it."""
+        """Within this block, try no other token for a registration, so that a denial is final."""
         self._pending_registrations[key] += 1
         try:
             yield
@@ -58,8 +59,8 @@ class NodeWriter:
 
     def servers(self, token: str = AGENT) -> Servers:
         """Return the servers for the holder of a token."""
-        own = self._own_servers()
-        return own.with_token(token) if token else own
+        servers = self._own_servers()
+        return servers.with_token(token) if token else servers
 
     async def read(self) -> Reply[NodeView | None]:
         """Read the node with the agent's token; if it is invalid, use another token."""
@@ -67,8 +68,7 @@ class NodeWriter:
         try:
             return await self.servers().read(Services.node, name)
         except TokenNotFound:
-            own = (registration.token for registration in self._local.registrations.values())
-            for token in dict.fromkeys(filter(None, (*self._latest_tokens.values(), *own))):
+            for token in self._known_tokens():
                 with suppress(TokenNotFound):
                     return await self.servers(token).read(Services.node, name)
             raise
@@ -79,9 +79,9 @@ class NodeWriter:
 
     async def write(self, key: str) -> int:
         """Write a registration's current state to the catalog, or remove it; return the index."""
-        known = self._local.in_raft(key)
+        registration = self._local.in_raft(key)
         try:
-            index = await self._write_as(known.token if known else AGENT, key)
+            index = await self._write_as(registration.token if registration else AGENT, key)
         except Denied as denial:
             if key in self._pending_registrations:
                 raise
@@ -90,7 +90,14 @@ class NodeWriter:
             self._latest_tokens.pop(key, None)
         return index
 
+    def _known_tokens(self) -> list[str]:
+        """Return the distinct tokens that have made or changed any registration."""
+        tokens = list(self._latest_tokens.values())
+        tokens += [registration.token for registration in self._local.registrations.values()]
+        return [token for token in dict.fromkeys(tokens) if token != AGENT]
+
     async def _write_as(self, token: str, key: str) -> int:
+        """Write a registration with one token. Register the node again if it is missing."""
         try:
             return await self._send(self.servers(token), key)
         except Refused as refusal:
@@ -101,22 +108,16 @@ class NodeWriter:
 
     async def _send(self, servers: Servers, key: str) -> int:
         node = self._local.node.name
-        known = self._local.in_raft(key)
-        if known is None:
+        registration = self._local.in_raft(key)
+        if registration is None:
             return await servers.do(Services.deregister_service, node, key)
-        service = known.service and known.service.without_credentials()
-        states = known.states
-        return await servers.do(
-            Services.sync, node, service, tuple(states.values()), retag=known.retagged
-        )
+        service = registration.service.without_credentials() if registration.service else None
+        states = tuple(registration.states.values())
+        return await servers.do(Services.sync, node, service, states, retag=registration.retagged)
 
     async def _retry_with_other_tokens(self, key: str, denial: Exception) -> int:
         """Try the other tokens for one registration; return the index, or raise `denial`."""
-        tokens = [self._latest_tokens[key]] if key in self._latest_tokens else []
-        if isinstance(denial, TokenNotFound):
-            tokens.append(AGENT)
-        known = self._local.registrations.get(key)
-        for token in () if known and known.token and not known.source.accepted else tokens:
+        for token in self._fallback_tokens(key, denial):
             with suppress(Denied):
                 return await self._write_as(token, key)
         if self._is_critical_or_terminating(key):
@@ -125,6 +126,18 @@ class NodeWriter:
                 text = "service %(service)r is out of use and has no valid token, so it is removed"
                 log_event(INFO, "service_abandoned", text, service=key)
         raise denial
+
+    def _fallback_tokens(self, key: str, denial: Exception) -> list[str]:
+        """Return the tokens to try, in order, after a registration's own token was denied."""
+        registration = self._local.registrations.get(key)
+        if registration and registration.token and not registration.source.accepted:
+            return []  # its token may never have been permitted to register it
+        tokens = []
+        if key in self._latest_tokens:
+            tokens.append(self._latest_tokens[key])
+        if isinstance(denial, TokenNotFound):
+            tokens.append(AGENT)
+        return tokens
 
     def _is_critical_or_terminating(self, key: str) -> bool:
         registration = self._local.registrations.get(key)

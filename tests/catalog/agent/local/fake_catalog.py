@@ -10,14 +10,16 @@ from typing import Any
 
 import trio
 
-from catalog import AgentConfig
+from catalog import AgentConfig, Service
 from catalog._agent.local.difference import catalog_state_of, difference
+from catalog._agent.local.persistence import ClaimSource
 from catalog._agent.local.registrar import Registrar
 from catalog._agent.local.registrations import LocalState
 from catalog._agent.local.writer import NodeWriter
 from catalog._cluster.agent_info import MemberHealth, Role
 from catalog._cluster.metadata import AgentMetadata, KnownAgent
 from catalog._cluster.rpc.identity import ClusterIdentity
+from catalog._registry.instance_rules import Claim
 from catalog._registry.services.part import Services
 from catalog.errors import Indeterminate, NoLeader, Overloaded
 from tests.catalog.stores import Store
@@ -128,3 +130,8 @@ def registrar_for(
     stub: Any = SimpleNamespace(restoring=None)
     servers: Any = catalog
     return Registrar(membership, lambda: servers, stub, stub, Random(1), may_register=stub)
+
+
+def register(local: LocalState, service: Service, *, now: float) -> None:
+    """Make the plain claim on a service, without a token."""
+    local.claim(Claim(service), ClaimSource(), is_repetition=False, now=now)

@@ -29,7 +29,7 @@ from catalog.limits import META_VALUE_CHARS_MAX
 from catalog.testing import open_cluster
 from quorum import Config
 from quorum.lowlevel import MemoryStorage
-from tests.catalog.agent.local.fake_catalog import Catalog, KnownAgents, registrar_for
+from tests.catalog.agent.local.fake_catalog import Catalog, KnownAgents, register, registrar_for
 
 
 @pytest.fixture
@@ -458,7 +458,7 @@ async def test_the_cost_of_a_report_is_independent_of_other_services(catalog, nu
     for size in (10, 1000):
         registrar = registrar_for(catalog)
         for number in range(size):
-            registrar.local.register(Service("web", f"w{number}", checks=[TtlCheck(60)]), now=0.0)
+            register(registrar.local, Service("web", f"w{number}", checks=[TtlCheck(60)]), now=0.0)
         await registrar.anti_entropy.write("")
         count = 0
 

@@ -9,7 +9,7 @@ from catalog._cluster.agent_info import Role
 from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import CheckState, Node, Service
-from tests.catalog.agent.local.fake_catalog import Catalog
+from tests.catalog.agent.local.fake_catalog import Catalog, register
 
 WEB = Service("web", checks=[TtlCheck(10, id="c")])
 
@@ -18,7 +18,7 @@ WEB = Service("web", checks=[TtlCheck(10, id="c")])
 def local() -> LocalState:
     """An agent with a service, a separately registered check of it, and a node check."""
     local = LocalState(Node("n1", "10.0.0.1"))
-    local.register(WEB, now=0.0)
+    register(local, WEB, now=0.0)
     local.register_check(TtlCheck(10, id="extra"), "web", now=0.0)
     local.register_check(TtlCheck(10, id="disk", status=Status.PASSING), "", now=0.0)
     return local
@@ -97,7 +97,7 @@ def test_tags_may_be_edited_in_the_catalog_if_the_service_says_so() -> None:
     """Everything else is still the agent's."""
     catalog = Catalog()
     local = LocalState(Node("n1", "10.0.0.1"))
-    local.register(Service("web", tags=["v1"], enable_tag_override=True), now=0.0)
+    register(local, Service("web", tags=["v1"], enable_tag_override=True), now=0.0)
     catalog.repair(local)
     edited = Service("web", port=1, tags=["v2"], enable_tag_override=True)
     catalog.store.do(Services.register_service, "n1", edited)

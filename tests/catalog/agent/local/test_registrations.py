@@ -15,7 +15,7 @@ from catalog._registry.services.checks import Status, TtlCheck
 from catalog._registry.services.part import Services
 from catalog._registry.services.values import ALIVE, Node, Service
 from catalog.errors import NotRegistered, Refused
-from tests.catalog.agent.local.fake_catalog import Catalog
+from tests.catalog.agent.local.fake_catalog import Catalog, register
 
 NODE = Node("n1", "10.0.0.1")
 WEB = Service("web", checks=[TtlCheck(10, id="c")])
@@ -25,7 +25,7 @@ WEB = Service("web", checks=[TtlCheck(10, id="c")])
 def local() -> LocalState:
     """An agent that runs "web", whose check passes."""
     local = LocalState(NODE)
-    local.register(WEB, now=0.0)
+    register(local, WEB, now=0.0)
     local.report("c", Status.PASSING, "fine", now=0.0)
     return local
 
@@ -83,11 +83,11 @@ def test_an_output_only_change_can_be_deferred(local: LocalState, synced: Catalo
 
 def test_services_may_swap_their_checks(local: LocalState, synced: Catalog) -> None:
     """Two services that exchange check ids do not stand in each other's way."""
-    local.register(Service("db", checks=[TtlCheck(10, id="d")]), now=0.0)
+    register(local, Service("db", checks=[TtlCheck(10, id="d")]), now=0.0)
     synced.repair(local)
     local.deregister("db")
-    local.register(Service("web", checks=[TtlCheck(10, id="d")]), now=0.0)
-    local.register(Service("db", checks=[TtlCheck(10, id="c")]), now=0.0)
+    register(local, Service("web", checks=[TtlCheck(10, id="d")]), now=0.0)
+    register(local, Service("db", checks=[TtlCheck(10, id="c")]), now=0.0)
     synced.repair(local)
 
     assert [] == synced.difference(local)
@@ -107,18 +107,18 @@ def test_a_service_is_registered_and_deregistered(local: LocalState) -> None:
 
 def test_registering_again_preserves_the_state_of_retained_checks(local: LocalState) -> None:
     """A service that is edited keeps the states of its checks; dropped checks are forgotten."""
-    local.register(Service("web", checks=[TtlCheck(1, id="d"), TtlCheck(20, id="c")]), now=1.0)
+    register(local, Service("web", checks=[TtlCheck(1, id="d"), TtlCheck(20, id="c")]), now=1.0)
     assert Status.PASSING is local.states["c"].status
     assert Status.CRITICAL is local.states["d"].status
 
-    local.register(Service("web"), now=2.0)
+    register(local, Service("web"), now=2.0)
     assert local.states == {}
 
 
 def test_a_check_id_is_used_once(local: LocalState) -> None:
     """Another service with the same check id is refused, and nothing changes."""
     with pytest.raises(ValueError, match="belongs to service 'web'"):
-        local.register(Service("db", checks=[TtlCheck(10, id="c")]), now=0.0)
+        register(local, Service("db", checks=[TtlCheck(10, id="c")]), now=0.0)
 
     assert list(local.services) == ["web"]
 
@@ -133,8 +133,8 @@ def test_unknown_services_and_checks_are_refused(local: LocalState) -> None:
 
 def test_the_deadline_covers_ttl_and_removal(local: LocalState) -> None:
     """The deadline is first the TTL, then the time of removal."""
-    local.register(
-        Service("web", checks=[TtlCheck(10, id="c", deregister_critical_after=60)]), now=0.0
+    register(
+        local, Service("web", checks=[TtlCheck(10, id="c", deregister_critical_after=60)]), now=0.0
     )
     assert local.deadline == 10.0
     assert local.expire(now=9.9) == ([], [])
@@ -170,7 +170,7 @@ def test_one_pass_brings_the_catalog_in_sync(
     catalog, local = Catalog(), LocalState(NODE)
     for service in ours:
         try:
-            local.register(service, now=0.0)
+            register(local, service, now=0.0)
         except ValueError:
             continue
     for check_id in results.keys() & local.states.keys():
@@ -197,13 +197,13 @@ def test_a_separate_check_is_removed_with_its_service(local: LocalState) -> None
     local.deregister("web")
 
     assert local.states == {}
-    assert local.entries() == ()
+    assert local.checks() == ()
 
 
 def test_a_separate_check_needs_a_unique_id_and_its_service(local: LocalState) -> None:
     """Nothing is registered otherwise."""
-    before = local.entries()
-    local.register(Service("db"), now=0.0)
+    before = local.checks()
+    register(local, Service("db"), now=0.0)
     with pytest.raises(ValueError, match="needs an ID"):
         local.register_check(TtlCheck(5), "", now=0.0)
     with pytest.raises(ValueError, match="belongs to service 'web'"):
@@ -211,18 +211,18 @@ def test_a_separate_check_needs_a_unique_id_and_its_service(local: LocalState) -
     with pytest.raises(NotRegistered, match="gone"):
         local.register_check(TtlCheck(5, id="x"), "gone", now=0.0)
 
-    assert before == local.entries()
+    assert before == local.checks()
 
 
 def test_a_check_can_be_removed_from_its_service(local: LocalState) -> None:
     """A separately registered check can also replace it, and stays with the service."""
     local.register_check(TtlCheck(7, id="c"), "web", now=0.0)
-    (entry,) = local.entries()
+    (entry,) = local.checks()
     assert (7.0, "web") == (entry.definition.ttl, entry.service.name)
     assert local.services["web"].checks == ()
 
     local.deregister_check("c")
-    assert local.entries() == ()
+    assert local.checks() == ()
     with pytest.raises(NotRegistered):
         local.deregister_check("c")
 
@@ -239,9 +239,9 @@ def test_a_critical_check_of_the_node_removes_nothing(local: LocalState) -> None
 def test_a_server_cannot_register_the_built_in_service() -> None:
     """The leader maintains that service. A client agent may use the name."""
     with pytest.raises(ValueError, match="the leader registers"):
-        LocalState(Node("n1", "10.0.0.1", role=Role.SERVER)).register(Service("consul"), now=0.0)
+        register(LocalState(Node("n1", "10.0.0.1", role=Role.SERVER)), Service("consul"), now=0.0)
     local = LocalState(NODE)
-    local.register(Service("consul"), now=0.0)
+    register(local, Service("consul"), now=0.0)
 
     assert ["consul"] == list(local.services)
 
@@ -249,7 +249,7 @@ def test_a_server_cannot_register_the_built_in_service() -> None:
 def test_two_checks_that_are_due_together_remove_their_service_once(local: LocalState) -> None:
     """The second check no longer exists when its turn comes."""
     checks = [TtlCheck(10, deregister_critical_after=5)] * 2
-    local.register(Service("db", checks=checks), now=0.0)
+    register(local, Service("db", checks=checks), now=0.0)
 
     assert ([], ["db"]) == local.expire(now=5.0)
 
@@ -257,6 +257,6 @@ def test_two_checks_that_are_due_together_remove_their_service_once(local: Local
 def test_a_check_of_a_removed_service_is_not_reported_as_expired(local: LocalState) -> None:
     """The caller looks up each expired check to log it."""
     checks = [TtlCheck(4, status=Status.PASSING), TtlCheck(10, deregister_critical_after=5)]
-    local.register(Service("db", checks=checks), now=0.0)
+    register(local, Service("db", checks=checks), now=0.0)
 
     assert ([], ["db"]) == local.expire(now=5.0)

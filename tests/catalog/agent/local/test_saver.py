@@ -14,6 +14,7 @@ from catalog._agent.local.persistence import RESULTS, RegistrationFiles, SavedRe
 from catalog._agent.local.registrations import LocalState
 from catalog._agent.local.saver import Saver
 from catalog._registry.services.values import Node
+from tests.catalog.agent.local.fake_catalog import register
 
 PROBE = HttpCheck("http://web/", id="c")
 
@@ -21,7 +22,7 @@ PROBE = HttpCheck("http://web/", id="c")
 def local_state(*checks) -> LocalState:
     """Return the state of an agent with one service."""
     local = LocalState(Node("n", "10.0.0.1"))
-    local.register(Service("web", checks=checks), now=0.0)
+    register(local, Service("web", checks=checks), now=0.0)
     return local
 
 
