@@ -41,25 +41,29 @@ class RecordPublisher:
         bytes_max: int,
         serverless: bool,
     ) -> None:
-        self.serverless = serverless
-        self._bytes_max = bytes_max
         self._local = local
         self._gossip = gossip
         self._view = view
+        self._bytes_max = bytes_max
+        self._serverless = serverless
         self._token_review = TokenReview(local, may_register, self._mark_all_dirty)
+
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
         self._sizes: dict[str, int] = {}
         """The bytes that each service counts towards the limit."""
         self._dirty_keys: dict[str, None] = {}
+        """The keys of the registrations whose records are out of date."""
         self._failed_keys: dict[str, None] = {}
-        """IDs of the services whose records did not fit."""
+        """The keys of the registrations whose records did not fit. Each flush retries them."""
         self._wakeup = trio.Event()
-        self._restored = view.restoring = trio.Event()
+        self._restored = trio.Event()
+        """Set once the saved services are published. Lookups wait for that."""
+        view.restoring = self._restored
 
     def admit(self, service: Service, token: str) -> Service:
-        """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
-        if not self.serverless and service.replication != GOSSIP:
+        """Return the definition to register; raise `ValueError` if it may not use gossip."""
+        if not self._uses_gossip(service):
             return service
         self._view.check_allowed(service.name)
         if len(service.id.encode()) > ID_BYTES_MAX:
@@ -83,9 +87,11 @@ class RecordPublisher:
         if name is not None:
             self._check_capacity(key)
         await self._flush()
-        if self.serverless or (name is not None and self._local.in_raft(key) is None):
-            return self._view.indexes.get(("service", name or ""), 0)
-        return None
+        if name is None:  # the node, or a service without a record
+            return 0 if self._serverless else None
+        if self._local.in_raft(key) is not None and not self._serverless:
+            return None  # it has just switched from gossip to Raft
+        return self._view.indexes.get(("service", name), 0)
 
     async def run(self) -> None:
         """Publish the results of checks, and other changes without a caller, until cancelled."""
@@ -110,7 +116,8 @@ class RecordPublisher:
         """Note that a registration has changed; `publish` or `run` then writes its record."""
         if (service := self._service(key)) is not None:
             self._names[key] = service.name
-        if key in self._names or (key == NODE and self._names):
+        needs_record = bool(self._names) if key == NODE else key in self._names
+        if needs_record:
             self._dirty_keys[key] = None
             self._wakeup.set()
 
@@ -121,7 +128,8 @@ class RecordPublisher:
     def _check_capacity(self, key: str) -> None:
         """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
         growth = self._size(key) - self._sizes.get(key, 0)
-        if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
+        total = sum(self._sizes.values()) + growth
+        if growth > 0 and total > self._bytes_max:
             raise ProtocolError(
                 f"service {key!r} is too large for gossip: this agent's services would take "
                 f"{total} bytes, and the limit is {self._bytes_max}; shorten or deregister some, "
@@ -132,73 +140,86 @@ class RecordPublisher:
         """Return the size of a service, without anything that changes while it runs."""
         if (service := self._service(key)) is None:
             return 0
-        size = (
-            OVERHEAD_BYTES
-            + len(key)
-            + len(Published(_without_defaults(service, terminating=False)).encode())
-        )
+        record = Published(_without_defaults(service, terminating=False)).encode()
+        size = OVERHEAD_BYTES + len(key) + len(record)
         for check_id, run in self._local.registrations[key].runs.items():
             size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
         return size
 
     async def _flush(self) -> None:
-        keys = self._dirty_keys | self._failed_keys
+        """Write the records that are out of date, and retry those that did not fit."""
+        pending = self._dirty_keys | self._failed_keys
+        if not pending:
+            return
+        failed_before = self._failed_keys
         self._dirty_keys = {}
-        failed = self._failed_keys
         self._failed_keys = {}
         try:
             # The checks of the node come first: without them an instance would look healthy.
-            for key in dict.fromkeys((NODE, *keys) if keys else ()):
-                if not await self._write(key):
-                    if key not in failed:
+            for key in dict.fromkeys((NODE, *pending)):
+                self._update_size(key)
+                fits = await self._try_write(key)
+                if not fits:
+                    if key not in failed_before:
                         text = "there is no room in gossip for %(key)r"
                         log_event(ERROR, "gossip_full", text, key=key or "the node's checks")
                     self._failed_keys[key] = None
                     await self._put(key, None)  # the old record may say that it is healthy
-                keys.pop(key, None)
+                pending.pop(key, None)
         finally:
-            if keys:  # the caller was cancelled
-                self._dirty_keys |= keys
+            if pending:  # the caller was cancelled
+                self._dirty_keys |= pending
                 self._wakeup.set()
 
-    async def _write(self, key: str) -> bool:
-        """Publish a record, without outputs and notes if necessary; false if it does not fit."""
-        if size := self._size(key):
-            self._sizes[key] = size
-        else:
+    def _update_size(self, key: str) -> None:
+        """Count a service towards the limit, or forget it if it no longer uses gossip."""
+        if self._service(key) is None:
             self._sizes.pop(key, None)
             self._names.pop(key, None)
-        for chars in (TEXT_CHARS_MAX, 0):
+        else:
+            self._sizes[key] = self._size(key)
+
+    async def _try_write(self, key: str) -> bool:
+        """Publish a record, without outputs and notes if necessary; false if it does not fit."""
+        for chars_max in (TEXT_CHARS_MAX, 0):
             with suppress(rumor.TooLarge):
-                await self._put(key, self._build_record(key, chars))
+                await self._put(key, self._build_record(key, chars_max))
                 return True
         return False
 
     async def _put(self, key: str, value: bytes | None) -> None:
+        """Publish a record if it has changed, or delete it with `None`. Then update the view."""
         me = self._gossip.name
+        record_key = PREFIX + key
         try:
-            if self._gossip.records(PREFIX + key, owner=me).get(me, {}).get(PREFIX + key) != value:
+            own_records = self._gossip.records(record_key, owner=me).get(me, {})
+            if own_records.get(record_key) != value:
                 with suppress(rumor.AgentClosed):  # it has left, and its records are gone
-                    await self._gossip.publish(PREFIX + key, value)
+                    await self._gossip.publish(record_key, value)
         finally:
             self._view.refresh(me)
 
-    def _service(self, key: str) -> Service | None:
-        service = self._local.service(key)
-        return service if service and (self.serverless or service.replication == GOSSIP) else None
+    def _uses_gossip(self, service: Service) -> bool:
+        return self._serverless or service.replication == GOSSIP
 
-    def _build_record(self, key: str, chars: int) -> bytes | None:
-        known = self._local.registrations
+    def _service(self, key: str) -> Service | None:
+        """Return a service if it is registered and uses gossip replication."""
+        service = self._local.service(key)
+        return service if service is not None and self._uses_gossip(service) else None
+
+    def _build_record(self, key: str, chars_max: int) -> bytes | None:
+        """Return a registration's record, or `None` if it must not have one."""
+        registrations = self._local.registrations
         if key == NODE:
-            states = _states(known[NODE], chars)
+            states = _truncated_states(registrations[NODE], chars_max)
             return Published(None, states).encode() if states else None
         if (service := self._service(key)) is None:
             return None
-        is_denied = (service.name, known[key].token) in self._token_review.denied
+        is_denied = (service.name, registrations[key].token) in self._token_review.denied
         if is_denied or not self._view.is_allowed(service.name):
             return None
         compact_service = _without_defaults(service, terminating=service.terminating)
-        return Published(compact_service, _states(known[key], chars)).encode()
+        return Published(compact_service, _truncated_states(registrations[key], chars_max)).encode()
 
 
 def _without_defaults(service: Service, *, terminating: bool) -> Service:
@@ -208,14 +229,17 @@ def _without_defaults(service: Service, *, terminating: bool) -> Service:
     )
 
 
-def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:
+def _truncated_states(registration: Registration, chars_max: int) -> tuple[CheckState, ...]:
     return tuple(
         evolve_unchecked(
-            state, output=_truncate(state.output, chars), notes=_truncate(state.notes, chars)
+            state,
+            output=_truncate(state.output, chars_max),
+            notes=_truncate(state.notes, chars_max),
         )
         for state in registration.states.values()
     )
 
 
-def _truncate(text: str, chars: int) -> str:
-    return text[:chars].encode(errors="replace").decode()
+def _truncate(text: str, chars_max: int) -> str:
+    """Truncate a string, and replace lone surrogates, which cannot be encoded."""
+    return text[:chars_max].encode(errors="replace").decode()

@@ -31,8 +31,11 @@ class Published:
         """Return the record. Defaults are left out, so that a usual one fits into a packet."""
         plain = _serializer().plain(self)
         defaults = _serializer().plain(_DEFAULTS)
-        service = plain["service"] and _non_default_fields(plain["service"], defaults["service"])
-        checks = [_non_default_fields(check, defaults["checks"][0]) for check in plain["checks"]]
+        service = plain["service"]
+        if service is not None:
+            service = _non_default_fields(service, defaults["service"])
+        (check_defaults,) = defaults["checks"]
+        checks = [_non_default_fields(check, check_defaults) for check in plain["checks"]]
         return cbor2.dumps({"service": service, "checks": checks})
 
     @staticmethod

@@ -13,31 +13,32 @@ from catalog._registry.services.values import Instance, NodeCheck, NodeView, Vie
 
 
 def _lookup(view: GossipView, name: str, node_meta: Pairs, **_order: str) -> View:
-    known = view.by_name.get(name.lower(), {})
-    matches = (known[key] for key in sorted(known))
-    return View(0, name, tuple(row for row in matches if has_meta(row.node, node_meta)))
+    instances = view.by_name.get(name.lower(), {})
+    rows = (instances[key] for key in sorted(instances))
+    return View(0, name, tuple(row for row in rows if has_meta(row.node, node_meta)))
 
 
 def _names(view: GossipView, node_meta: Pairs) -> Tags:
-    matches = (row for by_key in view.by_name.values() for row in by_key.values())
-    services = (row.service for row in matches if has_meta(row.node, node_meta))
+    rows = (row for by_key in view.by_name.values() for row in by_key.values())
+    services = (row.service for row in rows if has_meta(row.node, node_meta))
     return tags_of((service.name, service.tags) for service in services)
 
 
 def _nodes(
     view: GossipView, node_meta: Pairs, *, instances: bool, **_order: str
 ) -> tuple[NodeView, ...]:
-    matches = (found for found in view.nodes() if has_meta(found.node, node_meta))
-    return tuple(found if instances else evolve_unchecked(found, instances=()) for found in matches)
+    nodes = (node for node in view.nodes() if has_meta(node.node, node_meta))
+    if instances:
+        return tuple(nodes)
+    return tuple(evolve_unchecked(node, instances=()) for node in nodes)
 
 
 def _checks(
     view: GossipView, node_meta: Pairs, status: Status | None, **_order: str
 ) -> tuple[NodeCheck, ...]:
-    matches = (
-        check for found in _nodes(view, node_meta, instances=True) for check in _checks_of(found)
-    )
-    return tuple(check for check in matches if status in (None, check.state.status))
+    nodes = _nodes(view, node_meta, instances=True)
+    checks = (check for node in nodes for check in _checks_of(node))
+    return tuple(check for check in checks if status is None or check.state.status == status)
 
 
 def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
@@ -71,15 +72,25 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
                 raft, instances=union(raft.instances, gossip.instances, near=near)
             )
         case tuple():
-            found = {_key(row): row for row in raft}
-            found |= {_key(row): union(found.get(_key(row)), row) for row in gossip}
-            keys = sorted(found, key=lambda key: key[0] != near) if near else sorted(found)
-            return tuple(found[key] for key in keys)
+            return _union_of_rows(raft, gossip, near)
         case _:
-            return gossip  # the agent's own word about an instance or a check is the newer one
+            return gossip  # an instance or a check: what its agent has published is newer
 
 
-def _key(value: Instance | NodeView | NodeCheck) -> tuple[str, str]:
-    if isinstance(value, Instance):
-        return value.key
-    return value.node.name, value.state.id if isinstance(value, NodeCheck) else ""
+def _union_of_rows(raft: tuple[Any, ...], gossip: tuple[Any, ...], near: str) -> tuple[Any, ...]:
+    """Merge two lists of instances, nodes or checks by their keys."""
+    rows = {_key(row): row for row in raft}
+    rows |= {_key(row): union(rows.get(_key(row)), row) for row in gossip}
+    if not near:
+        return tuple(rows[key] for key in sorted(rows))
+    # The sort is stable, so the servers' order by distance stays.
+    return tuple(sorted(rows.values(), key=lambda row: row.node.name != near))
+
+
+def _key(row: Instance | NodeView | NodeCheck) -> tuple[str, str]:
+    """Return the name of a row's node, and the row's ID on that node."""
+    if isinstance(row, Instance):
+        return row.key
+    if isinstance(row, NodeCheck):
+        return row.node.name, row.state.id
+    return row.node.name, ""

@@ -21,9 +21,11 @@ from catalog.errors import QuorumError
 
 MayRegister: TypeAlias = Callable[[str, str], Awaitable[bool]]
 """Takes the name of a service and the secret of a token."""
+TokenUse: TypeAlias = tuple[str, str]
+"""The name of a service, and the secret of a token that has registered it."""
 
-RETRY_SECONDS: Final = 5.0
-"""The pause before a token that was denied, or could not be resolved, is checked again."""
+RECHECK_SECONDS: Final = 5.0
+"""The interval at which a token is polled while it is denied, or cannot be resolved."""
 
 
 class TokenReview:
@@ -35,12 +37,12 @@ class TokenReview:
         self._local = local
         self._may_register = may_register
         self._on_change = on_change
-        self.denied: set[tuple[str, str]] = set()
-        """Pairs of a service name and a token."""
+        self.denied: set[TokenUse] = set()
+        """The instances of these services and tokens are not published."""
         self._mode_changed = trio.Event()
 
     def restart(self) -> None:
-        """Check all tokens again, because the mode has changed."""
+        """Check all tokens again, because the mode of access control has changed."""
         self._mode_changed.set()
 
     def permit(self, service: str, token: str) -> None:
@@ -56,14 +58,14 @@ class TokenReview:
             pending = self.in_use()
             while not self._mode_changed.is_set():
                 pending = await self.check(pending)
-                with trio.move_on_after(RETRY_SECONDS if pending else inf):
+                with trio.move_on_after(RECHECK_SECONDS if pending else inf):
                     await self._mode_changed.wait()
 
-    async def check(self, pairs: set[tuple[str, str]]) -> set[tuple[str, str]]:
-        """Check these pairs, and return the ones that are not known to be permitted."""
+    async def check(self, uses: set[TokenUse]) -> set[TokenUse]:
+        """Check tokens, and return the uses that are denied or could not be checked."""
         in_use = self.in_use()
         self.denied &= in_use
-        pending = pairs & in_use
+        pending = uses & in_use
         for service, token in sorted(pending):
             try:
                 is_permitted = await self._may_register(service, token)
@@ -82,7 +84,7 @@ class TokenReview:
                 self._on_change()
         return pending
 
-    def in_use(self) -> set[tuple[str, str]]:
+    def in_use(self) -> set[TokenUse]:
         """Return the name and token of each instance, and of each claim that may replace one."""
         return {
             (claim.service.name, registration.sources[claim.owner].token)

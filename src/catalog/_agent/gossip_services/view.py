@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from hashlib import blake2b
 from logging import WARNING
 from time import time_ns
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import trio
 
@@ -27,6 +27,7 @@ from catalog._cluster.config.agent import AgentConfig
 from catalog._cluster.log import log_event
 from catalog._cluster.validation import evolve_unchecked
 from catalog._registry.services.values import ALIVE, GOSSIP, Instance, Node, NodeView
+from quorumkit._bounded import BoundedDict
 
 if TYPE_CHECKING:
     from catalog._cluster.members import KnownAgents
@@ -40,15 +41,22 @@ FINGERPRINT_MODULUS: Final = 2**18
 TICK_NANOSECONDS: Final = 125_000_000
 """The unit of time in an index. It keeps indexes below 2**53, which is safe in JavaScript."""
 CATCH_UP_SECONDS: Final = 0.25
-"""The time in which the records of the other agents follow the first contact."""
+"""How long after its first contact an agent waits for the other agents' records."""
 EMPTY_SERVICES_MAX: Final = 10_000
 """The maximum number of services without instances that are remembered as gossip services."""
 
 SERVICES: Final = ("services", "")
+"""The `GossipView` topic whose index increases when a definition changes, but not a check."""
 EVERYTHING: Final = ("everything", "")
 """The `GossipView` topic whose index increases with every change."""
 
-MEMBERSHIP: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
+MEMBERSHIP_EVENTS: Final = (rumor.Joined, rumor.Updated, rumor.Failed, rumor.Left)
+
+
+class _Record(NamedTuple):
+    data: bytes
+    instance: Instance | None
+    """`None` if the record is invalid, or is not allowed."""
 
 
 class GossipView:
@@ -61,25 +69,31 @@ class GossipView:
         agents: KnownAgents,
         is_allowed: Callable[[str], bool] | None = None,
     ) -> None:
-        self.is_allowed: Callable[[str], bool] = is_allowed or config.acl.allows_gossip
-        self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
-        """The instances, keyed by lower-case service name."""
-        self.indexes: dict[Topic, int] = {}
-        """The index of each topic. Empty while no agent uses gossip replication."""
-        self.serverless: bool = config.serverless
         self._config = config
         self._gossip = gossip
         self._agents = agents
-        self._by_node: dict[str, dict[str, tuple[bytes, Instance | None]]] = {}
-        """The records of each agent; invalid ones have no instance."""
+        self.serverless: bool = config.serverless
+        self.is_allowed: Callable[[str], bool] = is_allowed or config.acl.allows_gossip
+        """Tells whether the service of a name may use gossip replication."""
+
+        self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
+        """The instances, by lower-case service name and then by `Instance.key`."""
+        self._by_node: dict[str, dict[str, _Record]] = {}
+        """The records of instances, by agent and then by the record's key."""
         self._node_checks: dict[str, bytes] = {}
+        """The record with the node's checks, by agent."""
+        self._empty_services = BoundedDict[str, None](EMPTY_SERVICES_MAX)
+        """The names in `by_name` that no longer have instances."""
+
+        self.indexes: dict[Topic, int] = {}
+        """The index of each topic. Empty while no agent uses gossip replication."""
         self._members_fingerprint = 0
         """The fingerprint of the live agents; it is kept only in a cluster without servers."""
+        self._waiters: dict[Topic, dict[trio.CancelScope, None]] = {}
+
         self._caught_up = False
         self.restoring: trio.Event | None = None
         """While the agent is publishing its saved services, an event that signals completion."""
-        self._empty_services: dict[str, None] = {}
-        self._waiters: dict[Topic, dict[trio.CancelScope, None]] = {}
 
     @property
     def partial(self) -> bool:
@@ -102,17 +116,26 @@ class GossipView:
 
     def nodes(self, only: str | None = None) -> Iterator[NodeView]:
         """Yield the nodes that have instances, or in a serverless cluster every live agent's."""
-        known = self._agents.known
-        names = list(known) if only is None else [only]
-        if only is not None and only not in known:
-            names = [name for name in known if name.lower() == only.lower()]
-        for name in names:
+        agents = self._agents.known
+        for name in self._agent_names(only):
             records = sorted(self._by_node.get(name, {}).items())
-            found = tuple(instance for _, (_, instance) in records if instance is not None)
-            if found:
-                yield NodeView(found[0].node, ALIVE, 0, 0, found, found[0].node_checks)
-            elif self.serverless and known[name].alive and (node := self._node(name)):
-                yield NodeView(node, ALIVE, 0, 0)
+            instances = tuple(record.instance for _, record in records if record.instance)
+            if instances:
+                first = instances[0]
+                yield NodeView(first.node, ALIVE, 0, 0, instances, first.node_checks)
+            elif self.serverless and agents[name].alive:
+                node = self._node(name)
+                if node is not None:
+                    yield NodeView(node, ALIVE, 0, 0)
+
+    def _agent_names(self, only: str | None) -> list[str]:
+        """Return the names of all agents, or those equal to `only`, if necessary ignoring case."""
+        agents = self._agents.known
+        if only is None:
+            return list(agents)
+        if only in agents:
+            return [only]
+        return [name for name in agents if name.lower() == only.lower()]
 
     @contextmanager
     def until_change(self, topic: Topic) -> Iterator[trio.CancelScope]:
@@ -138,10 +161,11 @@ class GossipView:
                     self.refresh(event.owner)
                 elif isinstance(event, rumor.EventsLost):
                     self.refresh_all()
-                elif isinstance(event, MEMBERSHIP):
+                elif isinstance(event, MEMBERSHIP_EVENTS):
                     self._refresh_members()
 
     async def _catch_up(self) -> None:
+        """End the `partial` state shortly after the first contact, and wake the readers."""
         if self.partial:
             while len(self._agents.known) == 1:
                 await self._agents.wait_change()
@@ -149,47 +173,50 @@ class GossipView:
             self._caught_up = True
             self.touch({topic: 0 for topic in self._waiters if topic in self.indexes})
 
-    def refresh_all(self) -> None:
-        """Read the records of all agents again."""
+    def refresh_all(self, *, decode_all: bool = False) -> None:
+        """Read the records of all agents again; see `refresh`."""
         self._refresh_members()
-        for owner in (*self._by_node, *self._gossip.records(PREFIX)):
-            self.refresh(owner)
+        for owner in dict.fromkeys((*self._by_node, *self._gossip.records(PREFIX))):
+            self.refresh(owner, decode_all=decode_all)
 
     def reconsider(self) -> None:
         """Decode all records again, because other services may be allowed now."""
-        for held in self._by_node.values():
-            held.update({key: (b"", instance) for key, (_, instance) in held.items()})
-        self.refresh_all()
+        self.refresh_all(decode_all=True)
 
     def _refresh_members(self) -> None:
-        if self.serverless:
-            self._agents.read()
-            known = self._agents.known.values()
-            before = self._members_fingerprint
-            self._members_fingerprint = _fingerprint(
-                [(member.name, member.address, member.alive) for member in known]
-            )
-            self.touch({EVERYTHING: self._members_fingerprint - before})
+        """Without servers, the list of nodes is the list of agents, so their changes count too."""
+        if not self.serverless:
+            return
+        self._agents.read()
+        members = self._agents.known.values()
+        fingerprint = _fingerprint(
+            [(member.name, member.address, member.alive) for member in members]
+        )
+        self.touch({EVERYTHING: fingerprint - self._members_fingerprint})
+        self._members_fingerprint = fingerprint
 
-    def refresh(self, owner: str) -> None:
-        """Read the records of one agent again."""
-        records = dict(self._gossip.records(PREFIX, owner=owner).get(owner, {}))
-        checks = records.pop(PREFIX, b"")
-        has_new_checks = checks != self._node_checks.pop(owner, b"")
-        held = self._by_node.setdefault(owner, {})
-        node = self._node(owner) if records else None
-        for key in {**held, **records}:
-            data, old = held.get(key, (None, None))
-            if key not in records:
-                del held[key]
+    def refresh(self, owner: str, *, decode_all: bool = False) -> None:
+        """Read the records of one agent again. Unless `decode_all`, skip the unchanged ones."""
+        published = dict(self._gossip.records(PREFIX, owner=owner).get(owner, {}))
+        node_checks = published.pop(PREFIX, b"")
+        if node_checks != self._node_checks.get(owner, b""):
+            decode_all = True  # each instance contains the checks of its node
+        records = self._by_node.setdefault(owner, {})
+        node = self._node(owner) if published else None
+        for key in {**records, **published}:
+            old_data, old = records.get(key, (None, None))
+            has_node_changed = old is not None and old.node != node
+            if key not in published:
+                del records[key]
                 self._replace_instance(old, None)
-            elif data != records[key] or has_new_checks or (old is not None and old.node != node):
-                new = None if node is None else self._decode(node, key, records[key], checks)
-                held[key] = records[key], self._replace_instance(old, new)
-        if held:
-            self._node_checks[owner] = checks
+            elif decode_all or has_node_changed or old_data != published[key]:
+                new = None if node is None else self._decode(node, key, published[key], node_checks)
+                records[key] = _Record(published[key], self._replace_instance(old, new))
+        if records:
+            self._node_checks[owner] = node_checks
         else:
             del self._by_node[owner]
+            self._node_checks.pop(owner, None)
 
     def _node(self, name: str) -> Node | None:
         self._agents.read()
@@ -199,6 +226,7 @@ class GossipView:
             return None  # its metadata is not that of an agent
 
     def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
+        """Return the instance in a record. If the record is invalid, log that and return `None`."""
         try:
             node_checks = Published.decode(checks).checks if checks else ()
             record = Published.decode(data)
@@ -213,43 +241,35 @@ class GossipView:
         return Instance(node, service, ALIVE, record.checks, 0, 0, node_checks)
 
     def _replace_instance(self, old: Instance | None, new: Instance | None) -> Instance | None:
-        """Store an instance in place of another one; return it with its indexes."""
-        names = [instance.service.name.lower() for instance in (old, new) if instance is not None]
-        if not names:
-            return None
-        changes: Counter[Topic] = Counter()
-        for instance, sign in ((old, -1), (new, 1)):
-            if instance is not None:
-                service = evolve_unchecked(instance.service, create_index=0, modify_index=0)
-                definition = sign * _fingerprint(instance.node, service)
-                fingerprint_delta = sign * _fingerprint(
-                    instance.node, service, instance.checks, instance.node_checks
-                )
-                changes.update(
-                    {
-                        ("service", service.name.lower()): fingerprint_delta,
-                        EVERYTHING: fingerprint_delta,
-                    }
-                )
-                changes[SERVICES] += definition
-        if not changes[SERVICES]:
-            del changes[SERVICES]
-        self.touch(changes)
-        index = self.indexes["service", names[-1]]
+        """Add, replace or remove an instance. Return the new one with its indexes."""
+        self.touch(_fingerprint_changes(old, new))
         if old is not None:
-            del self.by_name[names[0]][old.key]
+            del self.by_name[_name_of(old)][old.key]
         if new is not None:
-            created = index if old is None else old.create_index
-            service = evolve_unchecked(new.service, create_index=created, modify_index=index)
-            new = evolve_unchecked(new, service=service, create_index=created, modify_index=index)
-            self.by_name.setdefault(names[-1], {})[new.key] = new
-            self._empty_services.pop(names[-1], None)
-        if not self.by_name[names[0]]:
-            self._empty_services[names[0]] = None
-        if len(self._empty_services) > EMPTY_SERVICES_MAX:
-            oldest = next(iter(self._empty_services))
-            del self._empty_services[oldest], self.by_name[oldest], self.indexes["service", oldest]
+            new = self._add_instance(new, replacing=old)
+        if old is not None and not self.by_name[_name_of(old)]:
+            self._remember_empty(_name_of(old))
         return new
+
+    def _add_instance(self, instance: Instance, *, replacing: Instance | None) -> Instance:
+        """Give an instance the current index of its service, store it and return it."""
+        name = _name_of(instance)
+        modified = self.indexes["service", name]
+        created = modified if replacing is None else replacing.create_index
+        service = evolve_unchecked(instance.service, create_index=created, modify_index=modified)
+        instance = evolve_unchecked(
+            instance, service=service, create_index=created, modify_index=modified
+        )
+        self.by_name.setdefault(name, {})[instance.key] = instance
+        self._empty_services.pop(name, None)
+        return instance
+
+    def _remember_empty(self, name: str) -> None:
+        """Keep the index of a service without instances, until too many others have none."""
+        if (evicted := self._empty_services.put(name, None)) is not None:
+            oldest, _ = evicted
+            del self.by_name[oldest]
+            del self.indexes["service", oldest]
 
     def touch(self, changes: Mapping[Topic, int]) -> None:
         """Advance the indexes of topics, add to their fingerprints, and wake their readers."""
@@ -260,6 +280,29 @@ class GossipView:
             self.indexes[topic] = max(ticks + 1, now) * FINGERPRINT_MODULUS + fingerprint
             for scope in self._waiters.get(topic, ()):
                 scope.cancel()
+
+
+def _name_of(instance: Instance) -> str:
+    return instance.service.name.lower()
+
+
+def _fingerprint_changes(old: Instance | None, new: Instance | None) -> Counter[Topic]:
+    """Return what the replacement of an instance adds to the fingerprint of each topic.
+
+    A topic's fingerprint is the sum over its instances, so the order of changes does not matter.
+    """
+    changes: Counter[Topic] = Counter()
+    for instance, sign in ((old, -1), (new, 1)):
+        if instance is None:
+            continue
+        service = evolve_unchecked(instance.service, create_index=0, modify_index=0)
+        whole = _fingerprint(instance.node, service, instance.checks, instance.node_checks)
+        changes["service", _name_of(instance)] += sign * whole
+        changes[EVERYTHING] += sign * whole
+        changes[SERVICES] += sign * _fingerprint(instance.node, service)
+    if changes[SERVICES] == 0:  # only checks have changed, which must not wake its readers
+        del changes[SERVICES]
+    return changes
 
 
 def _fingerprint(*values: object) -> int:
