@@ -7,7 +7,7 @@ keyed by object identity, so it never needs invalidating.
 from __future__ import annotations
 
 from functools import cache
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
 import cbor2
 
@@ -16,36 +16,50 @@ from catalog._registry.services.values import Instance
 from quorumkit._net.strict_cbor import load_message
 
 SERVICES_MAX: Final = 256
+"""The maximum number of services in the cache."""
 BYTES_MAX: Final = 4 << 20
-"""The limits for the services whose last instances one process keeps, and for their encodings."""
+"""The maximum size of all cached encodings."""
 
-Encoded: TypeAlias = tuple[tuple[Instance, ...], list[bytes]]
-"""Instances, and the encoding of each."""
 
+class Encoded(NamedTuple):
+    """Instances, and the encoding of each."""
+
+    instances: tuple[Instance, ...]
+    parts: list[bytes]
+
+
+_EMPTY: Final = Encoded((), [])
 _cache: Final[dict[str, Encoded]] = {}
 """The encoded instances by service name. Entries are immutable, so threads need no lock."""
 
 
 def encode_instances(
-    service: str, instances: tuple[Instance, ...], earlier: Encoded = ((), [])
+    service: str, instances: tuple[Instance, ...], earlier: Encoded = _EMPTY
 ) -> list[bytes]:
     """Return the encoding of each instance. Instances in `earlier` are not encoded again either."""
-    before, parts = _cache.get(service, ((), []))
-    if instances is not before:
-        known = dict(zip(map(id, (*before, *earlier[0])), (*parts, *earlier[1]), strict=True))
-        parts = [known.get(id(row)) or cbor2.dumps(_serializer().plain(row)) for row in instances]
-        _cache_put(service, instances, parts)
+    cached = _cache.get(service, _EMPTY)
+    if instances is cached.instances:
+        return cached.parts
+    part_by_id = dict(zip(map(id, cached.instances), cached.parts, strict=True))
+    part_by_id.update(zip(map(id, earlier.instances), earlier.parts, strict=True))
+    parts = [part_by_id.get(id(instance)) or _encode(instance) for instance in instances]
+    _cache_put(service, Encoded(instances, parts))
     return parts
 
 
 def decode_instances(service: str, parts: list[bytes]) -> tuple[Instance, ...]:
     """Return the instances. Instances that have not changed stay the same objects."""
-    instances, before = _cache.get(service, ((), []))
-    if parts != before:
-        known = dict(zip(before, instances, strict=True))
-        instances = tuple([known.get(part) or _decode(part) for part in parts])
-        _cache_put(service, instances, parts)
+    cached = _cache.get(service, _EMPTY)
+    if parts == cached.parts:
+        return cached.instances
+    instance_by_part = dict(zip(cached.parts, cached.instances, strict=True))
+    instances = tuple([instance_by_part.get(part) or _decode(part) for part in parts])
+    _cache_put(service, Encoded(instances, parts))
     return instances
+
+
+def _encode(instance: Instance) -> bytes:
+    return cbor2.dumps(_serializer().plain(instance))
 
 
 def _decode(part: bytes) -> Instance:
@@ -53,9 +67,10 @@ def _decode(part: bytes) -> Instance:
     return instance
 
 
-def _cache_put(service: str, instances: tuple[Instance, ...], parts: list[bytes]) -> None:
-    _cache[service] = instances, parts
-    size = sum(sum(map(len, cached_parts)) for _, cached_parts in _cache.copy().values())
+def _cache_put(service: str, encoded: Encoded) -> None:
+    """Add an entry. A full cache is cleared, which is thread-safe, unlike evicting the oldest."""
+    _cache[service] = encoded
+    size = sum(sum(map(len, entry.parts)) for entry in _cache.copy().values())
     if len(_cache) > SERVICES_MAX or size > BYTES_MAX:
         _cache.clear()
 

@@ -4,7 +4,7 @@ Both ends keep the last instances of each lookup in a numbered *slot*. The agent
 exist, and the caller applies every `DELTA` in order, even if it has abandoned that call. A new
 connection begins with full results. The body of the frame is
 
-    [the reply without instances, slot, spans, the new instances, the slots that end]
+    [the reply without instances, slot, spans, the new instances, the evicted slots]
 
 Permissions are applied before this, and spans reveal nothing (`quorumkit._deltas`).
 """
@@ -17,7 +17,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple, get_type_hints
 
 import quorum
-from catalog._calls.instance_codec import decode_instances, encode_instances
+from catalog._calls.instance_codec import Encoded, decode_instances, encode_instances
 from catalog._cluster.rpc import codec
 from catalog._cluster.rpc.offers import AgentCall
 from catalog._cluster.validation import evolve_unchecked
@@ -32,8 +32,9 @@ INSTANCES_MAX: Final = 200_000
 SLOT_INSTANCES: Final = 10
 """The overhead of each slot, counted in instances."""
 REPLY_BYTES: Final = 1024
+"""The room in a frame for the reply without its instances."""
 PART_HEADER_BYTES: Final = 5
-"""The room in a frame for the reply without its instances, and for the length of each instance."""
+"""The room in a frame for the length of each instance."""
 
 
 class _Slot(NamedTuple):
@@ -62,48 +63,65 @@ class SentLookups:
 
     def __init__(self) -> None:
         self._slots: dict[Hashable, _Slot] = {}
+        """The last result of each lookup, the least recently used one first."""
         self._numbers = count()
         self._size = 0
+        """The total size of the slots, counted in instances."""
 
     def encode(
         self, call: AgentCall, reply: Reply[View], deltas: dict[Hashable, _Delta] | None = None
     ) -> bytes | None:
-        """Return the body of a lookup's frame, which must be sent next; raise if too large.
+        """Return the body of a lookup's frame, or `None` if the call is no lookup.
 
-        The connections that send the same `reply` may share its `deltas`, which are keyed by base.
+        The frame must be sent next. The connections that send the same `reply` may share its
+        `deltas`, which are keyed by base.
+
+        Raises:
+            ProtocolError: the result is too large.
+
         """
         if not _is_lookup(call.offer.method):
             return None
         view = reply.value
-        arguments = call.arguments
-        selection = bool(arguments.get("healthy")), arguments.get("tag")
+        selection = bool(call.arguments.get("healthy")), call.arguments.get("tag")
         key = call.token, call.datacenter, view.name, selection
         old = self._slots.get(key) or _Slot(next(self._numbers))
-        deltas = {} if deltas is None else deltas
-        if (delta := deltas.get(id(old.parts))) is None:
-            delta = deltas[id(old.parts)] = _delta_between(old, reply)
+        if deltas is None:
+            deltas = {}
+        base_id = id(old.parts)
+        if base_id not in deltas:
+            deltas[base_id] = _delta_between(old, reply)
+        delta = deltas[base_id]
         new = _Slot(old.number, view.instances, delta.parts)
-        ended = self._slots_to_evict(key, new.size - (old.size if key in self._slots else 0))
-        numbers = [self._slots[ended_key].number for ended_key in ended]
-        fields = [delta.envelope, new.number, delta.spans, delta.new_parts, numbers]
+        evicted = self._slots_to_evict(key, new)
+        evicted_numbers = [self._slots[evicted_key].number for evicted_key in evicted]
+        fields = [delta.envelope, new.number, delta.spans, delta.new_parts, evicted_numbers]
         body = codec.dumps(fields, codec.RESULT_BYTES_MAX)
-        for ended_key in (*ended, key):  # only now, because the caller must get the same changes
-            self._size -= self._slots.pop(ended_key).size if ended_key in self._slots else 0
-        self._slots[key] = new
-        self._size = self._size + new.size
+        # Change the slots only once the frame exists, because the caller must see the same changes.
+        self._store(key, new, evicted)
         return body
 
-    def _slots_to_evict(self, protected_key: Hashable, growth: int) -> list[Hashable]:
-        """Return the keys of the slots to evict."""
-        excess = self._size + growth - INSTANCES_MAX
-        keys = []
-        for key, slot in self._slots.items():
+    def _slots_to_evict(self, key: Hashable, new: _Slot) -> list[Hashable]:
+        """Return the keys of the other slots that must go, so that `new` fits under `key`."""
+        excess = self._size + new.size - INSTANCES_MAX
+        if key in self._slots:
+            excess -= self._slots[key].size
+        evicted = []
+        for other_key, slot in self._slots.items():
             if excess <= 0:
                 break
-            if key != protected_key:
-                keys.append(key)
+            if other_key != key:
+                evicted.append(other_key)
                 excess -= slot.size
-        return keys
+        return evicted
+
+    def _store(self, key: Hashable, new: _Slot, evicted: list[Hashable]) -> None:
+        """Remove the evicted slots, and store `new` as the most recently used one."""
+        for removed_key in (*evicted, key):
+            if (removed := self._slots.pop(removed_key, None)) is not None:
+                self._size -= removed.size
+        self._slots[key] = new
+        self._size += new.size
 
 
 def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
@@ -112,7 +130,7 @@ def _delta_between(old: _Slot, reply: Reply[View]) -> _Delta:
         parts = old.parts
         spans = [(0, len(old.parts))]
     else:
-        parts = encode_instances(view.name, view.instances, (old.instances, old.parts))
+        parts = encode_instances(view.name, view.instances, Encoded(old.instances, old.parts))
         _check_whole_size(view.name, parts)
         spans = spans_between(old.parts, parts)
     envelope = _serializer().plain(_with_instances(reply, ()))
@@ -138,14 +156,16 @@ class ReceivedLookups:
     def decode(self, body: bytes) -> Reply[View]:
         """Return the whole result. After a `ProtocolError` the connection must end."""
         try:
-            plain, slot, spans, parts, ended = load_message(body)
-            reply: Reply[Any] = _serializer().typed(plain)
+            envelope, slot, spans, parts, evicted = load_message(body)
+            reply: Reply[Any] = _serializer().typed(envelope)
             instances = self._slots.get(slot, ())
-            if spans != [[0, len(instances)]]:
+            is_unchanged = spans == [[0, len(instances)]]
+            if not is_unchanged:
                 new = decode_instances(reply.value.name, parts) if parts else ()
-                instances = self._slots[slot] = apply_spans(spans, instances, new)
-            for ended_key in ended:
-                self._slots.pop(ended_key, None)
+                instances = apply_spans(spans, instances, new)
+                self._slots[slot] = instances
+            for evicted_slot in evicted:
+                self._slots.pop(evicted_slot, None)
         except Exception as error:
             raise ProtocolError(f"the result of a lookup is not valid: {error!r:.300}") from error
         return _with_instances(reply, instances)

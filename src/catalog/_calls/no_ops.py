@@ -2,8 +2,8 @@
 
 Destroying an unknown session needs no permission, as in Consul. But a log entry costs every server
 a disk write, and earns its sender a client session. The servers therefore deny such a command
-unless the caller has `ANY_WRITE`. That denial proves that the command was a no-op, so reads give
-its result.
+unless the caller has `ANY_WRITE`. That denial proves that the command was a no-op, so its result
+can be computed with reads.
 """
 
 from __future__ import annotations
@@ -44,12 +44,16 @@ async def _outcome(read: Read, steps: tuple[Step, ...], *, values: bool = True) 
         for step in steps
         if not isinstance(step, DestroySession)
     )
-    outcome: Outcome = (
-        await read(Transactions.read, reads) if reads else Outcome(await _latest_index(read), ())
-    )
+    outcome: Outcome
+    if reads:
+        outcome = await read(Transactions.read, reads)
+    else:
+        outcome = Outcome(await _latest_index(read), ())
+    if outcome.ok and not values:
+        return evolve(outcome, parts=())
     results = iter(outcome.parts)
     parts = (StepOutcome() if isinstance(step, DestroySession) else next(results) for step in steps)
-    return evolve(outcome, parts=tuple(parts) if values or not outcome.ok else ())
+    return evolve(outcome, parts=tuple(parts))
 
 
 NO_OP_RESULTS: Final[dict[object, Callable[..., Awaitable[Any]]]] = {

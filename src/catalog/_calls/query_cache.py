@@ -18,6 +18,7 @@ import trio
 from catalog._calls.read_options import FAILURE_DETECTION_SECONDS
 from catalog._cluster.fairness import current_turns
 from catalog._registry.calls import Reply
+from quorumkit._bounded import BoundedDict
 
 UNUSED_MAX: Final = 512
 """The maximum number of entries without a reader. The least recently used one is evicted.
@@ -48,27 +49,39 @@ class CacheEntry:
     def __init__(self, source: ResultSource) -> None:
         self.source = source
         self.reply: Reply[Any] | None = None
+        self.index_resets = 0
+        """How often the index has decreased, as it may after a recovery of the cluster."""
+        self._error: Exception | None = None
+        self._waiters = trio.lowlevel.ParkingLot()
+
+        # Contact with the servers.
         self.connected = False
         """True while a server with a leader reports the changes."""
         self.current_at = -inf
         """The last time at which the result was known to be current."""
         self._replied_at = -inf
         self.lost_at = trio.current_time()
-        """When the entry was created, last lost its server, or last saw an earlier watch start."""
-        self.index_resets = 0
-        """How often the index has decreased, as it may after a recovery of the cluster."""
+        """While not `connected`, the time from which the wait for a server counts as an outage."""
+
+        # Eviction.
         self.readers = 0
-        self.expires_at = 0.0
-        self.scope = trio.CancelScope()
         self.linger = 0.0
         """The longest time for which a reader has asked to keep the entry, in seconds."""
-        self._error: Exception | None = None
-        self._waiters = trio.lowlevel.ParkingLot()
+        self.expires_at = 0.0
+        """The time from which the entry may be evicted, unless it has a reader."""
+        self.scope = trio.CancelScope()
+        """Cancelled when the entry is evicted."""
 
     @property
     def age(self) -> float:
         """Seconds since the reply was last known to be current."""
         return trio.current_time() - self.current_at
+
+    def current_reply(self, index: int) -> Reply[Any] | None:
+        """Return the reply if it has this index, and the watch is in contact with its server."""
+        if self.connected and self.reply is not None and self.reply.index == index:
+            return self.reply
+        return None
 
     async def until(self, is_done: Callable[[], bool]) -> None:
         """Wait until a condition about this entry holds. Raise the error that stopped it."""
@@ -82,10 +95,12 @@ class CacheEntry:
         try:
             with self.scope:
                 async for reply in self.source:
-                    self.index_resets += self.reply is not None and reply.index < self.reply.index
+                    if self.reply is not None and reply.index < self.reply.index:
+                        self.index_resets += 1
                     self.reply = reply
                     self.connected = True
-                    self.current_at = self._replied_at = trio.current_time()
+                    self._replied_at = trio.current_time()
+                    self.current_at = self._replied_at
                     current_turns().wake_in_batches(self._waiters)
         except Exception as error:  # noqa: BLE001 - its readers get it
             self._error = error
@@ -109,8 +124,11 @@ class QueryCache:
 
     def __init__(self, start: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
         self._start = start
+        """Runs a function in a background task."""
         self._entries: dict[Hashable, CacheEntry] = {}
-        self._idle_entries: dict[float, dict[Hashable, CacheEntry]] = defaultdict(dict)
+        self._idle_entries: dict[float, BoundedDict[Hashable, CacheEntry]] = defaultdict(
+            lambda: BoundedDict(UNUSED_MAX)
+        )
         """The entries without a reader by their `linger`, the least recently used one first."""
         self._is_monitor_running = False
 
@@ -134,13 +152,16 @@ class QueryCache:
             entry.readers -= 1
             entry.expires_at = max(entry.expires_at, trio.current_time() + linger)
             if not entry.readers and self._entries.get(key) is entry:
-                idle = self._idle_entries[entry.linger]
-                idle[key] = entry
-                if len(idle) > UNUSED_MAX:
-                    self._evict(next(iter(idle)))
+                self._mark_idle(key, entry)
+
+    def _mark_idle(self, key: Hashable, entry: CacheEntry) -> None:
+        if (evicted := self._idle_entries[entry.linger].put(key, entry)) is not None:
+            oldest_key, _ = evicted
+            self._evict(oldest_key)
 
     def _add(self, key: Hashable, source: ResultSource) -> CacheEntry:
-        entry = self._entries[key] = CacheEntry(source)
+        entry = CacheEntry(source)
+        self._entries[key] = entry
 
         async def follow() -> None:
             await entry.follow()
@@ -159,18 +180,24 @@ class QueryCache:
         entry.scope.cancel()
 
     async def _monitor(self) -> None:
-        """Detect outages, and evict unused entries unless no server is reachable."""
+        """Detect outages and evict expired entries, for as long as there are entries."""
         while self._entries:
             waiting = [entry for entry in self._entries.values() if not entry.connected]
             await trio.sleep(CONTACT_SECONDS)
             for entry in self._entries.values():
                 entry.check_contact()
+            # Watches start one after another. While any gets through, the others are only queued.
             reached = {entry.source.datacenter for entry in waiting if entry.connected}
             for entry in waiting:
-                if entry.source.datacenter in reached:  # a queue that moves is no outage
+                if entry.source.datacenter in reached:
                     entry.lost_at = trio.current_time()
-            for key, entry in list(self._entries.items()):
-                has_expired = not entry.readers and entry.expires_at <= trio.current_time()
-                if has_expired and (entry.connected or entry.reply is None):
-                    self._evict(key)
+            self._evict_expired()
         self._is_monitor_running = False
+
+    def _evict_expired(self) -> None:
+        """Evict the expired entries, except those that can answer reads during an outage."""
+        for key, entry in list(self._entries.items()):
+            has_expired = not entry.readers and entry.expires_at <= trio.current_time()
+            is_fallback = entry.reply is not None and not entry.connected
+            if has_expired and not is_fallback:
+                self._evict(key)

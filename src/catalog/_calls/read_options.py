@@ -65,7 +65,8 @@ class Following(ReadOptions):
 
     consistency: Consistency = Consistency.STALE
     is_known: Callable[[Any], bool] = field(default=lambda _reply: True, kw_only=True)
-    """Tells whether the subscriber has a reply with its index, which permissions may change."""
+    """Tells whether the subscriber already has a reply whose index is `after`. It may not, because
+    permissions can change a result without changing its index."""
 
 
 CURRENT: Final = ReadOptions()

@@ -13,6 +13,7 @@ import trio
 
 import quorum
 from catalog.errors import NoLeader, NoPath, NoServers, QuorumError, ServersNeeded, Unavailable
+from quorumkit._bounded import BoundedDict
 from quorumkit._errors import reason_of
 from quorumkit._tasks.interruptible_waits import InterruptibleWaits
 
@@ -23,9 +24,11 @@ OpenStream: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 DIAGNOSIS_SECONDS: Final = 1.0
 """The longest search for the reason why a call has failed."""
 LAN_ONLY_MESSAGE: Final = "this address is used only within its own data centre"
-"""Why a client does not dial what the servers of another data centre have told it."""
+"""The error for an address that the servers of another data centre have advertised."""
 UNUSED_ROUTES_MAX: Final = 64
 """The maximum number of routes to data centres that were named, but never reached."""
+PARTS_MAX: Final = 1024
+"""The maximum number of handles that a route caches, one per method and token."""
 
 
 class Route:
@@ -44,15 +47,16 @@ class Route:
         connect: Callable[[], AbstractAsyncContextManager[quorum.Client[Any]]],
         diagnose: Callable[[], Awaitable[None]],
     ) -> None:
-        self.watches: InterruptibleWaits = InterruptibleWaits()
-        """The watches, which are interrupted when `handle` returns a different handle."""
-        self.client: quorum.Client[Any] | None = None
-        self.parts: dict[Hashable, Any] = {}
-        """The results of `Servers.part_with`."""
         self._nursery = nursery
         self._connect = connect
         self._diagnose = diagnose
         self._open_lock = trio.Lock()
+
+        self.client: quorum.Client[Any] | None = None
+        self.watches: InterruptibleWaits = InterruptibleWaits()
+        """The watches, which are interrupted when `handle` returns a different handle."""
+        self.parts: BoundedDict[Hashable, Any] = BoundedDict(PARTS_MAX)
+        """The results of `Servers.part_with`."""
 
     @property
     def is_closed(self) -> bool:
@@ -66,7 +70,8 @@ class Route:
         if self.client is None:
             await self._fail_fast()
             async with self._open_lock:
-                self.client = self.client or await self._nursery.start(self._stay_connected)
+                if self.client is None:  # another task may have opened it meanwhile
+                    self.client = await self._nursery.start(self._stay_connected)
         assert self.client is not None, "it was just opened"
         return self.client
 
@@ -101,6 +106,8 @@ class Route:
 
 
 class _RemoteRoute(Route):
+    """The route to another data centre."""
+
     _has_failed = False
     """After a failure, calls do not wait for a data centre that gossip knows to be down."""
 
@@ -171,7 +178,7 @@ async def open_client(
     async def open_or_fail(address: str) -> trio.abc.Stream:
         try:
             return await open_stream(address)
-        except QuorumError as error:  # after any other class, its watches might give up
+        except QuorumError as error:  # watches might give up, unless it is a `ConnectionError`
             raise ConnectionError(reason_of(error)) from error
 
     async with quorum.connect(

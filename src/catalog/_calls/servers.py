@@ -9,12 +9,12 @@ Consul's read options, and says what is wrong if no server answers.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from copy import copy as copy_of
 from copy import deepcopy
 from functools import cache, partial
-from itertools import count
 from math import inf
 from operator import attrgetter
 from pathlib import Path
@@ -71,13 +71,23 @@ OUTAGE_SECONDS: Final = 1.0
 """The minimum wait of a blocking query in an outage, so that its caller does not busy-loop."""
 STALE_AFTER_SECONDS: Final = 3.0
 """A server whose state is older than this counts as having no leader."""
-RETRY_SECONDS: Final = 0.25
-"""The pause of a watch after an error that waiting may cure."""
+WATCH_RESTART_SECONDS: Final = 0.25
+"""The pause before a failed watch starts again. It only prevents a busy loop, because the `quorum`
+client backs off by itself when it reconnects."""
+OVERLOAD_POLL_SECONDS: Final = 0.25
+"""The interval at which a blocking query asks servers again that are shedding load."""
 COPY_SECONDS: Final = 5.0
 """The longest wait for a new token to reach the secondary data centre in which it was created."""
 COPY_POLL_SECONDS: Final = 0.02
-PARTS_MAX: Final = 1024
-"""The maximum number of handles that a route caches, one per method and token."""
+"""The interval at which that data centre is asked for the token."""
+
+
+class _CallKind(enum.StrEnum):
+    """The kinds of call. Each value is the name of the method of a `Handle` that makes it."""
+
+    COMMAND = "do"
+    READ = "read"
+    STALE_READ = "read_stale_with_age"
 
 
 @frozen
@@ -87,6 +97,7 @@ class Servers:
     routes: Callable[[str], Route]
     """Returns the route to a data centre, or raises `NoPath` or `ServersNeeded`."""
     copies: QueryCache
+    """The results that blocking queries and cached reads share."""
     registry_type: type
     token: str | None = field(default="", repr=False)
     """The token's secret. `None` means a server's own authority, which works only through its
@@ -109,7 +120,7 @@ class Servers:
     ) -> T:
         """Apply a command exactly once, and return its result."""
         try:
-            result: T = await self._call("do", command, args, kwargs)
+            result: T = await self._call(_CallKind.COMMAND, command, args, kwargs)
         except Denied as denial:
             if command not in NO_OP_RESULTS or not is_no_op(denial):
                 raise
@@ -120,7 +131,7 @@ class Servers:
         self, query: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a query and return its result. The read is linearizable."""
-        result: T = await self._call("read", query, args, kwargs)
+        result: T = await self._call(_CallKind.READ, query, args, kwargs)
         return result
 
     async def read_stale_with_age(
@@ -128,8 +139,8 @@ class Servers:
     ) -> tuple[T, float]:
         """Return `(result, age in seconds)` from a stale read, which needs no leader."""
         try:
-            result: tuple[T, float] = await self._call("read_stale_with_age", query, args, kwargs)
-        except TokenNotFound:  # it may be newer than that server's state
+            result: tuple[T, float] = await self._call(_CallKind.STALE_READ, query, args, kwargs)
+        except TokenNotFound:  # the token may be newer than that server's state
             return await self.read(query, *args, **kwargs), 0.0
         return result
 
@@ -149,18 +160,19 @@ class Servers:
     ) -> Reply[T]:
         """Run a query as a possibly blocking or cached read. Its arguments must be hashable.
 
-        Such reads share one reply. `deepcopy` returns that very object, unless it is mutable.
+        Such reads share one cached reply, so each caller gets a deep copy. For an immutable reply
+        that costs nothing, because `deepcopy` returns the same object.
         """
-        ask = partial(self._query_once, options, query, args, kwargs)
+        fetch = partial(self._query_once, options, query, args, kwargs)
         if options.after is not None:
             with self.following(REPEAT_SECONDS, query, *args, **kwargs) as entry:
                 if isinstance(options, Following):
-                    return await _follow(entry, ask, options.after, options)
-                return deepcopy(await self._blocking_query(entry, ask, options.after, options))
+                    return await _follow(entry, fetch, options.after, options)
+                return deepcopy(await self._blocking_query(entry, fetch, options.after, options))
         if options.max_age is not None:
             with self.following(CACHE_SECONDS, query, *args, **kwargs) as entry:
-                return deepcopy(await _cached_reply(entry, ask, options.max_age))
-        return await ask()
+                return deepcopy(await _cached_reply(entry, fetch, options.max_age))
+        return await fetch()
 
     async def backup(self, path: str | Path) -> int:
         """Save the state to a file, and return the index of its last entry."""
@@ -184,10 +196,13 @@ class Servers:
     async def _query_once(
         self, options: ReadOptions, query: Callable[..., Reply[T]], args: Any, kwargs: Any
     ) -> Reply[T]:
+        """Run a query without the cache. A stale result that is too old is read again."""
         if options.consistency is Consistency.STALE:
             reply, age = await self.read_stale_with_age(query, *args, **kwargs)
             # A server reports an infinite age until it has caught up after its start.
-            if age < inf and (options.max_stale is None or age <= options.max_stale):
+            has_caught_up = age < inf
+            is_recent = options.max_stale is None or age <= options.max_stale
+            if has_caught_up and is_recent:
                 return evolve_unchecked(reply, age=age, known_leader=age < STALE_AFTER_SECONDS)
         return await self.read(query, *args, **kwargs)
 
@@ -200,18 +215,21 @@ class Servers:
     ) -> Reply[T]:
         """Return a reply as soon as its index is above `after`: a blocking query."""
         deadline = trio.current_time() + options.wait
-        fetch = partial(_fetch_in_turn, fetch, deadline)
-        if not (entry.connected and entry.reply and entry.reply.index == after):
+        fetch = partial(_fetch_despite_overload, fetch, deadline)
+        if entry.current_reply(after) is None:
             first = await fetch()
-            if first.index > after or (first.index < after and await self._is_unknown_index(after)):
+            if first.index > after:
                 return first
+            if first.index < after and await self._is_unknown_index(after):
+                return first  # the caller would wait for an index that never comes
         with trio.move_on_at(deadline):
             await _wait_for_index_above(entry, after)
             if entry.reply is not None and entry.reply.index > after:
                 return entry.reply
-        is_stale = options.consistency is Consistency.STALE and options.max_stale is None
-        if is_stale and entry.connected and entry.reply is not None and entry.reply.index == after:
-            return evolve_unchecked(entry.reply, age=entry.age)  # so idle subscribers cost no reads
+        accepts_any_age = options.consistency is Consistency.STALE and options.max_stale is None
+        unchanged = entry.current_reply(after)
+        if accepts_any_age and unchanged is not None:
+            return evolve_unchecked(unchanged, age=entry.age)  # so idle subscribers cost no reads
         return await fetch()
 
     async def _is_unknown_index(self, index: int) -> bool:
@@ -221,41 +239,49 @@ class Servers:
         return False
 
     async def _call(
-        self, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
+        self, kind: _CallKind, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
+        """Make a call, repeat or redirect it where that is safe, and translate its errors."""
         route = self.routes(self.datacenter)
-        if call_kind == "read_stale_with_age":
+        is_command = kind is _CallKind.COMMAND
+        is_stale = kind is _CallKind.STALE_READ
+        if is_stale:
             await trio.lowlevel.checkpoint()  # a replica answers without one
-        for attempt in count():
-            handle = await route.handle(stale=call_kind == "read_stale_with_age")
+        may_retry_timeout = kind is _CallKind.READ
+        while True:
+            handle = await route.handle(stale=is_stale)
             part = self.part_with(method, handle, route)
             try:
-                return await getattr(part, call_kind)(method, *args, **kwargs)
+                return await getattr(part, kind)(method, *args, **kwargs)
             except Refused as error:
                 if type(error) is Refused:  # from a query in this process
                     raise CallRefused(error.detail, error.code) from error
                 raise
             except quorum.ClusterRecovered as error:  # the next attempt reaches the new cluster
-                if call_kind == "do" and error.in_doubt:
+                if is_command and error.in_doubt:
                     raise quorum.Indeterminate(error.reason) from error
             except (Unavailable, Denied, quorum.Stopped) as error:
-                if not attempt and call_kind == "read" and _was_paused(error, handle, route):
-                    continue
-                if primary := _redirect_to_primary(error, self):
-                    return await self._call_at(primary, call_kind, method, args, kwargs)
-                raise await _translate_error(error, route, writes=call_kind == "do") from error
+                if (primary := _redirect_to_primary(error, self)) is not None:
+                    return await self._call_primary(primary, kind, method, args, kwargs)
+                should_retry = may_retry_timeout and _timed_out_despite_leader(error, handle, route)
+                if not should_retry:
+                    raise await _translate_error(error, route, writes=is_command) from error
             except (TypeError, ValueError) as error:
                 _raise_if_unknown_method(error)
                 raise
-        raise AssertionError("the attempts do not end")
+            may_retry_timeout = False
 
-    async def _call_at(
-        self, primary: Servers, call_kind: str, method: Callable[..., Any], args: Any, kwargs: Any
+    async def _call_primary(
+        self, primary: Servers, kind: _CallKind, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Any:
-        """Make a call in the primary data centre. Wait for its copy if that matters here."""
-        result = await primary._call(call_kind, method, args, kwargs)
-        if wait_for_copy := _WAITS_FOR_COPY.get(method):
-            await wait_for_copy(self, *args, **kwargs)
+        """Make a call in the primary data centre. After `set_token`, wait for the token's copy.
+
+        The creator of a token is about to use it in this data centre.
+        """
+        result = await primary._call(kind, method, args, kwargs)
+        if method is Tokens.set_token:
+            token: Token = args[0] if args else kwargs["token"]
+            await self.wait_copied(token.accessor)
         return result
 
     async def wait_copied(self, accessor: str) -> None:
@@ -271,21 +297,24 @@ class Servers:
         """Return the handle of the part that has a method, for this token."""
         key = method, whole, self.token
         if (part := route.parts.get(key)) is None:
-            if len(route.parts) >= PARTS_MAX:
-                route.parts.clear()
-            part = route.parts[key] = self._find_part(method, whole)
+            part = self._find_part(method, whole)
+            route.parts.put(key, part)
         return part
 
     def _find_part(self, method: Callable[..., Any], root: Handle) -> Any:
-        root = root if self.token is None else root.with_token(self.token)
-        choose = _parts_of(self.registry_type).get(method)
+        if self.token is not None:
+            root = root.with_token(self.token)
+        select_part = _parts_of(self.registry_type).get(method)
+        if select_part is not None:
+            return root.part(select_part)
         name = getattr(method, "__qualname__", "")
-        if choose is None and self.token is not None and not _has_method(self.registry_type, name):
+        # A server's own authority may run any function on its replica.
+        if self.token is not None and not _has_method(self.registry_type, name):
             raise ProtocolError(
                 f"{self.registry_type.__name__} has no public method {name}, nor a part with it: "
                 f"give `connect` or `open_catalog` the class that has it"
             )
-        return root if choose is None else root.part(choose)
+        return root
 
 
 class Results(AsyncIterator[T], Generic[T]):
@@ -297,9 +326,12 @@ class Results(AsyncIterator[T], Generic[T]):
         self._args = args
         self._kwargs = kwargs
         self.datacenter: str = servers.datacenter
+
         self._watch: Any = None
         self._handle: Handle | None = None
+        """The client or replica that the watch uses."""
         self._last: quorum.lowlevel.SeenResult | None = None
+        """The last result, to recognize it when a new watch repeats it."""
         self._may_repeat = False
         """True until a new watch has yielded its first result, which the caller may have seen."""
 
@@ -319,7 +351,7 @@ class Results(AsyncIterator[T], Generic[T]):
                 self._watch = None
                 if route.is_closed:
                     raise NoServers("this agent or client is closed") from error
-                await trio.sleep(RETRY_SECONDS)
+                await trio.sleep(WATCH_RESTART_SECONDS)
             except Denied as error:
                 if (primary := _redirect_to_primary(error, self._servers)) is None:
                     raise _translate_denial(error) from error
@@ -337,10 +369,12 @@ class Results(AsyncIterator[T], Generic[T]):
                     return result
 
     async def _next(self, route: Route) -> T:
+        """Return the watch's next result. Start a new watch if the route's handle has changed."""
         handle = await route.handle()
         if self._watch is None or handle is not self._handle:
             self._watch = None
-            if handle is not route.client:  # so that no result is older than an earlier one
+            is_replica = handle is not route.client
+            if is_replica:  # let it catch up, so that no result is older than an earlier one
                 await handle.read(nothing)
             part = self._servers.part_with(self._query, handle, route)
             self._watch = part.watch(self._query, *self._args, **self._kwargs)
@@ -379,12 +413,12 @@ async def _follow(
     return reply if entry.connected else evolve_unchecked(reply, age=entry.age)
 
 
-async def _fetch_in_turn(fetch: Callable[[], Awaitable[T]], deadline: float) -> T:
-    """Read for a blocking query, which may stay in a long queue for its whole wait time."""
+async def _fetch_despite_overload(fetch: Callable[[], Awaitable[T]], deadline: float) -> T:
+    """Read, and ignore `Overloaded` until the deadline. A blocking query has that much time."""
     while trio.current_time() < deadline:
         with suppress(Overloaded):
             return await fetch()
-        await trio.sleep(RETRY_SECONDS)
+        await trio.sleep(OVERLOAD_POLL_SECONDS)
     return await fetch()
 
 
@@ -393,18 +427,18 @@ async def _wait_for_index_above(entry: CacheEntry, after: int) -> None:
     index_resets = entry.index_resets
 
     def has_changed() -> bool:
-        return entry.index_resets != index_resets or (
-            entry.reply is not None and entry.reply.index > after
-        )
+        is_newer = entry.reply is not None and entry.reply.index > after
+        return is_newer or entry.index_resets != index_resets
 
     while not has_changed():
         if entry.connected:
             await entry.until(lambda: has_changed() or not entry.connected)
             continue
-        outage_timeout = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + FAILOVER_SECONDS)
-        with trio.move_on_at(outage_timeout) as outage:
+        give_up_at = max(trio.current_time() + OUTAGE_SECONDS, entry.lost_at + FAILOVER_SECONDS)
+        with trio.move_on_at(give_up_at) as timeout:
             await entry.until(lambda: has_changed() or entry.connected)
-        if outage.cancelled_caught and entry.lost_at + FAILOVER_SECONDS <= outage_timeout:
+        is_postponed = entry.lost_at + FAILOVER_SECONDS > give_up_at  # see `QueryCache._monitor`
+        if timeout.cancelled_caught and not is_postponed:
             return
 
 
@@ -412,7 +446,8 @@ async def _cached_reply(
     entry: CacheEntry, fetch: Callable[[], Awaitable[Reply[T]]], max_age: float
 ) -> Reply[T]:
     """Return the cached reply if it is current enough, or if no server answers."""
-    if entry.reply is None or (entry.connected and entry.age > max_age):
+    is_too_old = entry.connected and entry.age > max_age
+    if entry.reply is None or is_too_old:
         try:
             reply = await fetch()
         except Unavailable:
@@ -426,21 +461,10 @@ async def _cached_reply(
     return evolve_unchecked(entry.reply, age=entry.age, known_leader=entry.connected, cached=True)
 
 
-def _was_paused(error: Exception, handle: Any, route: Route) -> bool:
+def _timed_out_despite_leader(error: Exception, handle: Any, route: Route) -> bool:
     """Return true if a replica has timed out although it has a leader, as in a busy process."""
     is_timeout = type(error) is Unavailable and handle is not route.client
     return is_timeout and handle.server.leader is not None
-
-
-async def _wait_for_token(secondary: Servers, token: Token, *_: object, **__: object) -> None:
-    """Wait until a token works in the data centre in which its creator is about to use it."""
-    await secondary.wait_copied(token.accessor)
-
-
-_WAITS_FOR_COPY: Final[dict[object, Callable[..., Awaitable[None]]]] = {
-    Tokens.set_token: _wait_for_token
-}
-"""What to wait for after the primary data centre has applied a command, given its arguments."""
 
 
 def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
@@ -452,12 +476,14 @@ def _redirect_to_primary(error: Exception, servers: Servers) -> Servers | None:
 
 
 async def _translate_error(error: Exception, route: Route, *, writes: bool) -> Exception:
-    """Return one of quorum's errors as a user of the registry gets it."""
+    """Convert an error of `quorum` to the one that a user of the registry gets."""
     if isinstance(error, quorum.Stopped):
         in_doubt = writes and error.in_doubt
         return quorum.Indeterminate(error.reason) if in_doubt else NoServers(error.reason)
+    if isinstance(error, Overloaded):
+        return copy_of(error)
     if isinstance(error, Unavailable):
-        return copy_of(error) if isinstance(error, Overloaded) else await route.explain(error)
+        return await route.explain(error)
     return _translate_denial(error)
 
 
@@ -483,11 +509,12 @@ def _has_method(registry_type: type, qualified_name: str) -> bool:
 @cache
 def _parts_of(registry_type: type) -> dict[object, Callable[[Any], Any]]:
     """Return, for each method of a part of a registry, a function that selects that part."""
-    return {
-        method: attrgetter(name)
-        for name, kind in get_type_hints(registry_type).items()
-        if isinstance(kind, type) and get_origin(kind) is None
-        for base in kind.__mro__[:-1]
-        for method in vars(base).values()
-        if callable(method)
-    }
+    selectors: dict[object, Callable[[Any], Any]] = {}
+    for field_name, part_type in get_type_hints(registry_type).items():
+        if not isinstance(part_type, type) or get_origin(part_type) is not None:
+            continue  # a union or a generic alias is no part
+        for base in part_type.__mro__:
+            if base is not object:
+                methods = filter(callable, vars(base).values())
+                selectors |= dict.fromkeys(methods, attrgetter(field_name))
+    return selectors
