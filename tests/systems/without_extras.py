@@ -28,7 +28,7 @@ ADAPTERS = re.compile(r"^pytest_|\.(aiohttp|httpx|httpx2|requests)$")
 
 def http_check() -> object:
     probes = import_module("catalog._agent.local.probes")
-    return trio.run(probes.get, probes.HttpCheck("http://127.0.0.1/"), None)
+    return trio.run(probes.http, probes.HttpCheck("http://127.0.0.1/"), None)
 
 
 def srv_records() -> object:

@@ -62,7 +62,7 @@ def edits() -> list[tuple[str, str, str]]:
         ("_registry/services/checks.py", "Check: TypeAlias", f"{check}\n\n"),
         ("_registry/services/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
         ("_agent/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
-        ("_agent/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
+        ("_agent/local/probes.py", "    HttpCheck: http,", "    UnixCheck: unix,\n"),
         ("_agent/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
         ("../catalog_agent/http/status.py", "async def leader(", f"{endpoint}\n\n"),
         ("../catalog_agent/http/app.py", '    "status/leader"', route),

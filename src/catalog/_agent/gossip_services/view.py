@@ -122,11 +122,18 @@ class GossipView:
             instances = tuple(record.instance for _, record in records if record.instance)
             if instances:
                 first = instances[0]
-                yield NodeView(first.node, ALIVE, 0, 0, instances, first.node_checks)
+                yield NodeView(
+                    first.node,
+                    ALIVE,
+                    create_index=0,
+                    modify_index=0,
+                    instances=instances,
+                    checks=first.node_checks,
+                )
             elif self.serverless and agents[name].alive:
                 node = self._node(name)
                 if node is not None:
-                    yield NodeView(node, ALIVE, 0, 0)
+                    yield NodeView(node, ALIVE, create_index=0, modify_index=0)
 
     def _agent_names(self, only: str | None) -> list[str]:
         """Return the names of all agents, or those equal to `only`, if necessary ignoring case."""
@@ -225,10 +232,10 @@ class GossipView:
         except (KeyError, TypeError, ValueError):
             return None  # its metadata is not that of an agent
 
-    def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
+    def _decode(self, node: Node, key: str, data: bytes, node_record: bytes) -> Instance | None:
         """Return the instance in a record. If the record is invalid, log that and return `None`."""
         try:
-            node_checks = Published.decode(checks).checks if checks else ()
+            node_checks = Published.decode(node_record).checks if node_record else ()
             record = Published.decode(data)
             if record.service is None:
                 raise ValueError("it has no service")  # noqa: TRY301 - it is logged like the others
@@ -238,7 +245,15 @@ class GossipView:
             log_event(WARNING, "record_ignored", text, key=key, member=node.name, error=str(error))
             return None
         service = evolve_unchecked(record.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
-        return Instance(node, service, ALIVE, record.checks, 0, 0, node_checks)
+        return Instance(
+            node,
+            service,
+            ALIVE,
+            record.checks,
+            create_index=0,
+            modify_index=0,
+            node_checks=node_checks,
+        )
 
     def _replace_instance(self, old: Instance | None, new: Instance | None) -> Instance | None:
         """Add, replace or remove an instance. Return the new one with its indexes."""

@@ -106,7 +106,7 @@ async def _drop_custom_headers(request: httpx.Request) -> None:
                 request.headers.pop(name, None)
 
 
-async def get(check: HttpCheck, clients: Clients) -> Result:
+async def http(check: HttpCheck, clients: Clients) -> Result:
     """Make a request: 2xx passes, 429 warns, anything else is critical."""
     target = f"{check.method} {public_url(check.url)}"
     try:
@@ -196,7 +196,7 @@ def _decode_grpc_state(frame: bytes) -> int | None:
             return None
 
 
-async def connect(address: str) -> Result:
+async def tcp(address: str) -> Result:
     """Open a connection, and close it."""
     try:
         host, port = parse_address(address)
@@ -217,7 +217,7 @@ def _describe_error(error: BaseException) -> str:
     return text
 
 
-async def datagram(address: str, seconds: float) -> Result:
+async def udp(address: str, seconds: float) -> Result:
     """Send an empty datagram: critical if the host answers that the port is closed."""
     try:
         host, port = parse_address(address)
@@ -287,9 +287,9 @@ def _read_rest(descriptor: int, output: bytearray) -> None:
 
 
 PROBES: Final[Mapping[type[Probe], Callable[[Any, Clients], Awaitable[Result]]]] = {
-    HttpCheck: get,
-    TcpCheck: lambda check, _: connect(check.address),
-    UdpCheck: lambda check, _: datagram(check.address, check.timeout / 2),
+    HttpCheck: http,
+    TcpCheck: lambda check, _: tcp(check.address),
+    UdpCheck: lambda check, _: udp(check.address, check.timeout / 2),
     GrpcCheck: grpc,
     ScriptCheck: lambda check, _: script(check.args),
 }
