@@ -67,7 +67,8 @@ def decode(data: bytes) -> Frame:
 
 def frame_length(start: Bytes, limit: int) -> int:
     """Return the length with which a frame begins; raise `ProtocolError` if it is too high."""
-    if (length := int.from_bytes(start[:LENGTH_BYTES])) > limit:
+    length = int.from_bytes(start[:LENGTH_BYTES])
+    if length > limit:
         raise ProtocolError(f"a frame of {length} bytes; the limit is {limit}")
     return length
 
@@ -77,19 +78,24 @@ class FrameStream:
 
     def __init__(self, stream: trio.abc.Stream, frame_bytes_max: int) -> None:
         self.stream = stream
+        self.last_contact = trio.current_time()
+        """The time at which the last bytes arrived."""
         self._frame_bytes_max = frame_bytes_max
         self._receive_buffer = bytearray()
         self._send_buffer = bytearray()
         self._has_unsent = trio.Event()
         self._senders = trio.lowlevel.ParkingLot()
-        self.last_contact = trio.current_time()
-        """The time at which the last bytes arrived."""
+        """The tasks that are blocked in `wait_writable`."""
 
     def put(self, *frames: Frame) -> None:
         """Send what the kernel accepts of the frames, and queue the rest; see `wait_writable`."""
-        prepare = encrypt_for if self._send_buffer else send_now
-        if rest := prepare(self.stream, b"".join(map(Frame.to_bytes, frames))):
-            self._send_buffer += rest
+        data = b"".join(map(Frame.to_bytes, frames))
+        # Nothing may overtake the bytes that are already queued.
+        unsent = (
+            encrypt_for(self.stream, data) if self._send_buffer else send_now(self.stream, data)
+        )
+        if unsent:
+            self._send_buffer += unsent
             self._has_unsent.set()
 
     async def wait_writable(self) -> None:
@@ -123,7 +129,8 @@ class FrameStream:
                     del received[:end]
                     return frame
                 on_part()
-            if not (data := await receive_next(self.stream)):
+            data = await receive_next(self.stream)
+            if not data:
                 if received:
                     raise ProtocolError("the stream ended within a frame")
                 return None

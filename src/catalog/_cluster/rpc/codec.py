@@ -10,7 +10,7 @@ import cbor2
 from attrs import frozen
 
 import quorum
-from catalog._cluster.rpc.offers import AgentCall, Offer, not_offered
+from catalog._cluster.rpc.offers import AgentCall, Offer, not_offered, offer_of
 from catalog._cluster.validation import validate
 from catalog.errors import ProtocolError
 from quorumkit._net.strict_cbor import load_message
@@ -67,8 +67,9 @@ def decode_result(offer: Offer, body: bytes) -> Any:
 
 @cache
 def _serializers(method: Callable[..., Any]) -> dict[str, quorum.Form]:
+    """Return the serializer of each parameter by name, and that of the result as "return"."""
     hints = get_type_hints(method)
-    names = method.__dict__["offer"].signature.parameters
+    names = offer_of(method).signature.parameters
     return {name: quorum.Form(hints.get(name, Any)) for name in (*names, "return")}
 
 

@@ -38,6 +38,7 @@ from catalog._cluster.rpc.handshake import RPC_PURPOSE, Handshake, Hello
 from catalog._cluster.rpc.identity import ClusterIdentity
 from catalog._cluster.rpc.offers import AgentCall, Method, call_of
 from catalog.errors import NoServers, QuorumError
+from quorumkit._bounded import BoundedDict
 from quorumkit._dialer import Dialer, DialError, on_trio
 from quorumkit._dialer.policy import ATTEMPT_DELAY, BACKOFF_MAX, BACKOFF_MIN
 from quorumkit._errors import first_error, reason_of
@@ -76,7 +77,7 @@ NO_SERVER: Final = (
 class _PendingCall:
     ended: trio.Event = Factory(trio.Event)
     answer: object = None
-    """A `Frame`, or the result that a delta was decoded to."""
+    """A `Frame`, or the result that a delta was decoded to; `None` until one has arrived."""
 
 
 @define(eq=False)
@@ -98,6 +99,7 @@ class Connection:
         cluster_id: str,
         deltas: codec.DeltaCodec | None = None,
     ) -> None:
+        self.ended = trio.Event()
         self._channel = FrameStream(stream, codec.RESULT_BYTES_MAX + codec.FRAMING_BYTES)
         self._address = address
         self._identity = identity
@@ -106,7 +108,6 @@ class Connection:
         self._pending: dict[int, _PendingCall] = {}
         self._decode_delta = deltas.new_decoder() if deltas else None
         self._is_retired = False
-        self.ended = trio.Event()
 
     @property
     def usable(self) -> bool:
@@ -115,8 +116,13 @@ class Connection:
 
     @property
     def last_contact(self) -> float:
-        """When the agent last sent anything; `inf` if no call waits for it."""
-        return self._channel.last_contact if self._pending else inf
+        """When the agent last sent anything."""
+        return self._channel.last_contact
+
+    @property
+    def has_pending_calls(self) -> bool:
+        """True if a call waits for the agent's answer."""
+        return bool(self._pending)
 
     async def call(self, name: str, body: bytes, patience: float = inf) -> object:
         """Send an encoded call, and return its result: encoded, unless it came as a delta."""
@@ -137,9 +143,19 @@ class Connection:
         finally:
             del self._pending[number]
             if not pending.ended.is_set():
-                self._channel.put(Frame(CANCEL, number))
-                if self._channel.last_contact <= sent_at <= trio.current_time() - LATE_SECONDS:
-                    self.retire()
+                self._abandon(number, sent_at)
+        return self._result_of(pending)
+
+    def _abandon(self, number: int, sent_at: float) -> None:
+        """Cancel a call at the agent. Retire the connection if it has been silent since then."""
+        self._channel.put(Frame(CANCEL, number))
+        is_silent = self._channel.last_contact <= sent_at
+        is_late = sent_at <= trio.current_time() - LATE_SECONDS
+        if is_silent and is_late:
+            self.retire()
+
+    def _result_of(self, pending: _PendingCall) -> object:
+        """Return the result of a call that has ended, or raise its error."""
         if pending.answer is None:
             lost = ConnectionLost(
                 f"contact with the agent at {self._address} was lost before it answered"
@@ -188,6 +204,7 @@ class Connection:
             log_event(INFO, "connection_lost", text, address=self._address, error=why)
 
     def _close(self) -> None:
+        """Refuse further calls, and wake the pending ones, which then raise `ConnectionLost`."""
         self._is_retired = True
         self.ended.set()
         for pending in self._pending.values():
@@ -197,20 +214,25 @@ class Connection:
         """Close the connection when it is idle or retired, or when the agent hangs."""
         channel = self._channel
         pings = 0
-        while self._pending or (
-            self.usable and trio.current_time() - channel.last_contact < IDLE_SECONDS_MAX
-        ):
+        while self._is_needed():
             last_contact = channel.last_contact
             await trio.sleep(PING_SECONDS)
-            pings = pings + 1 if self._pending and channel.last_contact == last_contact else 0
+            is_overdue = self.has_pending_calls and channel.last_contact == last_contact
+            pings = pings + 1 if is_overdue else 0
             if pings > PINGS_MAX:
                 raise trio.TooSlowError("the agent does not respond")
-            if pings:
+            if is_overdue:
                 channel.put(Frame(PING))
         self._is_retired = True
         scope.cancel()
 
+    def _is_needed(self) -> bool:
+        """Return whether calls are pending, or further ones are likely to use this connection."""
+        is_idle = trio.current_time() - self._channel.last_contact >= IDLE_SECONDS_MAX
+        return self.has_pending_calls or (self.usable and not is_idle)
+
     def _handle_frame(self, frame: Frame) -> None:
+        """Hand a response to its call, or note the agent's new cluster ID."""
         if frame.kind == HELLO:
             self._peer_cluster_id = Hello.from_frame(frame).cluster_id
             self._identity.learn(self._peer_cluster_id)
@@ -218,8 +240,10 @@ class Connection:
         if self._peer_cluster_id and self._peer_cluster_id != self._identity.id:
             self._identity.check(self._peer_cluster_id)  # either may have moved on since the call
             self._identity.follow(self._peer_cluster_id)
-        decode = self._decode_delta
-        answer = decode(frame.body) if decode and frame.kind == DELTA else frame
+        answer: object = frame
+        if frame.kind == DELTA and self._decode_delta is not None:
+            # Decode it even if its caller has given up, because the next delta builds on it.
+            answer = self._decode_delta(frame.body)
         if pending := self._pending.get(frame.number):  # else it is a ping, or its caller gave up
             pending.answer = answer
             pending.ended.set()
@@ -250,15 +274,16 @@ class Connections:
         self._open_stream = open_stream
         self._deltas = deltas
         self._open_connections: dict[Address, Connection] = {}
-        self._dialers: dict[Address, Dialer] = {}
+        self._dialers = BoundedDict[Address, Dialer](DIALERS_MAX)
         self._attempts: dict[Address, _DialAttempt] = {}
         self._dial_waiters = trio.lowlevel.ParkingLot()
         """The tasks that wait for the end of any attempt."""
 
     @property
     def last_contact(self) -> float:
-        """The oldest last-contact time among the agents with pending calls."""
-        return min((peer.last_contact for peer in self._open_connections.values()), default=inf)
+        """The oldest last-contact time among the agents with pending calls; `inf` without any."""
+        busy = (peer for peer in self._open_connections.values() if peer.has_pending_calls)
+        return min((peer.last_contact for peer in busy), default=inf)
 
     async def call(
         self, address: Address, method: Method[P, T], /, *args: P.args, **kwargs: P.kwargs
@@ -273,7 +298,8 @@ class Connections:
         Raise `AgentSilent` if the agent does not even answer a ping for `patience` seconds.
         """
         body = codec.encode_call(call)
-        connection = self._open_connections[await self.reach([address])]
+        await self.reach([address])
+        connection = self._open_connections[address]
         result = await connection.call(call.offer.name, body, patience)
         return codec.decode_result(call.offer, result) if isinstance(result, bytes) else result
 
@@ -286,8 +312,8 @@ class Connections:
         on_send: Callable[[Address], None] = lambda _address: None,
     ) -> Any:
         """Send a call to one of several agents. After a failure, retry for `timeout` seconds."""
-        deadline = inf
-        pause = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
+        deadline: float | None = None
+        retry_delays = pauses(BACKOFF_MIN, BACKOFF_MAX, self._random)
         while True:
             try:
                 address = await self.reach(list(addresses()))
@@ -296,10 +322,11 @@ class Connections:
             except (Unreachable, ConnectionLost) as error:
                 if isinstance(error, ConnectionLost) and not call.offer.repeatable:
                     raise
-                deadline = min(deadline, trio.current_time() + timeout)
-                if trio.current_time() >= deadline or self._nursery.cancel_scope.cancel_called:
+                if deadline is None:
+                    deadline = trio.current_time() + timeout
+                if trio.current_time() >= deadline or self._is_closed:
                     raise NoServers(error.reason) from error.__cause__
-            await trio.sleep_until(min(deadline, trio.current_time() + next(pause)))
+            await trio.sleep_until(min(deadline, trio.current_time() + next(retry_delays)))
             await take_turn()  # or thousands of retries would starve the dial that they wait for
 
     async def reach(self, addresses: Sequence[Address], *, in_order: bool = False) -> Address:
@@ -308,27 +335,23 @@ class Connections:
         Each has a head start over the next one; with `in_order`, even over a connected one. Raise
         `Unreachable` if none answers.
         """
-        if not in_order and (connected := next(filter(self._usable_connection, addresses), None)):
+        if not in_order and (connected := self._first_connected(addresses)):
             return connected
         attempts: list[_DialAttempt] = []
         for number, address in enumerate(addresses, 1):
-            if not self._usable_connection(address):
+            candidates = addresses[:number]
+            if not self._is_connected(address):
                 await self._wait_to_dial()
-            if connected := next(filter(self._usable_connection, addresses[:number]), None):
+            if connected := self._first_connected(candidates):
                 return connected
             attempts.append(self._start_dial(address))
-            with trio.move_on_after(ATTEMPT_DELAY if len(attempts) < len(addresses) else inf):
+            head_start = ATTEMPT_DELAY if number < len(addresses) else inf
+            with trio.move_on_after(head_start):
                 while not all(attempt.has_ended for attempt in attempts):
                     await self._dial_waiters.park()
-                    if connected := next(
-                        filter(self._usable_connection, addresses[: len(attempts)]), None
-                    ):
+                    if connected := self._first_connected(candidates):
                         return connected
-        errors = [attempt.error for attempt in attempts if attempt.error is not None]
-        causes = [error.__cause__ for error in errors]  # an `OSError` says that a retry may help
-        cause = max(causes, key=lambda error: isinstance(error, OSError), default=None)
-        why = "the agent has closed the connection" if addresses else NO_SERVER
-        raise Unreachable("; ".join(map(reason_of, errors)) or why) from cause
+        raise _unreachable(attempts)
 
     def expect_balancer(self, address: Address) -> None:
         """Note that an address which was dialed may lead to several agents; see `Dialer.tries`."""
@@ -360,14 +383,18 @@ class Connections:
 
     async def _wait_to_dial(self) -> None:
         """Let the clients in one process take turns, or their handshakes would all time out."""
-        if not self._handshake.name:
+        if self._is_client:
             await take_turn()
 
-    def _usable_connection(self, address: Address) -> Connection | None:
+    def _is_connected(self, address: Address) -> bool:
         connection = self._open_connections.get(address)
-        return connection if connection is not None and connection.usable else None
+        return connection is not None and connection.usable
+
+    def _first_connected(self, addresses: Sequence[Address]) -> Address | None:
+        return next(filter(self._is_connected, addresses), None)
 
     def _start_dial(self, address: Address) -> _DialAttempt:
+        """Start an attempt to connect, or return the one that is in progress."""
         self._raise_if_closed()
         if address not in self._attempts:
             self._attempts[address] = _DialAttempt()
@@ -375,6 +402,7 @@ class Connections:
         return self._attempts[address]
 
     async def _run_connection(self, address: Address) -> None:
+        """Dial an agent, report the outcome to all waiters, and run the connection."""
         try:
             stream, hello = await self._dial(address, RPC_PURPOSE, "")
         except QuorumError as error:
@@ -384,7 +412,7 @@ class Connections:
             self._attempts.pop(address).has_ended = True
             self._dial_waiters.unpark_all()
         # An agent also calls peers of other clusters, and must not adopt their ID.
-        if not self._handshake.name:
+        if self._is_client:
             self.identity.learn(hello.cluster_id)
         connection = Connection(
             stream, format_address(address), self.identity, hello.cluster_id, self._deltas
@@ -397,13 +425,11 @@ class Connections:
     async def _dial(
         self, address: Address, purpose: str, detail: str, *, relayed: bool = False
     ) -> tuple[trio.abc.Stream, Hello]:
+        """Connect and shake hands; raise `Unreachable`, or the agent's refusal."""
         self._raise_if_closed()
         if address not in self._dialers:
-            if len(self._dialers) >= DIALERS_MAX:
-                del self._dialers[next(iter(self._dialers))]
-            self._dialers[address] = Dialer(
-                [address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS
-            )
+            dialer = Dialer([address], seconds=DIAL_SECONDS_MAX, faults=TRANSPORT_ERRORS)
+            self._dialers.put(address, dialer)
         try:
             stream, answer = await on_trio.dial(
                 self._dialers[address],
@@ -430,6 +456,26 @@ class Connections:
             purpose, detail, raw, address, relayed=relayed
         )
 
+    @property
+    def _is_client(self) -> bool:
+        """True for a program, as opposed to an agent."""
+        return not self._handshake.name
+
+    @property
+    def _is_closed(self) -> bool:
+        return self._nursery.cancel_scope.cancel_called
+
     def _raise_if_closed(self) -> None:
-        if self._nursery.cancel_scope.cancel_called:
+        if self._is_closed:
             raise Unreachable("this agent or client is closed")
+
+
+def _unreachable(attempts: list[_DialAttempt]) -> Unreachable:
+    """Return the error for attempts that have all failed."""
+    errors = [attempt.error for attempt in attempts if attempt.error is not None]
+    default_reason = "the agent has closed the connection" if attempts else NO_SERVER
+    unreachable = Unreachable("; ".join(map(reason_of, errors)) or default_reason)
+    # Prefer an `OSError` as the cause, because it tells the caller that a retry may help.
+    causes = [error.__cause__ for error in errors]
+    unreachable.__cause__ = max(causes, key=lambda cause: isinstance(cause, OSError), default=None)
+    return unreachable

@@ -52,20 +52,21 @@ NOT_UPGRADED: Final = "not upgraded: "
 
 def failure_of(number: int, error: Exception) -> Frame:
     """Return the frame that reports an error; raise `LookupError` if it has no code."""
-    if isinstance(error, errors.Refused):
-        code = REFUSED + error.code
-        text = error.detail
-    elif isinstance(error, NotLeader | StateDiverged | Superseded):
-        code = "no-leader"
-        text = error.reason
-    elif isinstance(error, errors.NotUpgraded):
-        code = "bad-request"
-        text = NOT_UPGRADED + reason_of(error)
-    elif code := next((code for code, kind in CODES.items() if isinstance(error, kind)), ""):
-        text = reason_of(error)
-    else:
-        raise LookupError(f"{error!r} has no code")
+    code, text = _code_and_text(error)
     return Frame(FAILURE, number, code, text.encode(errors="replace"))
+
+
+def _code_and_text(error: Exception) -> tuple[str, str]:
+    if isinstance(error, errors.Refused):
+        return REFUSED + error.code, error.detail
+    if isinstance(error, NotLeader | StateDiverged | Superseded):
+        return "no-leader", error.reason
+    if isinstance(error, errors.NotUpgraded):
+        return "bad-request", NOT_UPGRADED + reason_of(error)
+    for code, error_class in CODES.items():
+        if isinstance(error, error_class):
+            return code, reason_of(error)
+    raise LookupError(f"{error!r} has no code")
 
 
 def error_of(failure: Frame) -> Exception:

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from logging import DEBUG, ERROR, INFO, WARNING
-from math import inf
 from typing import Any, Final, TypeAlias
 
 import trio
@@ -80,7 +79,6 @@ class Serving:
     ) -> None:
         self.handshake: Handshake = handshake
         self.deltas: codec.DeltaCodec | None = deltas
-        self._per_host_max = per_host_max
         self.purposes: dict[str, StreamHandler] = {}
         """The handlers of the streams that are not for calls."""
         self.shared_calls: SharedCalls | None = None
@@ -90,10 +88,13 @@ class Serving:
         self.local_turns: Turns = Turns()
         """The queue of the calls that only this agent can answer. A service would expire if its
         heartbeats waited behind thousands of subscribers."""
+        self._per_host_max = per_host_max
         self._handshakes = Handshakes()
         self._refusals = Outage()
         self._by_purpose = Counter[tuple[str, bool]]()
+        """The number of open connections, by purpose and by whether they serve a program."""
         self._by_host = Counter[tuple[str, bool]]()
+        """The number of open RPC connections, by host and by whether they serve a program."""
 
     @property
     def connections(self) -> int:
@@ -110,15 +111,15 @@ class Serving:
                     keep_alive(raw)
                 with self._handshakes.limited(host, HANDSHAKE_SECONDS_MAX):
                     stream, hello = await self.handshake.server_handshake(raw)
-                await self._dispatch_stream(
-                    stream, hello, host, _Calls(self, answer, offers, hello).run
-                )
+                calls = _Calls(self, answer, offers, hello)
+                await self._dispatch_stream(stream, hello, host, calls.run)
         except* (*TRANSPORT_ERRORS, QuorumError) as group:
             self._log_closed(host, first_error(group))
 
     async def _dispatch_stream(
         self, stream: trio.abc.Stream, hello: Hello, host: str, calls: StreamHandler
     ) -> None:
+        """Hand a stream to the handler for its purpose, or tell the caller why it is refused."""
         is_accepted = False
 
         async def accept() -> trio.abc.Stream:
@@ -140,23 +141,27 @@ class Serving:
 
     @contextmanager
     def _count_connection(self, hello: Hello, host: str) -> Iterator[None]:
-        is_limited = bool(host) and hello.purpose == RPC_PURPOSE
-        purpose = ("any" if hello.for_program else hello.purpose, hello.for_program)
-        source = (host, hello.for_program)
-        limit = clients_max() if hello.for_program else CONNECTIONS_MAX
-        if self._by_purpose[purpose] >= limit:
+        """Count a connection during the block; raise `ProtocolError` if it exceeds a limit."""
+        if hello.for_program:
+            purpose = "any"
+            limit = clients_max()
+        else:
+            purpose = hello.purpose
+            limit = CONNECTIONS_MAX
+        purpose_key = (purpose, hello.for_program)
+        host_key = (host, hello.for_program)
+        counts_per_host = bool(host) and hello.purpose == RPC_PURPOSE
+        if self._by_purpose[purpose_key] >= limit:
             raise ProtocolError(f"this agent has {limit} connections already")
-        if is_limited and self._by_host[source] >= self._per_host_max:
+        if counts_per_host and self._by_host[host_key] >= self._per_host_max:
             raise ProtocolError(
                 f"{self._per_host_max} connections are from {host} (`connections_per_host_max`)"
             )
-        self._by_purpose[purpose] += 1
-        self._by_host[source] += is_limited
-        try:
+        with (
+            _counted(self._by_purpose, purpose_key),
+            _counted(self._by_host, host_key) if counts_per_host else nullcontext(),
+        ):
             yield
-        finally:
-            self._by_purpose[purpose] -= 1
-            self._by_host -= Counter({source: is_limited})  # it drops hosts without connections
 
     def _log_closed(self, host: str, error: Exception) -> None:
         """Rate-limit the warnings for each reason, because a refused caller keeps reconnecting."""
@@ -181,10 +186,11 @@ class _Calls:
         self._finished: deque[tuple[SharedCall, Outcome]] = deque()
         """The shared calls whose responses have yet to be sent."""
         self._has_sender = False
+        """True once `_send_shared_results` has been started, which most connections never need."""
         self._idle_sender = trio.lowlevel.ParkingLot()
         self._encode_delta = serving.deltas.new_encoder() if serving.deltas else None
         self._sent_cluster_id = serving.handshake.identity.id
-        self._progress_at = -inf
+        self._next_progress_at = trio.current_time()
 
     async def run(self, _hello: Hello, accept: Accept) -> None:
         """Serve calls until the caller disconnects or has been idle for too long."""
@@ -193,7 +199,7 @@ class _Calls:
             nursery.start_soon(channel.write)
             nursery.start_soon(self._close_if_idle, channel, nursery.cancel_scope)
             # An agent also calls peers of other clusters, and must not adopt their ID.
-            if not self._caller.name:
+            if not self._caller.is_from_agent:
                 nursery.start_soon(self._send_first_cluster_id, channel)
             try:
                 await self._receive(nursery, channel)
@@ -203,6 +209,7 @@ class _Calls:
             nursery.cancel_scope.cancel()
 
     async def _receive(self, nursery: trio.Nursery, channel: FrameStream) -> None:
+        """Handle the caller's frames until it disconnects."""
         while frame := await channel.receive(partial(self._report_progress, channel)):
             await channel.wait_writable()
             if frame.kind == PING:
@@ -215,30 +222,32 @@ class _Calls:
                 raise ProtocolError(f"its frame {frame.number} is not a new call")
 
     def _start(self, nursery: trio.Nursery, channel: FrameStream, frame: Frame) -> None:
-        if refusal := self._refusal():
+        """Start a call in a shared run or in its own task, unless this agent is overloaded."""
+        if refusal := self._why_overloaded():
             channel.put(failure_of(frame.number, Overloaded(refusal)))
             return
         size = CALL_BYTES + len(frame.body)
-        shared_calls = self._serving.shared_calls
         self._serving.memory += size
-        if shared_calls is None or not shared_calls.accepts(
-            frame.label, is_alone=not self._in_flight
-        ):
-            scope = self._in_flight[frame.number] = trio.CancelScope()
+        shared_calls = self._serving.shared_calls
+        is_alone = not self._in_flight
+        if shared_calls is not None and shared_calls.accepts(frame.label, is_alone=is_alone):
+            if not self._has_sender:
+                self._has_sender = True
+                nursery.start_soon(self._send_shared_results, channel)
+            call = SharedCall(frame.number, size, self._on_finished)
+            self._in_flight[frame.number] = call
+            shared_calls.join(call, frame, partial(self._execute, channel, frame))
+        else:
+            scope = trio.CancelScope()
+            self._in_flight[frame.number] = scope
             nursery.start_soon(self._respond, channel, frame, scope)
-            return
-        if not self._has_sender:
-            self._has_sender = True
-            nursery.start_soon(self._send_shared_results, channel)
-        call = self._in_flight[frame.number] = SharedCall(frame.number, size, self._on_finished)
-        shared_calls.join(call, frame, partial(self._execute, channel, frame))
 
-    def _refusal(self) -> str:
+    def _why_overloaded(self) -> str | None:
         if len(self._in_flight) >= CALLS_MAX:
             return f"{CALLS_MAX} requests are under way on this connection; back off"
         if self._serving.memory >= MEMORY_BYTES_MAX:
             return "too many requests are under way at this agent; ask another"
-        return ""
+        return None
 
     def _end(self, number: int) -> None:
         """Cancel a call's task, or forget a shared call."""
@@ -250,6 +259,7 @@ class _Calls:
             del self._in_flight[number]
 
     async def _respond(self, channel: FrameStream, frame: Frame, scope: trio.CancelScope) -> None:
+        """Run a call that is not shared, and send its response."""
         try:
             with scope:
                 await self._turns_for(frame).take()
@@ -262,11 +272,12 @@ class _Calls:
             del self._in_flight[frame.number]
 
     async def _execute(self, channel: FrameStream, frame: Frame) -> Outcome:
+        """Decode and run a call; return its result, or the frame of its failure."""
         try:
             call = codec.decode_call(frame.label, frame.body, self._offers.by_name)
             if call.offer.servers_only:
                 check_role(channel.stream, ("server",))
-            return Result(call, await self._answer(call), {})
+            return Result(call, await self._answer(call), deltas={})
         except Exception as error:  # noqa: BLE001 - the caller gets any error
             return _failure_frame(frame.number, frame.label, error)
 
@@ -287,25 +298,34 @@ class _Calls:
         self._idle_sender.unpark()
 
     async def _send_shared_results(self, channel: FrameStream) -> None:
+        """Send the responses of shared calls, one batch in each turn."""
         while True:
             if not self._finished:
                 await self._idle_sender.park()
             await take_turn()
             await channel.wait_writable()
-            frames: list[Frame] = []
-            size = 0
-            while self._finished and len(frames) < RESPONSES_PER_TURN and size < CHUNK_BYTES:
-                call, outcome = self._finished.popleft()
-                if self._in_flight.get(call.number) is call:
-                    self._end(call.number)
-                    frames.append(self._response(call.number, outcome))
-                    size += len(frames[-1].body)
+            frames = self._next_batch()
             self._send_cluster_id(channel)
             channel.put(*frames)
 
+    def _next_batch(self) -> list[Frame]:
+        """End as many finished calls as fit into one write, and return their responses."""
+        frames: list[Frame] = []
+        size = 0
+        while self._finished and len(frames) < RESPONSES_PER_TURN and size < CHUNK_BYTES:
+            call, outcome = self._finished.popleft()
+            if self._in_flight.get(call.number) is call:  # else it was cancelled meanwhile
+                self._end(call.number)
+                response = self._response(call.number, outcome)
+                frames.append(response)
+                size += len(response.body)
+        return frames
+
     def _turns_for(self, frame: Frame) -> Turns:
+        """Return the queue in which a call waits; see `Serving.local_turns`."""
         offer = self._offers.by_name.get(frame.label)
-        return self._serving.local_turns if offer and not offer.any_datacenter else current_turns()
+        is_local = offer is not None and not offer.any_datacenter
+        return self._serving.local_turns if is_local else current_turns()
 
     def _send_cluster_id(self, channel: FrameStream) -> None:
         """Tell the caller of a new cluster ID, so that it can decide whether to use this agent."""
@@ -320,8 +340,10 @@ class _Calls:
         self._send_cluster_id(channel)
 
     def _report_progress(self, channel: FrameStream) -> None:
-        if trio.current_time() >= self._progress_at + PROGRESS_SECONDS:
-            self._progress_at = trio.current_time()
+        """Show that this agent is alive while a large call arrives; see `PROGRESS_SECONDS`."""
+        now = trio.current_time()
+        if now >= self._next_progress_at:
+            self._next_progress_at = now + PROGRESS_SECONDS
             channel.put(Frame(PING))
 
     async def _close_if_idle(self, channel: FrameStream, scope: trio.CancelScope) -> None:
@@ -330,7 +352,20 @@ class _Calls:
         scope.cancel()
 
 
+@contextmanager
+def _counted(counter: Counter[tuple[str, bool]], key: tuple[str, bool]) -> Iterator[None]:
+    """Increment a count during the block. A count of zero is deleted, to bound the memory."""
+    counter[key] += 1
+    try:
+        yield
+    finally:
+        counter[key] -= 1
+        if not counter[key]:
+            del counter[key]
+
+
 def _failure_frame(number: int, method: str, error: Exception) -> Frame:
+    """Return the frame for a failed call. An error without a code is a bug, and is logged."""
     try:
         return failure_of(number, error)
     except LookupError:

@@ -30,10 +30,19 @@ Outcome: TypeAlias = Result | Frame
 """A result, or the frame of a failure."""
 
 
+class _CallKey(NamedTuple):
+    """What identical calls have in common."""
+
+    method: str
+    body: bytes
+    """The encoded token and arguments."""
+
+
 @define(eq=False)
 class _Run:
-    key: tuple[str, bytes]
-    """The method, and the encoded token and arguments."""
+    """One execution of a call, and the callers that wait for it."""
+
+    key: _CallKey
     callers: dict[SharedCall, None] = Factory(dict)
     scope: trio.CancelScope = Factory(trio.CancelScope)
 
@@ -75,12 +84,13 @@ class SharedCalls:
         self._may_share = may_share
         self._waits = waits
         self._reads = reads
-        self._open_runs: dict[tuple[str, bytes], _Run] = {}
+        self._open_runs: dict[_CallKey, _Run] = {}
+        """The runs that further calls may still join."""
 
     @property
     def joined_count(self) -> int:
         """The number of calls that wait for a change in the run of another call."""
-        runs = (run for (method, _), run in self._open_runs.items() if method == self._waits)
+        runs = (run for run in self._open_runs.values() if run.key.method == self._waits)
         return sum(max(0, len(run.callers) - 1) for run in runs)
 
     def accepts(self, method: str, *, is_alone: bool) -> bool:
@@ -92,17 +102,20 @@ class SharedCalls:
         self, call: SharedCall, frame: Frame, execute: Callable[[], Awaitable[Outcome]]
     ) -> None:
         """Add a call to the run of an identical one, or else start a run with `execute`."""
-        run = self._open_runs.get(key := (frame.label, frame.body))
+        key = _CallKey(frame.label, frame.body)
+        run = self._open_runs.get(key)
         if run is None or run.scope.cancel_called:
-            run = self._open_runs[key] = _Run(key)
+            run = _Run(key)
+            self._open_runs[key] = run
             self._nursery.start_soon(self._run, run, execute)
         call.run = run
         run.callers[call] = None
 
     async def _run(self, run: _Run, execute: Callable[[], Awaitable[Outcome]]) -> None:
+        """Execute a call once, and hand the outcome to all of its callers."""
         with run.scope:
             await take_turn()
-            if run.key[0] == self._reads:
+            if run.key.method == self._reads:
                 self._close(run)
             outcome = await execute()
             for call in run.callers:
