@@ -15,6 +15,7 @@ from quorumkit._durable_files import absolute_path
 
 POLICIES = ("allow", "deny")
 AUDIT_BYTES_MIN = 4096
+SECRET_LENGTH_MAX = 1024
 
 
 def _check_default(_self: object, attribute: Attribute[Any], value: object) -> None:
@@ -23,8 +24,10 @@ def _check_default(_self: object, attribute: Attribute[Any], value: object) -> N
 
 
 def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> None:
-    if not isinstance(value, str) or len(value) > 1024 or not (value.isprintable()):
-        raise ConfigError(f"acl {attribute.name} must be a string of at most 1024 characters")
+    if not isinstance(value, str) or len(value) > SECRET_LENGTH_MAX or not value.isprintable():
+        raise ConfigError(
+            f"acl {attribute.name} must be a string of at most {SECRET_LENGTH_MAX} characters"
+        )
 
 
 def _secret_field() -> Any:

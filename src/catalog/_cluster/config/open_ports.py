@@ -14,28 +14,32 @@ from catalog.errors import ConfigError
 
 def check_protection(config: AgentConfig) -> None:
     """Raise `ConfigError` if unauthenticated peers could connect; with `insecure`, only warn."""
-    is_insecure = os.environ.get("QUORUM_INSECURE", "").lower() in ("1", "true", "yes", "on")
-    if config.insecure or is_insecure or config.read_secret():
+    insecure_variable = os.environ.get("QUORUM_INSECURE", "").lower()
+    is_insecure = config.insecure or insecure_variable in ("1", "true", "yes", "on")
+    if is_insecure or config.read_secret():
         for warning in agent_warnings(config):
             log_event(WARNING, "unsafe_settings", "%(reason)s", reason=warning)
-        return
+    elif refusal := next(_refusals(config), None):
+        raise ConfigError(refusal)
+
+
+def _refusals(config: AgentConfig) -> Iterator[str]:
+    """Yield the reasons why an agent without a secret must not start."""
+    override = (
+        "If you trust the whole network, use `--insecure`, `insecure=True` or QUORUM_INSECURE=1"
+    )
     if config.tls is not None:
-        if problem := next(agent_warnings(config), None):
-            raise ConfigError(
-                f"this agent has not started, because {problem} on all agents. If you trust the "
-                f"whole network, use `--insecure`, `insecure=True` or QUORUM_INSECURE=1"
-            )
+        for warning in agent_warnings(config):
+            yield f"this agent has not started, because {warning} on all agents. {override}"
         return
     risk = (
         "any program that reaches it could read and change the data, so this agent has not "
         "started. Give the cluster's secret to all agents and clients: `--secret-file site.key`, "
         "`secret_file='site.key'` or QUORUM_SECRET_FILE=site.key. For a new cluster, make one with "
-        "`quorum secret > site.key`. If you trust the whole network, use `--insecure`, "
-        "`insecure=True` or QUORUM_INSECURE=1"
+        f"`quorum secret > site.key`. {override}"
     )
-    for setting, bind in (("bind", config.bind), ("bind_wan", config.bind_wan)):
-        if problem := next(if_reachable(setting, bind, risk), None):
-            raise ConfigError(problem)
+    yield from if_reachable("bind", config.bind, risk)
+    yield from if_reachable("bind_wan", config.bind_wan, risk)
 
 
 def agent_warnings(config: AgentConfig) -> Iterator[str]:
@@ -63,5 +67,8 @@ def agent_warnings(config: AgentConfig) -> Iterator[str]:
 
 def if_reachable(setting: str, bind: str | None, risk: str) -> Iterator[str]:
     """Yield a warning about `risk` if other machines can reach the address in a setting."""
-    if bind and not is_loopback(parse_address(bind)[0]):
+    if not bind:
+        return
+    host, _ = parse_address(bind)
+    if not is_loopback(host):
         yield f"{setting} {bind} is reachable from other machines, and {risk}"

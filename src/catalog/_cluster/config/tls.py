@@ -92,10 +92,9 @@ def check_names(stream: trio.abc.Stream, names: Iterable[str]) -> None:
     if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     present = certificate_names(stream)
-    for missing in (name for name in names if name not in present):
-        raise ProtocolError(
-            f"the certificate is for {', '.join(present) or 'no name'}: it lacks the name {missing}"
-        )
+    for name in names:
+        if name not in present:
+            raise _lacks_name(present, name)
 
 
 def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
@@ -106,9 +105,16 @@ def check_role(stream: trio.abc.Stream, roles: tuple[str, ...], datacenter: str 
     if not isinstance(stream, TlsStream) or uses_secret(stream):
         return
     names = certificate_names(stream)
-    found = filter(None, map(ROLE_NAME.fullmatch, names))
-    if not any(match[1] in roles and datacenter in ("", match[2]) for match in found):
-        wanted = " or ".join(role_name(role, datacenter or "<datacenter>") for role in roles)
-        raise ProtocolError(
-            f"the certificate is for {', '.join(names) or 'no name'}: it lacks the name {wanted}"
-        )
+    for name in names:
+        if match := ROLE_NAME.fullmatch(name):
+            role, role_datacenter = match.groups()
+            if role in roles and datacenter in ("", role_datacenter):
+                return
+    wanted = " or ".join(role_name(role, datacenter or "<datacenter>") for role in roles)
+    raise _lacks_name(names, wanted)
+
+
+def _lacks_name(present: Iterable[str], wanted: str) -> ProtocolError:
+    return ProtocolError(
+        f"the certificate is for {', '.join(present) or 'no name'}: it lacks the name {wanted}"
+    )
